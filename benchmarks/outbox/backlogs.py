@@ -7,7 +7,7 @@ from pathlib import Path
 import confluent_kafka
 import psutil
 from tests.support.databases import MariaDB, Postgres
-from tests.support.kafka import TIMEOUT_S
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from benchmarks.outbox.application import PAYLOAD

@@ -5,7 +5,7 @@ import time
 from collections.abc import Collection
 
 import confluent_kafka
-from tests.support.kafka import TIMEOUT_S
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from benchmarks.outbox.application import PAYLOAD, TOPIC

@@ -9,7 +9,7 @@ from pathlib import Path
 import psycopg
 from tests.support.databases import Postgres
 from tests.support.debezium import Connect
-from tests.support.kafka import TIMEOUT_S
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, ServerProcess, wait_until
 
 from benchmarks.kafka.cluster import BROKER_JVM_OPTIONS

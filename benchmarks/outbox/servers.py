@@ -15,8 +15,9 @@ from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 from tests.support.databases import Postgres
 from tests.support.debezium import Connect
-from tests.support.kafka import APACHE, TIMEOUT_S, Cluster
+from tests.support.kafka import APACHE, Cluster
 from tests.support.kv_cluster import KvCluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT
 
 from benchmarks.kafka.cluster import BROKER_JVM_OPTIONS

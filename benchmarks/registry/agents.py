@@ -14,7 +14,8 @@ from typing import Any, Final
 import dns.message
 import dns.query
 import psutil
-from tests.support.consul_agents import CONSUL, QUORATE, TIMEOUT_S, Agent, Agents
+from tests.support.consul_agents import CONSUL, QUORATE, Agent, Agents
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from benchmarks.comparison import ORIGINAL, Comparison, Figures, Sample

@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.faults.chaos.sentinel.scenarios import Writer
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
-from tests.support.redis import TIMEOUT_S, Address, DataServer, Events, Fleet
+from tests.support.redis import Address, DataServer, Events, Fleet
 
 SENTINELS = 3
 OBSERVE_SECONDS = 3.0

@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 import psutil
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
-from tests.support.redis import TIMEOUT_S, SentinelNode, client, program
+from tests.support.redis import SentinelNode, client, program
 
 from benchmarks.usage import cpu_seconds
 

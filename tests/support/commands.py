@@ -9,9 +9,10 @@ import sys
 from contextlib import redirect_stderr, redirect_stdout, suppress
 from typing import Any
 
+from tests.support.limits import TIMEOUT_S
+
 from quorate.cli.main import main
 
-TIMEOUT_S = 180.0
 ESCAPES = "\x1b]0;title\x07\x9b31m"
 """Harmless terminal sequences: a window title, and a colour with the one-character CSI."""
 

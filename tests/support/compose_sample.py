@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 import yaml
 from tests.support import kafka_round_trip
-from tests.support.containers import TIMEOUT_S, Container, compose_up
+from tests.support.containers import Container, compose_up
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, wait_until
 
 _FILE = yaml.safe_load((ROOT / "tests/compat/node/compose/sample.yml").read_text())

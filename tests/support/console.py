@@ -14,6 +14,7 @@ from typing import NamedTuple
 from urllib.parse import urlencode, urlsplit
 
 from confluent_kafka import Consumer, TopicPartition
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports
 from tests.support.up import Up
 
@@ -122,7 +123,7 @@ def get(
 ) -> Fetched:
     """Request a URL, with ``method`` if there is a body. Redirects are not followed."""
     parts = urlsplit(target)
-    with closing(http.client.HTTPConnection(parts.netloc, timeout=60)) as connection:
+    with closing(http.client.HTTPConnection(parts.netloc, timeout=TIMEOUT_S)) as connection:
         connection.request(method if body else "GET", f"{parts.path or '/'}?{parts.query}", body, headers or {})
         response = connection.getresponse()
         return Fetched(response.status, response.headers, response.read().decode())
@@ -182,5 +183,5 @@ class Ui:
 
     def __exit__(self, *_: object) -> None:
         self._process.terminate()
-        self._process.communicate(timeout=60)
+        self._process.communicate(timeout=TIMEOUT_S)
         assert self._process.returncode == 0

@@ -18,12 +18,12 @@ from typing import Any, NamedTuple, Self
 
 import pytest
 from tests.support import consul
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, WaitTimeoutError, free_ports, wait_until
 
 CONSUL, QUORATE = "consul", "quorate"
 CONSUL_IN_SOAK = [QUORATE, pytest.param(CONSUL, marks=pytest.mark.soak)]
 """Parameters for a test that states its expectations. Consul's case only validates the test, so CI omits it."""
-TIMEOUT_S = 120.0
 _PORTS = ("http", "dns", "serf_lan", "server")
 
 

@@ -21,12 +21,12 @@ from pathlib import Path
 from typing import Any
 
 import yaml
+from tests.support.limits import TIMEOUT_S
 from tests.support.namespaces import network_or_skip
 from tests.support.processes import PACKAGES, ROOT, ServerProcess, wait_until
 
 from quorate import builds
 
-TIMEOUT_S = 180.0
 _PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _OWN_BIN = "/usr/local/sbin"
 _NOT_FOUND = 127

@@ -8,7 +8,8 @@ from typing import Self
 
 import requests
 from tests.support.databases import Postgres, Server
-from tests.support.kafka import LIBRARY, TIMEOUT_S
+from tests.support.kafka import LIBRARY
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, SMALL_JAVA, ServerProcess, free_ports, wait_until
 from tests.support.snippets import snippet
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from types import TracebackType
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import (
     SMALL_JAVA,
     ServerProcess,
@@ -217,7 +218,7 @@ class Ensemble:
             found[:] = [member for member in self.members if member.process.alive and member.mode == "leader"]
             return bool(found)
 
-        wait_until(poll, 60, "a leader")
+        wait_until(poll, TIMEOUT_S, "a leader")
         return found[0]
 
     def wait_converged(self, seconds: float = 60) -> None:

@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
 
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, SMALL_JAVA, free_ports
 
 FOLDER = ROOT / ".deps" / "eureka"
-TIMEOUT = 180.0
 STANDALONE = (
     "--eureka.client.register-with-eureka=false",
     "--eureka.client.fetch-registry=false",
@@ -58,7 +58,7 @@ class Eureka:
         return self._process.pid
 
     def __enter__(self) -> "Eureka":
-        deadline = time.monotonic() + TIMEOUT
+        deadline = time.monotonic() + TIMEOUT_S
         while self._process.poll() is None and time.monotonic() < deadline:
             try:
                 with urllib.request.urlopen(f"http://{self.address}/eureka/apps", timeout=5):
@@ -76,7 +76,7 @@ class Eureka:
     def close(self) -> None:
         self._process.terminate()
         try:
-            self._process.wait(TIMEOUT)
+            self._process.wait(TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()

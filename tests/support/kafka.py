@@ -19,6 +19,7 @@ from functools import cache
 from pathlib import Path
 from types import TracebackType
 
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import QUICK_JAVA, ROOT, SMALL_JAVA, ServerProcess, free_ports, wait_until
 
 from quorate.errors import QuorateError
@@ -26,7 +27,6 @@ from quorate.errors import QuorateError
 OURS, APACHE = "quorate", "apache"
 LIBRARY = ROOT / ".deps" / "kafka" / "lib"
 SOURCES = Path(__file__).with_name("kafka_java")
-TIMEOUT_S = 180.0
 CLUSTER_ID = "q1Z3aUprQ2mPq5ZJ3wYt7A"
 TOOL_JAVA = ("-Xmx160m", *QUICK_JAVA, "-Dorg.slf4j.simpleLogger.defaultLogLevel=error")
 

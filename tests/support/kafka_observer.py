@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, TopicPartition
-from tests.support.kafka import APACHE, TIMEOUT_S, Cluster, Node, why_no_apache
+from tests.support.kafka import APACHE, Cluster, Node, why_no_apache
 from tests.support.kafka_wire import Fields, Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 TRANSACTION_SETTINGS = {

@@ -14,10 +14,10 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from tests.support.kafka import CLUSTER_ID, OURS, format_file, java
 from tests.support.kafka_wire import Wire
 from tests.support.key_stores import replaced
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import SMALL_JAVA, ServerProcess, free_ports, wait_until
 
 HOST = "127.0.0.1"
-TIMEOUT_S = 180.0
 PACKAGE = "org.apache.kafka.common.security.oauthbearer"
 
 

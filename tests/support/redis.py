@@ -27,6 +27,7 @@ import pytest
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
 
 from lab.simulation.sentinel.persistence import SENTINEL_PASSWORD, STRICT_USERS
@@ -37,7 +38,6 @@ REDIS, REDIS_8, VALKEY, OURS = "redis", "redis-8", "valkey", "quorate"
 STRICT = "quorate-strict"
 SENTINELS = (REDIS, VALKEY, OURS)
 MASTER_NAME = "mymaster"
-TIMEOUT_S = 60.0
 UNPACKED = ROOT / ".deps" / "redis" / "bin"
 REDIS_8_SERVER = ROOT / ".deps" / "databases" / "redis-8" / "bin" / "redis-server"
 STRICT_RULES = {**STRICT_USERS, REPLICATION_USER: REPLICATION_LINE.split(maxsplit=2)[2]}

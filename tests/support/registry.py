@@ -5,6 +5,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports
 
 from quorate.consensus.paxos.members import Members, PaxosMember
@@ -19,7 +20,6 @@ from quorate.registry.registry import Registry
 from quorate.runtime.disk.memory_disk import MemoryVolume
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
-TIMEOUT = 120
 _ELECTION_TIMEOUT_MS = 10_000
 """No test stops the leader, and a busy machine must not cause an election."""
 
@@ -106,7 +106,7 @@ def run_members(main: Main, count: int = 2, ensemble: str = "", credentials: str
             for member in members:
                 await member.stop()
 
-    asyncio.run(asyncio.wait_for(scenario(), TIMEOUT))
+    asyncio.run(asyncio.wait_for(scenario(), TIMEOUT_S))
 
 
 def run(main: Main, ensemble: str = "", credentials: str = "") -> None:

@@ -7,8 +7,7 @@ import subprocess
 from pathlib import Path
 
 from tests.support.key_stores import Holder
-
-TIMEOUT_S = 60.0
+from tests.support.limits import TIMEOUT_S
 
 
 def listeners(port: int) -> dict[str, int]:

@@ -9,8 +9,7 @@ from collections.abc import Sequence
 
 import psutil
 import pytest
-
-TIMEOUT_S = 60.0
+from tests.support.limits import TIMEOUT_S
 
 
 class Up:

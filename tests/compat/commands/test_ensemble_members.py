@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from tests.support.commands import Commands
 from tests.support.ensembles import OURS, THEIRS_IN_SOAK, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.testing import Cluster, ZooKeeper
@@ -63,7 +64,7 @@ def test_members_are_added_replaced_and_removed(tmp_path: Path, kind: str) -> No
         for member in ensemble.members:
             member.wait_serving()
         assert types(quorate.json("member", "add", *addresses(leader), "--observer", *SUPER))[leader.sid] == "observer"
-        wait_until(lambda: leader.mode == "observer", 60, "the old leader observes")
+        wait_until(lambda: leader.mode == "observer", TIMEOUT_S, "the old leader observes")
         leader.kill()
         assert "must be running" in quorate.error("member", "add", *addresses(leader), *SUPER)
         assert list(types(quorate.json("member", "remove", str(leader.sid), *SUPER))) == [3 - leader.sid, 3, 4]

@@ -13,9 +13,10 @@ import pytest
 import trustme
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion
-from tests.support.commands import ESCAPES, TIMEOUT_S, Commands
+from tests.support.commands import ESCAPES, Commands
 from tests.support.kafka import APACHE, OURS, Cluster, why_no_apache
 from tests.support.key_stores import PASSWORD, Holder
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 
 from quorate.inspection.errors import InspectionError

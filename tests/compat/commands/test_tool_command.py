@@ -14,11 +14,12 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
-from tests.support.commands import TIMEOUT_S, Commands
+from tests.support.commands import Commands
 from tests.support.ensembles import OURS as OUR_ZOOKEEPER
 from tests.support.ensembles import Ensemble
 from tests.support.kafka import OURS, Cluster, Tools, why_no_apache
 from tests.support.kafka_wire import Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 
 CLASSES = {

@@ -9,8 +9,9 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
 from tests.support.clusters import running_ensemble
-from tests.support.commands import ESCAPES, TIMEOUT_S, Commands
+from tests.support.commands import ESCAPES, Commands
 from tests.support.ensembles import OURS, THEIRS
+from tests.support.limits import TIMEOUT_S
 
 
 @pytest.fixture(scope="module", params=[OURS, THEIRS])

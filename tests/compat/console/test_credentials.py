@@ -13,6 +13,7 @@ from tests.support import ensembles, kafka, redis
 from tests.support.console import PAGES, Ui, console_of, get, log_in, shown, submit
 from tests.support.consul import why_no_consul
 from tests.support.consul_agents import Consul
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.up import Up
 
@@ -41,7 +42,7 @@ def test_consul_and_redis_sentinel(tmp_path: Path) -> None:
             secrets = ("--token-file", str(secret), "--sentinel-password-file", str(secret))
             with Ui(*addresses, *secrets, "--write") as ui:
                 login = log_in(ui.printed)
-                wait_until(lambda: "0 of 1 passing" in shown(ui.url + PAGES["services"], 200, login), 60, "web")
+                wait_until(lambda: "0 of 1 passing" in shown(ui.url + PAGES["services"], 200, login), TIMEOUT_S, "web")
                 for target, text in (
                     (PAGES["consul-key"], "stored in Consul"),
                     (PAGES["service"], "blue"),
@@ -69,7 +70,7 @@ def test_a_znode_that_needs_credentials(kind: str, tmp_path: Path) -> None:
     (auth := tmp_path / "auth").write_text(f"digest:app:{SECRET}\n")
     with ensembles.Ensemble([kind], tmp_path / "ensemble") as ensemble:
         with closing(KazooClient(ensemble.addresses, timeout=60)) as client:
-            client.start(60)
+            client.start(TIMEOUT_S)
             client.create("/private", b"confidential", [make_digest_acl("app", SECRET, all=True)])
             client.stop()
         with Ui("--zookeeper", ensemble.addresses) as ui:
@@ -108,7 +109,7 @@ def test_apache_kafka(tmp_path: Path) -> None:
         for name in ("records", "topics", "partitions", "groups", "brokers"):
             shown(ui.url + PAGES[name], 200, login)
         healthy = re.compile("1 of 1 members serving.*healthy", re.S)
-        wait_until(lambda: bool(healthy.search(shown(ui.url, 200, login))), 60, "health")
+        wait_until(lambda: bool(healthy.search(shown(ui.url, 200, login))), TIMEOUT_S, "health")
 
 
 def test_the_console_of_a_secured_cluster_requires_its_token(tmp_path: Path) -> None:
@@ -121,8 +122,8 @@ def test_the_console_of_a_secured_cluster_requires_its_token(tmp_path: Path) -> 
     try:
         printed = console_of(up)
         base, login = printed.rpartition("/")[0], log_in(printed)
-        wait_until(lambda: shown(base, 200, login).count(">healthy<") == 4, 60, "all services accept the login")
-        wait_until(lambda: "4 of 4 members serving" in shown(base, 200, login), 60, "all members are shown")
+        wait_until(lambda: shown(base, 200, login).count(">healthy<") == 4, TIMEOUT_S, "all services accept the login")
+        wait_until(lambda: "4 of 4 members serving" in shown(base, 200, login), TIMEOUT_S, "all members are shown")
         shown(base + url("consul/keys", key="shop/config"), 200, login)
     finally:
         up.end()

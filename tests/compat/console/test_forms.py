@@ -15,6 +15,7 @@ from confluent_kafka import Consumer, Producer
 from tests.support.browser import CHROMIUM, Page
 from tests.support.commands import Commands
 from tests.support.console import FIRST_MS, Ui, console_of, get, page_of, shown, submit
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.up import Up
 
@@ -74,7 +75,7 @@ class Session:
         assert get(page_of(self.console, url("faults/rules")), body=json.dumps(rule).encode()).status == 201
 
     def check_that_it_was_lost(self) -> None:
-        assert httpx.delete(page_of(self.console, url("faults/rules")), timeout=60).status_code == 200
+        assert httpx.delete(page_of(self.console, url("faults/rules")), timeout=TIMEOUT_S).status_code == 200
 
     def _consul_url(self, key: str) -> str:
         return f"http://{self.at['consul']}/v1/kv/{quote(key)}"
@@ -87,7 +88,7 @@ class Session:
         if service == "zookeeper":
             return asyncio.run(znode())
         if service == "consul":
-            response = httpx.get(self._consul_url(name), params={"raw": ""}, timeout=60)
+            response = httpx.get(self._consul_url(name), params={"raw": ""}, timeout=TIMEOUT_S)
             return None if response.status_code == 404 else response.content
         with Client(self.at["kv"], timeout=60) as store:
             item = store.get(name)
@@ -107,9 +108,9 @@ class Session:
             asyncio.run(znode())
             return
         if service == "consul":
-            httpx.delete(self._consul_url(name), timeout=60).raise_for_status()
+            httpx.delete(self._consul_url(name), timeout=TIMEOUT_S).raise_for_status()
             if value is not None:
-                httpx.put(self._consul_url(name), content=value, timeout=60).raise_for_status()
+                httpx.put(self._consul_url(name), content=value, timeout=TIMEOUT_S).raise_for_status()
             return
         with Client(self.at["kv"], timeout=60) as store:
             store.delete(name)
@@ -150,7 +151,7 @@ def transactional(user: Session, id: str) -> Producer:
     producer = Producer(
         {"bootstrap.servers": user.at["kafka"], "transactional.id": id, "transaction.timeout.ms": 600_000}
     )
-    producer.init_transactions(120)
+    producer.init_transactions(TIMEOUT_S)
     producer.begin_transaction()
     return producer
 
@@ -165,7 +166,7 @@ def test_a_search_continues_until_it_has_read_every_partition(user: Session) -> 
         # The last needle is late: it has an early timestamp, but follows records with later ones.
         at = FIRST_MS + (0 if id == needles[-1] else id)
         producer.produce("haystack", "a Needle" if id in needles else "hay", f"k{id}", partition=id % 3, timestamp=at)
-    assert producer.flush(120) == 0
+    assert producer.flush(TIMEOUT_S) == 0
 
     def is_complete() -> bool:
         """After a stall, the partitions may have no leader for a moment."""
@@ -179,7 +180,7 @@ def test_a_search_continues_until_it_has_read_every_partition(user: Session) -> 
         user.send("seek", **inputs)
         found, pages = [], 1
         while True:
-            wait_until(is_complete, 120, "a search of all partitions")
+            wait_until(is_complete, TIMEOUT_S, "a search of all partitions")
             found += user.page.run("[...document.querySelectorAll('summary > :nth-child(4)')].map(e => e.innerText)")
             if not user.page.run("byId('continue') !== null"):
                 return sorted(int(key[1:]) for key in found), pages
@@ -210,10 +211,10 @@ def test_a_search_can_pause_amid_aborted_records(user: Session, monkeypatch: pyt
     producer = transactional(user, "aborted")
     for _ in range(4):
         producer.produce("aborted", bytes(600_000))
-    assert producer.flush(120) == 0
+    assert producer.flush(TIMEOUT_S) == 0
     user.kafka(lambda kafka: kafka.produce("aborted", [NewRecord(b"needle")]))
-    producer.abort_transaction(120)
-    wait_until(lambda: bool(user.kafka(lambda kafka: kafka.read("aborted"))), 60, "the end of the transaction")
+    producer.abort_transaction(TIMEOUT_S)
+    wait_until(lambda: bool(user.kafka(lambda kafka: kafka.read("aborted"))), TIMEOUT_S, "the end of the transaction")
     monkeypatch.setattr("quorate.inspection.kafka.search._TIME_MAX", -1 * SECOND)
     steps = [step(user, "aborted", 1, {})]
     while steps[-1].remaining and len(steps) < 10:
@@ -242,15 +243,15 @@ def test_records_behind_an_open_transaction_are_not_reported_as_missing(user: Se
     user.kafka(lambda kafka: kafka.create_topic("pending", 1))
     producer = transactional(user, "pending")
     producer.produce("pending", "undecided")
-    assert producer.flush(120) == 0
+    assert producer.flush(TIMEOUT_S) == 0
     user.open("kafka/produce", name="pending")
     user.send(value="needle")
     user.sees("Partition 0, offset 1", "needle", "An open transaction holds this record back")
     assert "holds back the last 2 " in shown(page_of(user.console, url("kafka/topic", name="pending")))
     search = page_of(user.console, url("kafka/topic", name="pending", value="needle"))
     assert "cannot read the last 2 " in shown(search)
-    producer.abort_transaction(120)
-    wait_until(lambda: "open transaction" not in shown(search), 60, "the end of the transaction")
+    producer.abort_transaction(TIMEOUT_S)
+    wait_until(lambda: "open transaction" not in shown(search), TIMEOUT_S, "the end of the transaction")
     assert "1 match." in shown(search)
     shown(page_of(user.console, url("kafka/record", name="pending", partition=0, offset=0)), 404)
 
@@ -270,14 +271,16 @@ def test_create_and_configure_a_topic(user: Session) -> None:
     user.send(value="soon")
     user.sees("The setting was not changed")
     user.send(value="86400000")
-    wait_until(lambda: own_settings() == {"cleanup.policy": "compact", "retention.ms": "86400000"}, 60, "the change")
+    wait_until(
+        lambda: own_settings() == {"cleanup.policy": "compact", "retention.ms": "86400000"}, TIMEOUT_S, "the change"
+    )
     user.open("kafka/setting", name="made", setting="cleanup.policy")
     user.send("form", "[name=restore]")
-    wait_until(lambda: own_settings() == {"retention.ms": "86400000"}, 60, "the default")
+    wait_until(lambda: own_settings() == {"retention.ms": "86400000"}, TIMEOUT_S, "the default")
     user.page.follow(".tabs a[href*=partitions]")
     user.page.follow("a[href*=extend]")
     user.send(partitions=5)
-    wait_until(lambda: len(user.kafka(lambda kafka: kafka.topic("made")).partitions) == 5, 60, "the partitions")
+    wait_until(lambda: len(user.kafka(lambda kafka: kafka.topic("made")).partitions) == 5, TIMEOUT_S, "the partitions")
     assert "already exists" in submit(page_of(user.console, url("kafka/create")), topic="made").text
 
 
@@ -338,7 +341,7 @@ def test_a_reset_commits_its_preview_unless_the_group_has_moved_or_is_active(use
         user.sees("has changed since the preview")
         user.send("choice")
         consumer.subscribe(["events"])
-        wait_until(lambda: consumer.poll(0.1) is not None, 120, "the consumer joins")
+        wait_until(lambda: consumer.poll(0.1) is not None, TIMEOUT_S, "the consumer joins")
         user.send("plan")
         user.sees("The offsets were not reset", "it has members")
         user.send("choice")
@@ -440,7 +443,7 @@ def test_choosing_another_format_warns_that_it_changes_the_value(user: Session) 
 
 
 def test_an_edit_keeps_the_lease_the_flags_and_the_lock(user: Session) -> None:
-    with httpx.Client(base_url=f"http://{user.at['consul']}/v1", timeout=60) as consul:
+    with httpx.Client(base_url=f"http://{user.at['consul']}/v1", timeout=TIMEOUT_S) as consul:
         session = consul.put("/session/create", json={"Checks": []}).json()["ID"]
         assert consul.put("/kv/locked", params={"acquire": session, "flags": 2**64 - 1}).json()
         assert submit(page_of(user.console, url("consul/edit", name="locked")), value="edited").status == 303

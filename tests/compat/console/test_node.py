@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from tests.support.browser import CHROMIUM, Page
 from tests.support.console import PAGES, get, shown
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
@@ -75,7 +76,7 @@ def test_a_node_without_a_leader_does_not_show_an_old_catalog_as_current(tmp_pat
         register(nodes.nodes[0], 1)
         assert "1 of 1 passing" in shown(base + PAGES["services"])
         nodes.nodes[1].process.kill()
-        wait_until(lambda: get(base + PAGES["services"]).status == 502, 60, "the node reports the outage")
+        wait_until(lambda: get(base + PAGES["services"]).status == 502, TIMEOUT_S, "the node reports the outage")
         for name in ("services", "service", "checks"):
             assert "this node has no leader" in shown(base + PAGES[name], 502)
-        wait_until(lambda: ">unavailable<" in shown(f"{base}/ui/"), 60, "the overview reports the outage")
+        wait_until(lambda: ">unavailable<" in shown(f"{base}/ui/"), TIMEOUT_S, "the overview reports the outage")

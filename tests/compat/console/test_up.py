@@ -14,6 +14,7 @@ import psutil
 import pytest
 from tests.support.browser import CHROMIUM, Page
 from tests.support.console import DOCUMENT, HUGE, LONG_TOPIC, ORDERS, PAGES, Ui, console_of, fill, get, page_of, shown
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.up import Up
 
@@ -73,7 +74,7 @@ def test_the_console_starts_on_demand(cluster: Running) -> None:
     shown(page_of(cluster.console, PAGES["keys"]))
     (first,) = consoles(cluster)
     first.terminate()
-    wait_until(lambda: not first.is_running(), 60, "the end of the console")
+    wait_until(lambda: not first.is_running(), TIMEOUT_S, "the end of the console")
     assert not consoles(cluster)
     shown(page_of(cluster.console, PAGES["keys"]))
 
@@ -283,7 +284,7 @@ def test_the_timeline_shows_the_election_after_a_fault(cluster: Running, page: P
             page.until("['.bad', '.accent'].every(tone => document.querySelector(`.lanes svg > ${tone}:last-of-type`))")
             assert page.run("document.querySelectorAll('#timeline line').length") == 1
             assert "config" in shown(page_of(cluster.console, PAGES["znode"])), "the other members serve"
-            wait_until(lambda: "1 member down" in shown(cluster.console), 60, "the overview reports the member")
+            wait_until(lambda: "1 member down" in shown(cluster.console), TIMEOUT_S, "the overview reports the member")
         if fault == "pause":
             # A paused member must not block a network fault.
             assert get(page_of(cluster.console, PAGES["faults"]), body=b"fault=heal").status == 303
@@ -298,7 +299,7 @@ def test_rules_from_the_form_and_from_http(cluster: Running, page: Page) -> None
     fields = {"action": "error", "operation": "GET", "key": "faulty", "error": "503"}
     page.run(f"Object.entries({fields}).forEach(([name, value]) => byId('new-rule').elements[name].value = value)")
     page.follow("[value=add_rule]")
-    with httpx.Client(timeout=60) as http:
+    with httpx.Client(timeout=TIMEOUT_S) as http:
         assert http.get(key).status_code == 503
         page.until(r"/error 503 GET key=faulty times=1\s+1\s+ended/.test(byId('rules').innerText)")
         page.follow("[value=remove_rules]")
@@ -317,7 +318,7 @@ def test_rules_from_the_form_and_from_http(cluster: Running, page: Page) -> None
 def test_ui_is_read_only_and_survives_a_service_that_is_down(cluster: Running) -> None:
     down = [f"--{name}=127.0.0.1:1" for name in ("kafka", "sentinel", "consul", "kv")]
     with Ui("--zookeeper", ",".join(cluster.endpoints["zookeeper"]) + "/shop", *down) as ui:
-        wait_until(lambda: shown(ui.url).count(">unavailable<") == 4, 60, "four tiles report a failure")
+        wait_until(lambda: shown(ui.url).count(">unavailable<") == 4, TIMEOUT_S, "four tiles report a failure")
         assert "queue" in shown(ui.url + url("zookeeper"))
         assert "127.0.0.1:1" in shown(ui.url + PAGES["topics"], 502)
     with Ui("--data-dir", str(cluster.data_dir)) as ui:

@@ -13,12 +13,11 @@ from redis import Redis, RedisError
 from tests.support.browser import CHROMIUM, Page
 from tests.support.clusters import running_cluster, store_client, zookeeper_spec
 from tests.support.console import Ui, get, page_of, shown
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.console.query import url
 from quorate.testing import Cluster, Member, Sentinel, SentinelService, Service
-
-TIMEOUT_S = 120.0
 
 
 class WriterCard:

@@ -14,6 +14,7 @@ from unittest.mock import ANY, MagicMock
 
 import pytest
 from tests.support.consul_agents import Consul
+from tests.support.limits import TIMEOUT_S
 from tests.support.recordings import Original, Recording
 from tests.support.registry_nodes import RegistryNodes
 
@@ -151,7 +152,7 @@ class Server:
     """A client of one server. It resets the server's state after each write, so that calls are independent."""
 
     def __init__(self, address: str) -> None:
-        self._connection = http.client.HTTPConnection(address, timeout=30)
+        self._connection = http.client.HTTPConnection(address, timeout=TIMEOUT_S)
         self._session = ""
         self._query = ""
         self._bound = ""

@@ -16,13 +16,13 @@ import pytest
 from tests.support import consul
 from tests.support.clusters import running_cluster
 from tests.support.consul_agents import Consul
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.recordings import Recording
 from tests.support.registry_nodes import RegistryNodes
 
 from quorate.testing import Registry
 
-TIMEOUT = 60
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"
 SETTINGS = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "agent": ROOT}}}
 UNKNOWN_ID = "11111111-1111-1111-1111-111111111111"
@@ -149,7 +149,7 @@ class Server:
         self._ids: dict[str, str] = {}
 
     def send(self, method: str, path: str, body: object = None, token: str = ROOT) -> tuple[int, str]:
-        connection = http.client.HTTPConnection(self.address, timeout=30)
+        connection = http.client.HTTPConnection(self.address, timeout=TIMEOUT_S)
         text = "" if body is None else json.dumps(body)
         for name, id_ in self._ids.items():
             path, text = path.replace(f"{{{name}}}", id_), text.replace(f"{{{name}}}", id_)
@@ -222,20 +222,20 @@ def test_token_has_its_policies_permissions_on_every_member(nodes: RegistryNodes
         status, text = server.send(*read, token=secret)
         return len(json.loads(text)) if status == 200 else -status
 
-    wait_until(lambda: seen(two) >= 0, TIMEOUT, "the other member knows the token")
+    wait_until(lambda: seen(two) >= 0, TIMEOUT_S, "the other member knows the token")
     assert two.send(*service, token=secret) == (200, "")
     assert two.send("PUT", "agent/service/register", {"Name": "other"}, secret)[0] == 403
     assert seen(one) == 0, "the token may not read the node"
     rules = 'service "shop" { policy = "write" } node_prefix "" { policy = "read" }'
     assert one.send("PUT", f"acl/policy/{policy['ID']}", {"Name": "shop", "Rules": rules})[0] == 200
     assert seen(one) == 1
-    wait_until(lambda: seen(two) == 1, TIMEOUT, "the other member knows the new rules")
+    wait_until(lambda: seen(two) == 1, TIMEOUT_S, "the other member knows the new rules")
 
     # A blocking query whose token is deleted does not see the next change.
     index = dict(json.loads(one.send("GET", "health/service/shop")[1])[0]["Service"])["ModifyIndex"]
     with ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(one.send, "GET", f"health/service/shop?stale&index={index}&wait=60s", token=secret)
-        wait_until(waiting.running, TIMEOUT, "the client waits")
+        wait_until(waiting.running, TIMEOUT_S, "the client waits")
         assert one.send("DELETE", f"acl/token/{token['AccessorID']}")[0] == 200
         assert one.send("PUT", "agent/service/register", {"Name": "shop", "Port": 81})[0] == 200
         assert waiting.result() in ((200, "[]"), (403, "ACL not found"))
@@ -314,7 +314,7 @@ def test_kv_api_enforces_managed_tokens() -> None:
         index = json.loads(server.send("GET", "kv/a", token=secret)[1])[0]["ModifyIndex"]
         with ThreadPoolExecutor(1) as pool:
             waiting = pool.submit(server.send, "GET", f"kv/a?index={index}&wait=60s", token=secret)
-            wait_until(waiting.running, TIMEOUT, "the client waits")
+            wait_until(waiting.running, TIMEOUT_S, "the client waits")
             assert server.send("DELETE", f"acl/token/{token['AccessorID']}")[0] == 200
             assert server.send("PUT", "kv/a", 2) == (200, "true")
             assert waiting.result()[0] == 403
@@ -326,7 +326,7 @@ def test_consul_acl_cli(nodes: RegistryNodes) -> None:
 
     def run(*words: str) -> Any:
         command = [consul.program(), "acl", *words, "-format=json"]
-        ended = subprocess.run(command, capture_output=True, text=True, timeout=60, env=environment, check=False)
+        ended = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, env=environment, check=False)
         assert ended.returncode == 0, ended.stderr
         return json.loads(ended.stdout)
 

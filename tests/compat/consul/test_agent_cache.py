@@ -3,7 +3,8 @@
 from pathlib import Path
 
 import httpx
-from tests.support.consul_agents import CONSUL, QUORATE, TIMEOUT_S, Agents
+from tests.support.consul_agents import CONSUL, QUORATE, Agents
+from tests.support.limits import TIMEOUT_S
 from tests.support.recordings import Recording
 
 PATHS = (

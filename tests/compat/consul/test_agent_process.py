@@ -19,7 +19,8 @@ import pytest
 import trustme
 from tests.support import consul
 from tests.support.certificates import issue
-from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, QUORATE, TIMEOUT_S, Agent, Agents
+from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, QUORATE, Agent, Agents
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 
 pytestmark = pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_no_consul() or "-")

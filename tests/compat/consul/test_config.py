@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 from tests.support import consul, consul_configs
-from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, QUORATE, TIMEOUT_S, Agent, Agents
+from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, QUORATE, Agent, Agents
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.recordings import Recording
 

@@ -16,6 +16,7 @@ import dns.query
 import dns.rcode
 import pytest
 from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, Consul
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports
 from tests.support.recordings import Original, Recording
 from tests.support.registry_nodes import RegistryNodes
@@ -101,7 +102,7 @@ Summary = tuple[str, str, list[str], list[str], list[str]]
 
 
 def fill(address: str) -> None:
-    with closing(http.client.HTTPConnection(address, timeout=30)) as connection:
+    with closing(http.client.HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
         for path, bodies in (("agent/service/register", SERVICES), ("catalog/register", NODES)):
             for body in bodies:
                 connection.request("PUT", f"/v1/{path}", json.dumps(body))

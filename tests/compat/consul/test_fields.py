@@ -18,6 +18,7 @@ from urllib.parse import unquote
 import pytest
 from tests.support.clusters import running_cluster
 from tests.support.consul_agents import Consul
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, wait_until
 from tests.support.recordings import Original, Recording
 
@@ -26,7 +27,6 @@ from quorate.consul.endpoints.query import prepared_queries
 from quorate.consul.kv.json import SESSION_FIELDS
 from quorate.testing import Member, Registry
 
-TIMEOUT = 120
 PASSWORD = "pass%40word"
 BASIC = "Basic dXNlcjpwYXNzQHdvcmQ="
 SHOWN_HEADERS = ("Host", "User-Agent", "Accept", "Authorization", "Cookie", "X-Key")
@@ -84,7 +84,7 @@ class Server(NamedTuple):
     address: str
 
     def send(self, method: str, path: str, body: object = None) -> tuple[int, Any]:
-        with contextlib.closing(http.client.HTTPConnection(self.address, timeout=TIMEOUT)) as connection:
+        with contextlib.closing(http.client.HTTPConnection(self.address, timeout=TIMEOUT_S)) as connection:
             connection.request(method, f"/v1/{path}", None if body is None else json.dumps(body))
             response = connection.getresponse()
             text = response.read().decode()
@@ -217,8 +217,8 @@ def test_check_runs_as_in_consul(
         _, in_series, path = filled(run, server, service).get("HTTP", "").partition("/series/")
         if in_series:
             count = path.count(",") + 1
-            wait_until(lambda: service.requests[in_series + path] > count, TIMEOUT, "the series has ended")
-        wait_until(lambda: (now := result())[0] == run.status and run.output in now[1], TIMEOUT, f"{server}: {run}")
+            wait_until(lambda: service.requests[in_series + path] > count, TIMEOUT_S, "the series has ended")
+        wait_until(lambda: (now := result())[0] == run.status and run.output in now[1], TIMEOUT_S, f"{server}: {run}")
         return result()[1].replace(f":{service.server_port}", ":port")
 
     output = output_of(ours)
@@ -376,7 +376,7 @@ def test_fields_without_effect_are_logged(kind: str, ours: Server, member: Membe
         def is_logged(name: str = name) -> bool:
             return any(name in line and "has no effect" in line for line in Path(member.log).read_text().splitlines())
 
-        wait_until(is_logged, TIMEOUT, f"{name} is logged")
+        wait_until(is_logged, TIMEOUT_S, f"{name} is logged")
 
 
 # ---- the inventory

@@ -12,7 +12,8 @@ import pytest
 import trustme
 from tests.support import consul
 from tests.support.certificates import issue
-from tests.support.consul_agents import CONSUL_IN_SOAK, QUORATE, TIMEOUT_S, Agent, Agents
+from tests.support.consul_agents import CONSUL_IN_SOAK, QUORATE, Agent, Agents
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 

@@ -13,7 +13,8 @@ import pytest
 import trustme
 from tests.support import consul
 from tests.support.certificates import issue
-from tests.support.consul_agents import CONSUL, QUORATE, TIMEOUT_S, Agent, Agents, Reply
+from tests.support.consul_agents import CONSUL, QUORATE, Agent, Agents, Reply
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, free_ports, wait_until
 
 pytestmark = pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_no_consul() or "-")

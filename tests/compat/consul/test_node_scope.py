@@ -15,7 +15,8 @@ import dns.rcode
 import pytest
 from tests.compat.consul.test_dns import comparable
 from tests.support.consul import why_no_consul
-from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, QUORATE, TIMEOUT_S, Agent, Agents
+from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, QUORATE, Agent, Agents
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 from tests.support.recordings import Original, Recording
 

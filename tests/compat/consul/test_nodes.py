@@ -7,7 +7,8 @@ from typing import Any, NamedTuple
 
 import pytest
 from tests.support.consul import why_no_consul
-from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, TIMEOUT_S, Agents
+from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, Agents
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.cli.main import main

@@ -22,8 +22,9 @@ import pytest
 import trustme
 from kazoo.client import KazooClient
 from tests.support import consul
-from tests.support.consul_agents import QUORATE, TIMEOUT_S, Agent, Agents, Reply
+from tests.support.consul_agents import QUORATE, Agent, Agents, Reply
 from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import WaitTimeoutError, wait_until
 
 from quorate.consul.server.multiplexer import Channel

@@ -16,6 +16,7 @@ import pytest
 from tests.support import consul
 from tests.support.clusters import http_addresses, running_cluster, zookeeper_spec
 from tests.support.consul_agents import QUORATE, Agents, Consul, Reply
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNodes
 
@@ -23,7 +24,6 @@ from quorate.cluster.services.consul import STATUS_PATH
 from quorate.consul.http.limits import CLIENT_SNAPSHOT_MAX
 from quorate.testing import Member, Registry
 
-TIMEOUT = 120
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"
 STATE = ("kv/?recurse", "session/list", "catalog/node/n1", "health/service/web", "query", "acl/tokens", "acl/policies")
 
@@ -32,7 +32,7 @@ pytestmark = pytest.mark.skipif(bool(consul.why_no_consul()), reason="Consul is 
 
 def send(address: str, method: str, path: str, body: object = None, token: str = ROOT) -> Reply:
     data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
-    with closing(http.client.HTTPConnection(address, timeout=TIMEOUT)) as connection:
+    with closing(http.client.HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
         connection.request(method, f"/v1/{path}", data, {"X-Consul-Token": token})
         response = connection.getresponse()
         return Reply(response.status, response.read(), response.headers)
@@ -49,7 +49,7 @@ def call(address: str, method: str, path: str, body: object = None) -> Reply:
             return replies[-1].status != 500 or not (b"leader" in text or b"in progress" in text)
         return False
 
-    wait_until(is_served, TIMEOUT, f"{method} {path}")
+    wait_until(is_served, TIMEOUT_S, f"{method} {path}")
     assert replies[-1].status in (200, 404), replies[-1]
     return replies[-1]
 
@@ -57,7 +57,7 @@ def call(address: str, method: str, path: str, body: object = None) -> Reply:
 def cli(address: str, *arguments: object, token: str = ROOT) -> subprocess.CompletedProcess[str]:
     env = {**os.environ, "CONSUL_HTTP_ADDR": address, "CONSUL_HTTP_TOKEN": token}
     command = [consul.program(), "snapshot", *map(str, arguments)]
-    return subprocess.run(command, env=env, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    return subprocess.run(command, env=env, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 
 
 def succeed(address: str, *arguments: object) -> None:
@@ -69,7 +69,7 @@ def succeed(address: str, *arguments: object) -> None:
         assert result.returncode == 0 or any(text in result.stderr for text in retriable), result.stderr
         return result.returncode == 0
 
-    wait_until(is_done, TIMEOUT, f"consul snapshot {arguments}")
+    wait_until(is_done, TIMEOUT_S, f"consul snapshot {arguments}")
 
 
 def state(address: str) -> dict[str, Any]:
@@ -131,7 +131,7 @@ def test_restore_replaces_the_state(members: dict[str, Member], single: str, tmp
     assert not call(first, "GET", "query").json, "the session and its query end with the node"
     indexes = {path: index(first, path) for path in ("kv/a/config", "kv/z/lock", "session/list", "health/service/web")}
     with ExitStack() as stack:
-        parked = [stack.enter_context(closing(http.client.HTTPConnection(first, timeout=TIMEOUT))) for _ in indexes]
+        parked = [stack.enter_context(closing(http.client.HTTPConnection(first, timeout=TIMEOUT_S))) for _ in indexes]
         for connection, (path, last) in zip(parked, indexes.items(), strict=True):
             connection.request("GET", f"/v1/{path}?index={last}&token={ROOT}")
         succeed(third, "restore", file)
@@ -167,13 +167,13 @@ def test_restore_whose_member_dies_is_complete_or_absent(members: dict[str, Memb
     emptied = state(second)
 
     def applied() -> int:
-        with urllib.request.urlopen(f"http://{second}{STATUS_PATH}", timeout=TIMEOUT) as response:
+        with urllib.request.urlopen(f"http://{second}{STATUS_PATH}", timeout=TIMEOUT_S) as response:
             return int(json.load(response)["applied"])
 
     before = applied()
-    with closing(http.client.HTTPConnection(first, timeout=TIMEOUT)) as connection:
+    with closing(http.client.HTTPConnection(first, timeout=TIMEOUT_S)) as connection:
         connection.request("PUT", f"/v1/snapshot?token={ROOT}", file.read_bytes())
-        wait_until(lambda: applied() > before + 2, TIMEOUT, "the first pieces are in the log")
+        wait_until(lambda: applied() > before + 2, TIMEOUT_S, "the first pieces are in the log")
         members[first].kill()
     # This write follows the last entry that the dead member has sent.
     call(second, "DELETE", "kv/none")
@@ -229,7 +229,7 @@ def test_save_and_restore_through_a_client_agent(tmp_path: Path) -> None:
         assert server.request("GET", "/v1/kv/0?raw").body == values["kv/0"]
         server.wait_for_catalog()
 
-        with closing(http.client.HTTPConnection(agent.http, timeout=TIMEOUT)) as connection:
+        with closing(http.client.HTTPConnection(agent.http, timeout=TIMEOUT_S)) as connection:
             connection.request(
                 "PUT", f"/v1/snapshot?token={ROOT}", headers={"Content-Length": str(CLIENT_SNAPSHOT_MAX + 1)}
             )

@@ -14,7 +14,8 @@ from typing import Any
 
 import pytest
 from tests.support.consul import why_no_consul
-from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, TIMEOUT_S, Agent, Agents
+from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, Agent, Agents
+from tests.support.limits import TIMEOUT_S
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import ROOT, ServerProcess
 

@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 from tests.support import consul
-from tests.support.consul_agents import CONSUL_IN_SOAK, QUORATE, TIMEOUT_S, Agents
+from tests.support.consul_agents import CONSUL_IN_SOAK, QUORATE, Agents
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_no_consul() or "-")

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import pytest
 from tests.support.eureka import Eureka
+from tests.support.limits import TIMEOUT_S
 from tests.support.recordings import Original, Recording
 from tests.support.registry_nodes import RegistryNodes
 
@@ -86,7 +87,7 @@ def send(address: str, call: Call) -> Response:
     body = call.body if call.body is None or isinstance(call.body, str) else json.dumps(call.body)
     if body is not None:
         headers.setdefault("Content-Type", "application/json")
-    connection = http.client.HTTPConnection(address, timeout=60)
+    connection = http.client.HTTPConnection(address, timeout=TIMEOUT_S)
     try:
         connection.request(call.method, f"/eureka/{call.path}", body, headers)
         response = connection.getresponse()

@@ -14,10 +14,10 @@ from types import TracebackType
 import consul
 import pytest
 from tests.support.eureka import FOLDER, why_no_eureka
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import QUICK_JAVA, wait_until
 from tests.support.registry_nodes import RegistryNodes
 
-TIMEOUT = 60
 WORKER = Path(__file__).with_name("python_client.py")
 PROGRAM = Path(__file__).parent / "eurekajava" / "Discovery.java"
 
@@ -75,7 +75,7 @@ class Client:
     def shut_down(self) -> None:
         assert self._process.stdin is not None
         self._process.stdin.close()
-        assert self._process.wait(TIMEOUT) == 0
+        assert self._process.wait(TIMEOUT_S) == 0
 
 
 class Spring:
@@ -130,12 +130,12 @@ class Spring:
     def wait_for(self, service: str, instances: str) -> None:
         """Wait until the client reports these instances of the service."""
         wait_until(
-            lambda: self.instances(service) == instances, TIMEOUT, f"{service} is at {instances or 'no address'}"
+            lambda: self.instances(service) == instances, TIMEOUT_S, f"{service} is at {instances or 'no address'}"
         )
 
     def shut_down(self) -> None:
         self._process.terminate()
-        self._process.wait(TIMEOUT)
+        self._process.wait(TIMEOUT_S)
 
 
 def consul_at(nodes: RegistryNodes, member: int) -> consul.Consul:
@@ -298,7 +298,7 @@ def test_clients_keep_their_instances_through_an_outage(fault: str, tmp_path: Pa
             node.process.signal(signal.SIGCONT)
         nodes.start()
         # The other leases are not longer than this one, so they would expire first.
-        wait_until(lambda: len(registrations("dying")) == 1, TIMEOUT, "the dead instance expires")
+        wait_until(lambda: len(registrations("dying")) == 1, TIMEOUT_S, "the dead instance expires")
         assert registrations(*known) == before
         web.send_line("OUT_OF_SERVICE")
         assert watcher.next_line() == "127.0.0.1:8080/py-web/OUT_OF_SERVICE"

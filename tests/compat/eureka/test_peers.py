@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 from tests.support.eureka import Eureka, why_no_eureka
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 from tests.support.registry_nodes import RegistryNodes
 
-TIMEOUT = 60
 CENTER = {"@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo", "name": "MyOwn"}
 LEASE = {"renewalIntervalInSecs": 1, "durationInSecs": 7}
 
@@ -41,7 +41,7 @@ def send(address: str, method: str, path: str, body: object = None) -> Any:
     headers = {"Accept": "application/json", "Content-Type": "application/json"}
     request = urllib.request.Request(f"http://{address}/eureka/{path}", data, headers, method=method)
     try:
-        with urllib.request.urlopen(request, timeout=TIMEOUT) as response:
+        with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
             return json.loads(response.read() or b"{}")
     except urllib.error.HTTPError as error:
         if error.code != 404:
@@ -61,7 +61,7 @@ def until(address: str, id: str, status: str | None) -> None:
         found = send(address, "GET", f"apps/WEB/{id}")
         return status == (None if found is None else found["instance"]["status"])
 
-    wait_until(poll, TIMEOUT, f"{id} is {status} at {address}")
+    wait_until(poll, TIMEOUT_S, f"{id} is {status} at {address}")
 
 
 def test_writes_replicate_in_both_directions(cluster: list[str]) -> None:
@@ -78,7 +78,7 @@ def test_writes_replicate_in_both_directions(cluster: list[str]) -> None:
         send(source, "PUT", f"apps/WEB/{id}/metadata?a=b")
         wait_until(
             lambda: send(replica, "GET", f"apps/WEB/{id}")["instance"]["metadata"] == {"a": "b"},  # noqa: B023
-            TIMEOUT,
+            TIMEOUT_S,
             "the metadata is there",
         )
         send(source, "DELETE", f"apps/WEB/{id}")

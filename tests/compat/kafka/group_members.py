@@ -13,6 +13,7 @@ import kafka
 from aiokafka.coordinator.assignors.roundrobin import RoundRobinPartitionAssignor as AiokafkaRoundRobin
 from kafka.coordinator.assignors.roundrobin import RoundRobinPartitionAssignor
 from tests.support.kafka import LIBRARY, TOOL_JAVA
+from tests.support.limits import TIMEOUT_S
 
 HEARTBEAT_MS = 300
 """A member learns of a rebalance from its next heartbeat."""
@@ -59,7 +60,7 @@ class Member:
 
     def stop(self) -> None:
         self._stopping.set()
-        self._thread.join(30)
+        self._thread.join(TIMEOUT_S)
         assert self.failed is None, (self.name, self.failed)
         assert not self._thread.is_alive(), self.name
 

@@ -34,8 +34,9 @@ from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 from tests.support import key_stores
-from tests.support.kafka import APACHE, CLUSTER_ID, OURS, TIMEOUT_S, Cluster, Tools, format_file, java, why_no_apache
+from tests.support.kafka import APACHE, CLUSTER_ID, OURS, Cluster, Tools, format_file, java, why_no_apache
 from tests.support.kafka_round_trip import TOPIC, round_trip
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import SMALL_JAVA, ServerProcess, free_ports, wait_until
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())

@@ -9,6 +9,7 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.support.kafka import APACHE, OURS, Cluster, why_no_apache
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.kafka.log.file_names import MANIFEST
@@ -16,7 +17,6 @@ from quorate.kafka.log.manifest import unpack_manifest
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 
-TIMEOUT = 120
 SETTINGS = {
     "broker.session.timeout.ms": "4000",
     "broker.heartbeat.interval.ms": "500",
@@ -33,17 +33,17 @@ def write(cluster: Cluster, transactions: int, committed: list[bytes | None]) ->
     """Write transactions of five one-record batches. Every second one is aborted, and the last one is committed."""
     settings = {"transactional.id": "writer", "batch.num.messages": 1, "linger.ms": 0, "log_level": 0}
     producer = Producer({"bootstrap.servers": cluster.bootstrap, **settings})
-    producer.init_transactions(TIMEOUT)
+    producer.init_transactions(TIMEOUT_S)
     for left in reversed(range(transactions)):
         values = [b"%d %d" % (left, len(committed) + number) for number in range(5)]
         producer.begin_transaction()
         for value in values:
             producer.produce("t", value, partition=0)
-        assert producer.flush(TIMEOUT) == 0
+        assert producer.flush(TIMEOUT_S) == 0
         if left % 2:
-            producer.abort_transaction(TIMEOUT)
+            producer.abort_transaction(TIMEOUT_S)
         else:
-            producer.commit_transaction(TIMEOUT)
+            producer.commit_transaction(TIMEOUT_S)
             committed += values
     check(cluster, committed)  # this also waits for the last marker
 
@@ -59,7 +59,7 @@ def check(cluster: Cluster, committed: list[bytes | None]) -> None:
 
     try:
         consumer.assign([TopicPartition("t", 0, OFFSET_BEGINNING)])
-        wait_until(poll, TIMEOUT, "the committed records are read")
+        wait_until(poll, TIMEOUT_S, "the committed records are read")
     finally:
         consumer.close()
     assert found == committed
@@ -76,7 +76,7 @@ def test_killed_broker_resumes_from_its_recovery_point(tmp_path: Path, successor
         (node,) = cluster.nodes
         folder = node.folder / "data" / "t-0"
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
-        admin.create_topics([NewTopic("t", 1, 1)])["t"].result(TIMEOUT)
+        admin.create_topics([NewTopic("t", 1, 1)])["t"].result(TIMEOUT_S)
 
         def recovery_point() -> int:
             manifest = unpack_manifest((folder / MANIFEST).read_bytes())
@@ -90,7 +90,7 @@ def test_killed_broker_resumes_from_its_recovery_point(tmp_path: Path, successor
             check(cluster, committed)
 
         write(cluster, 20, committed)
-        wait_until(lambda: recovery_point() > 70, TIMEOUT, "the recovery point advances")
+        wait_until(lambda: recovery_point() > 70, TIMEOUT_S, "the recovery point advances")
         write(cluster, 3, committed)
         node.kill()
         expected = recovery_point()
@@ -103,6 +103,6 @@ def test_killed_broker_resumes_from_its_recovery_point(tmp_path: Path, successor
             node.kill()
             if kind == APACHE:
                 command = [sys.executable, "-m", "quorate", "kafka", "--export", str(node.config)]
-                subprocess.run(command, check=True, timeout=TIMEOUT)
+                subprocess.run(command, check=True, timeout=TIMEOUT_S)
             restart(kind)
         assert "is damaged" not in node.log()

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 import pytest
 from tests.support.kafka import APACHE, OURS, Cluster, java, why_no_apache
 from tests.support.kafka_logs import all_records, whole_batches
+from tests.support.limits import TIMEOUT_S
 
 from quorate.kafka.log.directory import LogDirectory
 from quorate.kafka.log.meta_properties import MetaProperties, read_clean_shutdown, read_meta_properties
@@ -53,7 +54,7 @@ class Folder:
     def wait(self, operation: Callable[[Callable[[Any], None]], None]) -> Any:
         found = self.loop.create_future()
         operation(found.set_result)
-        return self.loop.run_until_complete(asyncio.wait_for(found, 60))
+        return self.loop.run_until_complete(asyncio.wait_for(found, TIMEOUT_S))
 
     def written(self, log: PartitionLog) -> None:
         while log.written_offset < log.end_offset:
@@ -84,7 +85,7 @@ def dump(folders: list[Path], *options: str) -> dict[str, str]:
     files = sorted([file for folder in folders for file in folder.iterdir() if re.fullmatch(r"\d{20}\.\w+", file.name)])
     names = ",".join(map(str, files))
     command = java("org.apache.kafka.tools.DumpLogSegments", "--files", names, *options)
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     parts = re.split(r"^Dumping (\S+)\n", done.stdout, flags=re.MULTILINE)
     return {"/".join(Path(name).parts[-2:]): text for name, text in zip(parts[1::2], parts[2::2], strict=True)}
@@ -157,7 +158,7 @@ def send(bootstrap: str, count: int, sent: dict[str, Pairs]) -> None:
             pair = (b"%d" % number, random.randbytes(200) + b"x" * 200)
             sent.setdefault(codec, []).append(pair)
             producer.produce(codec, pair[1], pair[0], partition=0)
-        assert producer.flush(60) == 0
+        assert producer.flush(TIMEOUT_S) == 0
 
 
 @pytest.fixture(scope="module")
@@ -171,7 +172,7 @@ def written_by_kafka(tmp_path_factory: pytest.TempPathFactory) -> Written:
         (node,) = cluster.nodes
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
         for made in admin.create_topics([NewTopic(codec, 1, 1, config=config) for codec in CODECS]).values():
-            made.result(60)
+            made.result(TIMEOUT_S)
         send(cluster.bootstrap, 1000, sent)
         node.stop()
         shutil.copytree(node.folder, folder / "clean")

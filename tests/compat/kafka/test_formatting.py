@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 from tests.integration.kafka.cluster_helpers import configure, send_request
-from tests.support.kafka import APACHE, CLUSTER_ID, OURS, TIMEOUT_S, Cluster, Node, Tools, why_no_apache
+from tests.support.kafka import APACHE, CLUSTER_ID, OURS, Cluster, Node, Tools, why_no_apache
+from tests.support.limits import TIMEOUT_S
 
 from quorate.kafka.protocol.batches import batches, records
 

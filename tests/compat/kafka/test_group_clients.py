@@ -32,9 +32,9 @@ from tests.compat.kafka.group_members import (
 )
 from tests.support.go import build_go_program
 from tests.support.kafka import LIBRARY, OURS, TOOL_JAVA, Cluster, why_no_apache
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-TIMEOUT_S = 60.0
 SETTINGS = {
     "min.insync.replicas": "2",
     "offsets.topic.num.partitions": "3",

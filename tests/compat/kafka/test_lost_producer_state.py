@@ -6,8 +6,9 @@ from contextlib import closing
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from tests.support.kafka import APACHE, OURS, TIMEOUT_S, Cluster, Tools, why_no_apache
+from tests.support.kafka import APACHE, OURS, Cluster, Tools, why_no_apache
 from tests.support.kafka_wire import Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())

@@ -25,9 +25,10 @@ import pytest
 from confluent_kafka.admin import AdminClient, ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion
 from confluent_kafka.cimpl import NewTopic, Producer
 from tests.support.go import build_go_program
-from tests.support.kafka import APACHE, OURS, TIMEOUT_S, TOOL_JAVA, Cluster
+from tests.support.kafka import APACHE, OURS, TOOL_JAVA, Cluster
 from tests.support.kafka_apps import APPS, compile_java, require_apps
 from tests.support.kafka_wire import Fields, Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, SMALL_JAVA, free_ports, wait_until
 
 from quorate.kafka.protocol.batches import BatchHeader, batches

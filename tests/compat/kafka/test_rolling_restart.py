@@ -15,8 +15,9 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
-from tests.support.kafka import OURS, TIMEOUT_S, Cluster, Node
+from tests.support.kafka import OURS, Cluster, Node
 from tests.support.kafka_wire import Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 SETTINGS = {

@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 from confluent_kafka import Producer
 from tests.support.clusters import running_cluster
-from tests.support.kafka import APACHE, TIMEOUT_S, Cluster
+from tests.support.kafka import APACHE, Cluster
 from tests.support.kafka_wire import Fields, Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.raw_batches import framed, record
 from tests.support.recordings import Original, Recording

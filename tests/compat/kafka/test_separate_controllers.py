@@ -12,8 +12,9 @@ import pytest
 from confluent_kafka.admin import AdminClient
 from tests.compat.kafka import test_tool_commands
 from tests.integration.kafka import test_clients
-from tests.support.kafka import CLUSTER_ID, OURS, TIMEOUT_S, Cluster, Tools, why_no_apache
+from tests.support.kafka import CLUSTER_ID, OURS, Cluster, Tools, why_no_apache
 from tests.support.kafka_wire import Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())

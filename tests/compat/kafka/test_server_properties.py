@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from tests.support import kafka
+from tests.support.limits import TIMEOUT_S
 from tests.support.recordings import Recording
 
 from quorate.common.settings import IgnoredSettings, from_properties
@@ -298,7 +299,7 @@ def read_by_apache(texts: dict[str, str], folder: Path, environ: dict[str, str])
     for number, text in enumerate(texts.values()):
         (folder / f"{number}.properties").write_text(text)
     command = kafka.java("Configs", str(folder), str(len(texts)))
-    output = subprocess.run(command, env=environ, capture_output=True, text=True, check=True, timeout=kafka.TIMEOUT_S)
+    output = subprocess.run(command, env=environ, capture_output=True, text=True, check=True, timeout=TIMEOUT_S)
     return dict(zip(texts, output.stdout.replace(str(folder), "FOLDER").splitlines(), strict=True))
 
 

@@ -15,7 +15,8 @@ import trustme
 from confluent_kafka import Consumer, KafkaError, Producer
 from confluent_kafka.admin import AdminClient
 from tests.support import kafka
-from tests.support.kafka import APACHE, OURS, TIMEOUT_S, Cluster
+from tests.support.kafka import APACHE, OURS, Cluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
 HOST = "127.0.0.1"

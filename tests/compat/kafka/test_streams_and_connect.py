@@ -17,9 +17,10 @@ import requests
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
-from tests.support.kafka import APACHE, LIBRARY, OURS, TIMEOUT_S, Cluster, Node
+from tests.support.kafka import APACHE, LIBRARY, OURS, Cluster, Node
 from tests.support.kafka_apps import APPS, compile_java, require_apps
 from tests.support.kafka_wire import Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import SMALL_JAVA, ServerProcess, free_ports, wait_until
 
 from quorate.kafka.protocol import KafkaError

@@ -22,6 +22,7 @@ from confluent_kafka.admin import (
     UserScramCredentialUpsertion,
 )
 from tests.support.kafka import APACHE, OURS, Cluster, Node, why_no_apache
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.kafka.log.file_names import MANIFEST
@@ -32,7 +33,6 @@ pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 
 RECORDS = 300
 READ = 100
-TIMEOUT_S = 60.0
 
 
 def read(bootstrap: str, group: str, count: int) -> list[bytes]:

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 from tests.support.kafka import OURS, Cluster, Tools, why_no_apache
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 pytestmark = [pytest.mark.soak, pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())]
-TIMEOUT_S = 60
 
 
 @pytest.fixture(scope="module")

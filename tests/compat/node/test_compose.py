@@ -13,7 +13,8 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.retry import KazooRetry
 from tests.support.compose_sample import produce_and_consume
-from tests.support.containers import TIMEOUT_S, Container, compose_up
+from tests.support.containers import Container, compose_up
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT
 
 FILES = [*sorted((ROOT / "deploy" / "compose").glob("*.yml")), *sorted(Path(__file__).with_name("compose").iterdir())]

@@ -25,6 +25,7 @@ from kazoo.client import KazooClient
 from tests.support import kafka, macos
 from tests.support.databases import Postgres, why_no_postgres
 from tests.support.kafka_round_trip import round_trip
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import PACKAGES, free_ports, wait_until
 from tests.support.up import Up
 
@@ -87,7 +88,7 @@ def use_kafka(brokers: str) -> None:
     try:
         for offset, value in enumerate((b"small", os.urandom(900_000))):
             producer.produce("t", value, partition=0)
-            assert producer.flush(60) == 0
+            assert producer.flush(TIMEOUT_S) == 0
             consumer.assign([TopicPartition("t", 0, offset)])
             message = consumer.poll(60)
             assert message is not None
@@ -99,7 +100,7 @@ def use_kafka(brokers: str) -> None:
 def use_every_service(services: dict[str, list[str]]) -> None:
     use_kafka(",".join(services["kafka"]))
     zookeeper = KazooClient(",".join(services["zookeeper"]))
-    zookeeper.start(60)
+    zookeeper.start(TIMEOUT_S)
     try:
         assert zookeeper.get(zookeeper.create("/a", b"1"))[0] == b"1"
     finally:
@@ -197,7 +198,7 @@ def test_macos_members_end_with_a_killed_supervisor(tmp_path: Path) -> None:
             assert process.rlimit(psutil.RLIMIT_NOFILE)[0] > macos.DEFAULT_OPEN_FILES
     finally:
         up.process.kill()
-    wait_until(lambda: all(map(has_ended, processes)), 60, "the end of all members and of the watchdog")
+    wait_until(lambda: all(map(has_ended, processes)), TIMEOUT_S, "the end of all members and of the watchdog")
     up.ended()
 
 

@@ -8,8 +8,9 @@ from pathlib import Path
 import psutil
 import pytest
 import redis
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import four_letter_word, wait_until
-from tests.support.up import TIMEOUT_S, Up
+from tests.support.up import Up
 
 SERVICES = "zookeeper=1,kv=1,kafka=1,sentinel=3"
 NAMES = {f"quorate {name}" for name in ("zookeeper/1", "kv/1", "kafka/1", "sentinel/1", "sentinel/2", "sentinel/3")}

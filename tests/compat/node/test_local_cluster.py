@@ -21,6 +21,7 @@ import pytest
 import redis
 from confluent_kafka import Producer
 from kazoo.client import KazooClient
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_row, wait_until
 from tests.support.up import Up
 
@@ -33,7 +34,6 @@ from quorate.kv.client.records import put
 from quorate.kv.client.sync import Client
 from quorate.transactions.gtid import new
 
-TIMEOUT_S = 120.0
 BIND = "127.28.0.1"
 """A loopback address of these tests, so that the standard ports are free whatever else listens on 127.0.0.1."""
 SETTINGS = (

@@ -3,6 +3,7 @@
 from contextlib import suppress
 
 from tests.support.clusters import running_cluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.kv.client.errors import DeadlineExceededError
@@ -20,5 +21,5 @@ def test_reads_leave_a_partitioned_leader() -> None:
                 return store.get("key", timeout=3) is not None
             return False
 
-        wait_until(lambda: leader.role == "electing", 60, "the old leader steps down")
-        wait_until(reads, 60, "a read from the majority")
+        wait_until(lambda: leader.role == "electing", TIMEOUT_S, "the old leader steps down")
+        wait_until(reads, TIMEOUT_S, "a read from the majority")

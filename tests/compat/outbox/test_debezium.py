@@ -18,7 +18,8 @@ from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 from tests.support.databases import MySQL, Postgres, why_no_mysql, why_no_postgres
 from tests.support.debezium import Connect
-from tests.support.kafka import APACHE, TIMEOUT_S, Cluster, why_no_apache
+from tests.support.kafka import APACHE, Cluster, why_no_apache
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, wait_until
 
 from quorate import outbox

@@ -17,9 +17,9 @@ import psycopg
 import pytest
 from tests.support.clusters import running_cluster
 from tests.support.databases import Postgres, why_no_postgres
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import PACKAGES, ROOT, free_ports, wait_until
 
-TIMEOUT_S = 120
 TOPIC = "outbox.event.order"
 
 

@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 from tests.support.clusters import running_cluster
 from tests.support.databases import Postgres, why_no_postgres
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import PACKAGES, ROOT, free_ports, wait_until
 
 FOLDER = ROOT / "examples" / "orders"
 _, START, LOOK, EXPLORE_NAIVE, EXPLORE = re.findall(r"```sh\n(.*?)```", (FOLDER / "README.md").read_text(), re.DOTALL)
-TIMEOUT_S = 120
 
 
 @pytest.fixture

@@ -20,13 +20,13 @@ from typing import Any
 import pytest
 from confluent_kafka import Producer
 from kazoo.client import KazooClient
+from tests.support.limits import TIMEOUT_S
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import ROOT, ServerProcess, wait_until
 
 from quorate.cli.commands.tool import TOOLS
 
 BASE = ROOT / ".deps/base-image"
-TIMEOUT_S = 180.0
 
 pytestmark = [
     pytest.mark.soak,

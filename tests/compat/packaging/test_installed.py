@@ -16,6 +16,7 @@ import pytest
 from dns.exception import Timeout
 from dns.message import make_query
 from dns.query import udp
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, free_ports, wait_until
 from tests.support.project import copy_project
 
@@ -130,7 +131,7 @@ def test_a_consul_client_agent_joins_a_server(installed: Installation) -> None:
         installed.running(*agent("server", *others), "-server", "-bootstrap", f"-server-port={server}"),
         installed.running(*agent("client", http, dns, lan), f"-retry-join=127.0.0.1:{others[2]}"),
     ):
-        wait_until(client_resolves_itself, 120, "the client's node in DNS")
+        wait_until(client_resolves_itself, TIMEOUT_S, "the client's node in DNS")
 
 
 def test_the_wheel_has_every_file_of_the_package(installed: Installation) -> None:

@@ -14,6 +14,7 @@ import pytest
 from tests.support.clusters import running_cluster
 from tests.support.consul import why_no_consul
 from tests.support.consul_agents import Consul
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import in_a_child, wait_until
 from tests.support.registry_nodes import RegistryNodes
 from tests.support.snippets import DOCS, snippet
@@ -25,7 +26,6 @@ from quorate.registry.client.errors import UnreachableError
 from quorate.registry.client.records import ServiceInstance
 from quorate.registry.client.sync import Client
 
-TIMEOUT = 30.0
 NEEDS_CONSUL = pytest.mark.skipif(bool(why_no_consul()), reason="no Consul")
 
 
@@ -83,7 +83,7 @@ def test_heartbeats_keep_an_instance_healthy(addresses: list[str]) -> None:
         for found in client.watch("beating"):
             states.append(len(found))
             if not found:
-                assert process.wait(TIMEOUT) == -signal.SIGKILL
+                assert process.wait(TIMEOUT_S) == -signal.SIGKILL
                 break
         assert states == [1, 0]
         assert [one.status for one in client.instances("beating", healthy=False)] == ["critical"]
@@ -96,7 +96,7 @@ def test_heartbeats_keep_an_instance_healthy(addresses: list[str]) -> None:
 def test_heartbeat_restores_a_deleted_registration(addresses: list[str]) -> None:
     with Client(addresses[0]) as client, client.register("forgotten", ttl=1.5):
         client.deregister("forgotten")
-        wait_until(lambda: bool(client.instances("forgotten")), TIMEOUT, "the next heartbeat registers it again")
+        wait_until(lambda: bool(client.instances("forgotten")), TIMEOUT_S, "the next heartbeat registers it again")
 
 
 def test_watch_fails_over_to_another_member(nodes: RegistryNodes) -> None:
@@ -108,7 +108,7 @@ def test_watch_fails_over_to_another_member(nodes: RegistryNodes) -> None:
             states = client.watch("moving")
 
             async def wait_for_ids(wanted: Sequence[str]) -> None:
-                async with asyncio.timeout(TIMEOUT):
+                async with asyncio.timeout(TIMEOUT_S):
                     while [one.id for one in await anext(states)] != wanted:
                         pass
 
@@ -221,11 +221,11 @@ def test_cli_register_with_ttl_runs_until_terminated(addresses: list[str]) -> No
     assert registration.stdout.readline() == "job\n"
     assert watch.stdout.readline().startswith("job\t10.0.0.6\t")
     registration.terminate()
-    assert registration.wait(TIMEOUT) == 0
+    assert registration.wait(TIMEOUT_S) == 0
     while not (line := watch.stdout.readline()).endswith("\tgone\n"):
         assert line
     watch.send_signal(signal.SIGINT)
-    assert watch.wait(TIMEOUT) == 130
+    assert watch.wait(TIMEOUT_S) == 130
     registration.stdout.close()
     watch.stdout.close()
 

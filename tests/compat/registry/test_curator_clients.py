@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.limits import TIMEOUT_S
 from tests.support.matrices import sliced
 from tests.support.processes import QUICK_JAVA, ROOT, wait_until
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
@@ -14,7 +15,6 @@ from tests.support.registry_nodes import RegistryNode, RegistryNodes
 LIBRARY = ROOT / ".deps" / "curator"
 DUBBO = ROOT / ".deps" / "dubbo"
 PROGRAMS = Path(__file__).parent / "curator"
-TIMEOUT = 30
 
 pytestmark = pytest.mark.skipif(not LIBRARY.exists(), reason="no Curator: scripts/deps/curator fetches it")
 
@@ -71,8 +71,8 @@ def test_curator_and_consul_clients_see_each_other(servers: tuple[Ensemble, Regi
         body = {"ID": "w1", "Name": "web", "Address": "10.0.0.5", "Port": 80}
         node.request("PUT", "/v1/agent/service/register", body)
         shown = "node-1:w1=http://10.0.0.5:80"
-        wait_until(lambda: curator.execute("find web") == shown, TIMEOUT, "Curator finds the instance")
-        wait_until(lambda: curator.execute("cached web") == shown, TIMEOUT, "Curator's cache has the instance")
+        wait_until(lambda: curator.execute("find web") == shown, TIMEOUT_S, "Curator finds the instance")
+        wait_until(lambda: curator.execute("cached web") == shown, TIMEOUT_S, "Curator's cache has the instance")
         assert curator.execute("names") == "web"
 
         def seen() -> list[tuple[str, int]]:
@@ -80,15 +80,15 @@ def test_curator_and_consul_clients_see_each_other(servers: tuple[Ensemble, Regi
             return sorted((entry["Service"]["ID"], entry["Service"]["Port"]) for entry in entries)
 
         assert curator.execute("register web c1 10.0.0.7 81") == "done"
-        wait_until(lambda: seen() == [("c1", 81), ("w1", 80)], TIMEOUT, "the registry has Curator's instance")
+        wait_until(lambda: seen() == [("c1", 81), ("w1", 80)], TIMEOUT_S, "the registry has Curator's instance")
         wait_until(
-            lambda: curator.execute("cached web") == f"c1=http://10.0.0.7:81 {shown}", TIMEOUT, "the cache has both"
+            lambda: curator.execute("cached web") == f"c1=http://10.0.0.7:81 {shown}", TIMEOUT_S, "the cache has both"
         )
         assert curator.execute("unregister c1") == "done"
-        wait_until(lambda: seen() == [("w1", 80)], TIMEOUT, "the registry forgets Curator's instance")
+        wait_until(lambda: seen() == [("w1", 80)], TIMEOUT_S, "the registry forgets Curator's instance")
 
         node.request("PUT", "/v1/agent/service/deregister/w1")
-        wait_until(lambda: curator.execute("cached web") == "", TIMEOUT, "the cache forgets the registry's instance")
+        wait_until(lambda: curator.execute("cached web") == "", TIMEOUT_S, "the cache forgets the registry's instance")
     finally:
         curator.close()
 
@@ -101,7 +101,7 @@ def test_spring_clients_see_metadata(tmp_path: Path) -> None:
             node.request("PUT", "/v1/agent/service/register", instance)
             wait_until(
                 lambda: curator.execute("find meta").startswith("node-1:m1="),
-                TIMEOUT,
+                TIMEOUT_S,
                 "Curator finds the instance",
             )
             assert curator.execute("metadata meta") == "{instance_status=UP, zone=a}"
@@ -119,14 +119,14 @@ def test_dubbo_finds_its_instances_beside_a_service_of_the_same_name(tmp_path: P
 
         try:
             assert dubbo.execute("register first 10.0.0.7 20880") == "done"
-            wait_until(lambda: bool(node.request("GET", "/v1/catalog/service/first")), TIMEOUT, "it is imported")
+            wait_until(lambda: bool(node.request("GET", "/v1/catalog/service/first")), TIMEOUT_S, "it is imported")
             register("first")
             register("later")
-            wait_until(lambda: dubbo.execute("find later") != "", TIMEOUT, "the later registration is published")
+            wait_until(lambda: dubbo.execute("find later") != "", TIMEOUT_S, "the later registration is published")
             assert dubbo.execute("find first") == "10.0.0.7:20880"
 
             assert dubbo.execute("register later 10.0.0.8 20880") == "done"
-            wait_until(lambda: dubbo.execute("find later") == "10.0.0.8:20880", TIMEOUT, "our znode is withdrawn")
+            wait_until(lambda: dubbo.execute("find later") == "10.0.0.8:20880", TIMEOUT_S, "our znode is withdrawn")
             for name in ("first", "later"):
                 assert f"/services/{name} is not updated" in node.process.output()
             assert "org.apache.dubbo.registry.zookeeper.ZookeeperInstance" in node.process.output()

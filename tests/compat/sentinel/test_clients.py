@@ -17,8 +17,9 @@ from typing import Any
 import pytest
 from tests.compat.sentinel.clients.building import MAVEN, NPM, build
 from tests.support.go import build_go_program
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import QUICK_JAVA, ServerProcess, wait_until
-from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, DataServer, Fleet, client, why_no
+from tests.support.redis import MASTER_NAME, OURS, REDIS, DataServer, Fleet, client, why_no
 
 KIND = os.environ.get("QUORATE_TEST_SENTINEL", OURS)
 WRITES = 200

@@ -16,6 +16,7 @@ from random import Random
 import pytest
 from tests.faults.fuzz.sentinel_requests import request
 from tests.support import soaking
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
 from tests.support.recordings import Recording
 
@@ -72,7 +73,7 @@ class Connection:
     """A connection that finds the end of each reply by following every request with an unknown command."""
 
     def __init__(self, port: int) -> None:
-        self._socket = socket.create_connection(("127.0.0.1", port), 30)
+        self._socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
         self._count = 0
 
     def execute(self, request: bytes) -> bytes:
@@ -143,7 +144,7 @@ def running(program: list[str], folder: Path) -> Iterator[int]:
 
     process.start()
     try:
-        wait_until(settled, 30, "the sentinel has failed to reach the master")
+        wait_until(settled, TIMEOUT_S, "the sentinel has failed to reach the master")
         yield port
     finally:
         process.stop()

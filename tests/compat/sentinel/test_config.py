@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.recordings import Recording
 from tests.support.redis import REDIS, REDIS_8, VALKEY, DataServer, SentinelNode, sentinel_command, why_no
 
@@ -207,6 +208,6 @@ def test_strict_config_refuses_a_directive_without_effect(tmp_path: Path, positi
     words = [str(path)]
     words.insert(position, "--strict-config")
     command = [sys.executable, "-m", "quorate", "sentinel", *words]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 2
     assert done.stderr.startswith(f"quorate: {path}:1: unixsocket: has no effect")

@@ -29,6 +29,7 @@ from pathlib import Path
 import pytest
 from tests.compat.sentinel.clients.building import MAVEN, NPM, build
 from tests.support.go import build_go_program
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import QUICK_JAVA, ROOT, free_ports, wait_until
 from tests.support.redis import MASTER_NAME, STRICT, VALKEY, DataServer, Fleet
 from tests.support.snippets import snippet
@@ -36,7 +37,6 @@ from tests.support.snippets import snippet
 pytestmark = pytest.mark.timeout(900)
 
 PAGE = "guides/sentinel-writes.md"
-TIMEOUT_S = 120
 NEVER_MS = 3_600_000
 SHORT_MS = 100
 BEFORE_REPLY, BEFORE_WAIT, DURING_WAIT = BREAKS = ("before-reply", "before-wait", "during-wait")

@@ -9,8 +9,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, OURS, REDIS, REDIS_8, TIMEOUT_S, VALKEY, Fleet, why_no
+from tests.support.redis import MASTER_NAME, OURS, REDIS, REDIS_8, VALKEY, Fleet, why_no
 
 KIND = os.environ.get("QUORATE_TEST_SENTINEL", OURS)
 ONE_OF_OURS = (KIND, REDIS, REDIS)

@@ -4,8 +4,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, VALKEY, DataServer, Fleet, why_no
+from tests.support.redis import MASTER_NAME, OURS, REDIS, VALKEY, DataServer, Fleet, why_no
 
 
 @pytest.fixture(params=[REDIS, pytest.param(VALKEY, marks=pytest.mark.soak)])

@@ -4,19 +4,9 @@ from pathlib import Path
 
 import pytest
 import redis
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
-from tests.support.redis import (
-    MASTER_NAME,
-    OURS,
-    REDIS,
-    STRICT,
-    STRICT_RULES,
-    TIMEOUT_S,
-    VALKEY,
-    DataServer,
-    Fleet,
-    why_no,
-)
+from tests.support.redis import MASTER_NAME, OURS, REDIS, STRICT, STRICT_RULES, VALKEY, DataServer, Fleet, why_no
 
 from lab.simulation.sentinel.persistence import SENTINEL_PASSWORD
 from quorate.sentinel.client import execute_confirmed

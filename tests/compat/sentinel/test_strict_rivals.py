@@ -3,8 +3,9 @@
 from pathlib import Path
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, REDIS_8, STRICT, TIMEOUT_S, Fleet, SentinelNode, why_no
+from tests.support.redis import MASTER_NAME, REDIS_8, STRICT, Fleet, SentinelNode, why_no
 
 pytestmark = pytest.mark.skipif(bool(why_no(REDIS_8)), reason=why_no(REDIS_8))
 

@@ -3,8 +3,9 @@
 from pathlib import Path
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, Fleet, SentinelNode, why_no
+from tests.support.redis import MASTER_NAME, OURS, REDIS, Fleet, SentinelNode, why_no
 
 QUORUM_OK = "OK 3 usable Sentinels. Quorum and failover authorization can be reached"
 

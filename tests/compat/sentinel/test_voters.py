@@ -5,8 +5,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, REDIS, STRICT, TIMEOUT_S, Fleet, SentinelNode, pairs, why_no
+from tests.support.redis import MASTER_NAME, REDIS, STRICT, Fleet, SentinelNode, pairs, why_no
 
 pytestmark = pytest.mark.skipif(bool(why_no(REDIS)), reason=why_no(REDIS))
 

@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 from redis import RedisError
 from tests.support.clusters import running_cluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.recordings import Recording
-from tests.support.redis import MASTER_NAME, REDIS, TIMEOUT_S, Address, Fleet, client
+from tests.support.redis import MASTER_NAME, REDIS, Address, Fleet, client
 
 from quorate.testing import Sentinel
 

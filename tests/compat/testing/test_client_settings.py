@@ -18,6 +18,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import KazooException
 from redis.backoff import NoBackoff
 from redis.retry import Retry
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import QUICK_JAVA, ROOT, free_row, wait_until
 
 from quorate.cli.main import main
@@ -27,7 +28,6 @@ from quorate.inspection.kafka import KafkaClient, Login
 from quorate.registry.client.sync import Client as RegistryClient
 from quorate.testing import Cluster, ClusterError, Kafka, KafkaService, Registry, Sentinel, ZooKeeper
 
-TIMEOUT_S = 60
 AWKWARD = """p@ss "w\\ord'; #,=ok"""
 """A password that each file format must quote."""
 USERS = {"alice": AWKWARD}

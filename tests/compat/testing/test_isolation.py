@@ -9,13 +9,12 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, KafkaException, Producer
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, wait_until
 
 from quorate.common.address import split_host_port
 from quorate.testing import Cluster, Kafka, KafkaService
 from quorate.testing.fixture_clusters import FixtureClusters
-
-TIMEOUT_S = 60
 
 
 def consumer_of(kafka: KafkaService, group: str, **settings: object) -> Consumer:

@@ -8,6 +8,7 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 
 from quorate.explore import clock
 
@@ -25,5 +26,5 @@ def test_python_and_librdkafka_wait_as_usual(tmp_path: Path) -> None:
         pytest.skip(clock.MISSING)
     import_module("confluent_kafka")
     variables = clock.Clock(library, tmp_path).variables(7200, [os.getpid()])
-    seen = subprocess.check_output([sys.executable, "-c", WAITS], env=os.environ | variables, timeout=120)
+    seen = subprocess.check_output([sys.executable, "-c", WAITS], env=os.environ | variables, timeout=TIMEOUT_S)
     assert float(seen) > time.time() + 3600

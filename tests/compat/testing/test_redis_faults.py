@@ -11,6 +11,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 from tests.support.directors import observed
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.cluster.control_client import ControlClient
@@ -20,7 +21,6 @@ from quorate.testing import Cluster, Sentinel
 
 pytestmark = pytest.mark.slow
 
-TIMEOUT_S = 60
 NO_FAILOVER = {"down-after-milliseconds": 600_000}
 
 

@@ -12,7 +12,8 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 from tests.support import databases
-from tests.support.kafka import OURS, TIMEOUT_S, Cluster
+from tests.support.kafka import OURS, Cluster
+from tests.support.limits import TIMEOUT_S
 
 _names = count()
 

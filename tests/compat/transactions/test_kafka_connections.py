@@ -17,9 +17,10 @@ import jwt
 import pytest
 import trustme
 from cryptography.hazmat.primitives import serialization
-from tests.support.kafka import APACHE, OURS, TIMEOUT_S, Cluster, why_no_apache
+from tests.support.kafka import APACHE, OURS, Cluster, why_no_apache
 from tests.support.kafka_observer import TRANSACTION_SETTINGS, Observer
 from tests.support.kafka_wire import Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 
 from quorate import transactions

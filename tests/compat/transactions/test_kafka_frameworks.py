@@ -15,7 +15,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from tests.compat.transactions.kafka_shop import Shop
 from tests.support import snippets
-from tests.support.kafka import TIMEOUT_S
+from tests.support.limits import TIMEOUT_S
 
 from quorate.errors import UsageError
 from quorate.transactions import AbortedError

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 from tests.compat.transactions.kafka_shop import Shop
-from tests.support.kafka import TIMEOUT_S
 from tests.support.kafka_wire import Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.cli.main import main

@@ -12,7 +12,7 @@ import pytest
 from tests.compat.transactions.kafka_shop import Shop
 from tests.faults.transactions.test_failover import Standby, run
 from tests.support.databases import Postgres as Server
-from tests.support.kafka import TIMEOUT_S
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.cli.main import main

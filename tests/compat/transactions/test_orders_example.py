@@ -13,7 +13,8 @@ import httpx
 import psycopg
 import pytest
 from tests.compat.transactions.kafka_shop import Shop
-from tests.support.kafka import APACHE, OURS, TIMEOUT_S
+from tests.support.kafka import APACHE, OURS
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
 
 from quorate.cli.main import main
@@ -56,7 +57,9 @@ def test_each_order_is_counted_once(shop: Shop, tmp_path: Path) -> None:
         return sql(f"select 1 from sales where amount >= {total}") != []
 
     with ExitStack() as ended:
-        http = ended.enter_context(httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=60, trust_env=False))
+        http = ended.enter_context(
+            httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=TIMEOUT_S, trust_env=False)
+        )
         shop.sql(f"create database {shop.name}")
         ended.callback(shop.sql, f"drop database {shop.name} with (force)")
         sql((folder / "schema.sql").read_text())

@@ -13,6 +13,7 @@ from kazoo.exceptions import ConnectionLoss
 from kazoo.retry import KazooRetry
 from tests.compat.zookeeper.mixed_ensemble import call, start
 from tests.support.ensembles import Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import SMALL_JAVA, four_letter_word, free_ports, wait_until
 from tests.support.zookeeper_trees import STAT, metrics
 from tests.support.zookeeper_wire import Frame, RawClient, ServerClosedError, path_watch_body
@@ -20,7 +21,6 @@ from tests.support.zookeeper_wire import Frame, RawClient, ServerClosedError, pa
 from quorate.common.jute import INT, LONG, Reader, pack_buffer, pack_string
 from quorate.zookeeper.protocol.constants import AUTH_XID, CONFIG_NODE, Code, Op
 
-TIMEOUT = 90
 SETTINGS = {
     "tickTime": "500",
     "initLimit": "40",
@@ -203,7 +203,7 @@ class DynamicEnsemble(Ensemble):
             allowed = {"participant": ("leader", "follower"), OBSERVER: (OBSERVER,), "": ("follower",)}
             return modes.count("leader") == 1 and all(map(lambda mode, role: mode in allowed[role], modes, roles))
 
-        wait_until(settled, TIMEOUT, "all members serve in the new configuration")
+        wait_until(settled, TIMEOUT_S, "all members serve in the new configuration")
         assert nodes == nodes[:1] * len(nodes)
         self.assert_agreement(nodes[0])
         return nodes[0]
@@ -221,7 +221,7 @@ class DynamicEnsemble(Ensemble):
         leader = self.leader()
         wait_until(
             lambda: {key: str(value) for key, value in expected.items()}.items() <= metrics(leader).items(),
-            TIMEOUT,
+            TIMEOUT_S,
             f"mntr of leader {leader.sid} ({leader.kind}) has {expected}",
         )
         views = []
@@ -238,7 +238,9 @@ class DynamicEnsemble(Ensemble):
         assert views == views[:1] * len(views)
 
     def _admin(self, member: Member, command: str) -> dict[str, object]:
-        with urlopen(f"http://127.0.0.1:{self._admin_ports[member.sid]}/commands/{command}", timeout=TIMEOUT) as reply:
+        with urlopen(
+            f"http://127.0.0.1:{self._admin_ports[member.sid]}/commands/{command}", timeout=TIMEOUT_S
+        ) as reply:
             return dict(json.load(reply))
 
 
@@ -268,7 +270,7 @@ def _assert_stored(member: Member, node: ConfigNode) -> None:
     version = f"{node.version:x}"
     wait_until(
         lambda: f"dynamicConfigFile={member.config}.dynamic.{version}" in member.config.read_text().splitlines(),
-        TIMEOUT,
+        TIMEOUT_S,
         f"zoo.cfg of member {member.sid} ({member.kind}) names version {version}",
     )
     stored = Path(f"{member.config}.dynamic.{version}").read_text()
@@ -284,7 +286,7 @@ class Writer(threading.Thread):
         self.root = root
         self.stopping = threading.Event()
         self.client = KazooClient(addresses, timeout=60, connection_retry=KazooRetry(-1, 0.05, max_delay=0.2))
-        self.client.start(TIMEOUT)
+        self.client.start(TIMEOUT_S)
         self.client.create(f"{root}/alive", ephemeral=True, makepath=True)
         self._session = self.client.client_id[0]
 
@@ -296,7 +298,7 @@ class Writer(threading.Thread):
     def assert_nothing_lost(self) -> None:
         """Wait for further writes, and check the session, its ephemeral node and all acknowledged writes."""
         count = len(self.acknowledged) + 3
-        wait_until(lambda: len(self.acknowledged) >= count or not self.is_alive(), TIMEOUT, "writes succeed")
+        wait_until(lambda: len(self.acknowledged) >= count or not self.is_alive(), TIMEOUT_S, "writes succeed")
         assert self.is_alive(), "a write failed with another error than ConnectionLoss"
         written = self.acknowledged[:]
         assert len(set(written)) == len(written), "a sequence number was given twice"

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.recordings import Original, Recording
 from tests.support.zookeeper_wire import (
@@ -275,7 +276,7 @@ def test_ephemeral_expires_while_its_member_is_down(recording: Recording, tmp_pa
             seen.append(next_event(client))
             with fresh(leader) as other:
                 seen.append(exists(other, "/orphan"))
-                wait_until(lambda: exists(other, "/orphan") == str(int(Code.NO_NODE)), 30, "expired")
+                wait_until(lambda: exists(other, "/orphan") == str(int(Code.NO_NODE)), TIMEOUT_S, "expired")
                 error_of(other, Op.CLOSE_SESSION)
             return seen
 

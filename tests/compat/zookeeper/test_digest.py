@@ -20,6 +20,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import BadVersionError, NoAuthError, NodeExistsError, NoNodeError, NotEmptyError, RolledBackError
 from kazoo.security import make_acl, make_digest_acl
 from tests.support.fields import fields_of
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import QUICK_JAVA, classpath, free_ports, why_no_apache
 from tests.support.zookeeper_trees import STAT
 
@@ -32,8 +33,6 @@ from quorate.zookeeper.tree.data_node import DataNode
 from quorate.zookeeper.tree.data_tree import DataTree
 
 JAVA = shutil.which("java")
-TIMEOUT = 60.0
-"""The timeout in seconds for any wait on the server."""
 PROBE_TIMEOUT = 2.0
 """The timeout in seconds for one probe. A connection made during startup is sometimes never served."""
 
@@ -65,7 +64,7 @@ class Apache:
             cwd=self.folder.parent,
         )
         try:
-            deadline = time.monotonic() + TIMEOUT
+            deadline = time.monotonic() + TIMEOUT_S
             while self.word("ruok") != "imok":
                 assert self.process.poll() is None, "the server exited"
                 assert time.monotonic() < deadline, "the server does not respond"
@@ -91,7 +90,7 @@ class Apache:
     def __exit__(self, *_: object) -> None:
         self.process.terminate()
         try:
-            self.process.wait(TIMEOUT)
+            self.process.wait(TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self.process.kill()
             self.process.wait()
@@ -109,7 +108,7 @@ class Connected:
         self.client = KazooClient(f"127.0.0.1:{apache.port}", timeout=10)
 
     def __enter__(self) -> KazooClient:
-        self.client.start(TIMEOUT)
+        self.client.start(TIMEOUT_S)
         return self.client
 
     def __exit__(self, *_: object) -> None:
@@ -137,7 +136,7 @@ class RawCreate:
     def send(self, client: KazooClient) -> str:
         result = client.handler.async_result()
         client._call(self, result)
-        path: str = result.get(timeout=TIMEOUT)
+        path: str = result.get(timeout=TIMEOUT_S)
         return path
 
 

@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 from kazoo.client import KazooClient
 from kazoo.retry import KazooRetry
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import QUICK_JAVA, free_ports
 from tests.unit.zookeeper.persistence.data_dir import FOLDER, Session, apply, recover, small
 
@@ -37,7 +38,11 @@ pytestmark = pytest.mark.skipif(
 
 def java(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        ["java", *QUICK_JAVA, "-cp", CLASSPATH, *arguments], capture_output=True, text=True, check=False, timeout=120
+        ["java", *QUICK_JAVA, "-cp", CLASSPATH, *arguments],
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=TIMEOUT_S,
     )
 
 
@@ -73,12 +78,12 @@ def apache(folder: Path, **properties: str) -> Iterator[tuple[KazooClient, "subp
             assert server.poll() is None, output.read_text()
             assert time.monotonic() < deadline, "the server does not respond"
             time.sleep(0.02)
-        client.start(timeout=60)
+        client.start(timeout=TIMEOUT_S)
         yield client, server
     finally:
         # Kill the server first, because closing the session would change the data that the test expects.
         server.kill()
-        server.wait(30)
+        server.wait(TIMEOUT_S)
         client.stop()
         client.close()
 
@@ -127,7 +132,7 @@ def test_quorate_recovers_directory_of_killed_apache(tmp_path: Path) -> None:
     with apache(folder) as (client, server):
         expected = write_some(client)
         server.send_signal(signal.SIGKILL)
-        server.wait(30)
+        server.wait(TIMEOUT_S)
     assert not (folder / FOLDER / "acceptedEpoch").exists()
     found = recover(folder)
     assert found.snapshot_zxid == 0

@@ -8,6 +8,7 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
 from tests.support.ensembles import THEIRS_IN_SOAK, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import four_letter_word
 from tests.support.zookeeper_wire import RawClient, create_body, multi_body, path_version_body
 
@@ -36,7 +37,7 @@ def test_the_superuser_may_have_any_name(server: Member) -> None:
     with RawClient(server.host, server.client_port) as client:
         client.call(Op.CREATE, create_body("/locked", b"", [(31, "digest", "somebody:else")], 0))
     admin = KazooClient(server.address, auth_data=[("digest", "admin:secret")])
-    admin.start(30)
+    admin.start(TIMEOUT_S)
     try:
         admin.set_acls("/locked", [make_digest_acl("user", "password", all=True)])
     finally:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from kazoo.client import KazooClient
 from tests.support.ensembles import OURS, THEIRS, THEIRS_IN_SOAK, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 NODES = {f"n{number}": b"data of %d" % number for number in range(10)}
@@ -17,7 +18,7 @@ NODES = {f"n{number}": b"data of %d" % number for number in range(10)}
 def create(ensemble: Ensemble) -> int:
     """Create the nodes and return the last zxid."""
     client = KazooClient(ensemble.addresses, timeout=10)
-    client.start(timeout=30)
+    client.start(timeout=TIMEOUT_S)
     try:
         for name, data in NODES.items():
             client.create(f"/app/{name}", data, makepath=True)
@@ -38,7 +39,7 @@ def newest(member: Member, zxid: int) -> Path:
         return found[-1][0] >= zxid
 
     member.wait_serving()
-    wait_until(poll, 60, f"a snapshot of {zxid:#x} at member {member.sid} ({member.kind})")
+    wait_until(poll, TIMEOUT_S, f"a snapshot of {zxid:#x} at member {member.sid} ({member.kind})")
     return found[-1][1]
 
 
@@ -50,7 +51,7 @@ def seeded(snapshot: Path, kinds: list[str], folder: Path) -> dict[str, bytes]:
         shutil.copy(snapshot, member.folder / "version-2")
     with ensemble:
         client = KazooClient(ensemble.addresses, timeout=10)
-        client.start(timeout=30)
+        client.start(timeout=TIMEOUT_S)
         try:
             return {name: client.get(f"/app/{name}")[0] for name in client.get_children("/app")}
         finally:

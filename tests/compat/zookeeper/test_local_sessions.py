@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from tests.compat.zookeeper.mixed_ensemble import SETTINGS, call, start
 from tests.support.ensembles import OURS, THEIRS, THEIRS_IN_SOAK, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import four_letter_word, wait_until
 from tests.support.zookeeper_trees import metrics
 from tests.support.zookeeper_wire import (
@@ -56,7 +57,7 @@ def _running(kinds: tuple[str, str], folder: Path) -> Iterator[Ensemble]:
 def _form(ensemble: Ensemble) -> None:
     follower, leader, _ = ensemble.members
     start(follower, leader)
-    wait_until(lambda: (follower.mode, leader.mode) == ("follower", "leader"), 60, "member 2 leads")
+    wait_until(lambda: (follower.mode, leader.mode) == ("follower", "leader"), TIMEOUT_S, "member 2 leads")
 
 
 def _connect(member: Member, timeout_ms: int = 60_000, read_only: bool = False) -> RawClient:
@@ -142,8 +143,8 @@ def test_silent_sessions_expire(ensemble: Ensemble, home: int) -> None:
         before = _synced(observer)
         with _connect(member, 1000) as local, pytest.raises(ServerClosedError):
             local.read()
-        wait_until(is_refused, 30, "the refusal of the expired session")
-        wait_until(lambda: _error(observer, Op.EXISTS, path_watch_body(path)) == Code.NO_NODE, 30, "the expiry")
+        wait_until(is_refused, TIMEOUT_S, "the refusal of the expired session")
+        wait_until(lambda: _error(observer, Op.EXISTS, path_watch_body(path)) == Code.NO_NODE, TIMEOUT_S, "the expiry")
         assert _synced(observer) == before + 1
 
 
@@ -153,7 +154,7 @@ def test_a_member_without_a_quorum_serves_read_only_clients(own_ensemble: Ensemb
         call(upgraded, Op.CREATE, create_body("/kept", b"data", flags=EPHEMERAL))
         last = _synced(local)
     leader.kill()
-    wait_until(lambda: four_letter_word(member.host, member.client_port, "isro") == "ro", 60, "read-only mode")
+    wait_until(lambda: four_letter_word(member.host, member.client_port, "isro") == "ro", TIMEOUT_S, "read-only mode")
     assert (member.mode, member.zxid) == ("read-only", last)
     assert "\nREAD-ONLY mode; " in four_letter_word(member.host, member.client_port, "srvr")
     assert metrics(member)["server_state"] == "read-only"
@@ -184,7 +185,7 @@ def test_a_member_without_a_quorum_serves_read_only_clients(own_ensemble: Ensemb
         spare.start()
         with pytest.raises(ServerClosedError):
             client.read()
-    wait_until(lambda: member.mode == "leader", 60, "the quorum is back")
+    wait_until(lambda: member.mode == "leader", TIMEOUT_S, "the quorum is back")
     with _resume(member, client) as expired:
         assert expired.handshake.timeout == 0
     with _resume(member, upgraded) as resumed:
@@ -223,7 +224,7 @@ def test_a_read_only_member_that_missed_an_upgrade_expires_only_an_unaware_clien
     try:
         _form(ensemble)
         start(spare)
-        wait_until(lambda: spare.mode == "follower", 60, "member 3 follows")
+        wait_until(lambda: spare.mode == "follower", TIMEOUT_S, "member 3 follows")
         stale.stop()
         with _connect(leader) as client:
             call(client, Op.CREATE, create_body("/owned", flags=EPHEMERAL))
@@ -231,7 +232,7 @@ def test_a_read_only_member_that_missed_an_upgrade_expires_only_an_unaware_clien
         leader.kill()
         spare.kill()
         start(stale)
-        wait_until(lambda: stale.mode == "read-only", 60, "read-only mode")
+        wait_until(lambda: stale.mode == "read-only", TIMEOUT_S, "read-only mode")
         _, session, password, *_ = client.handshake
         with pytest.raises(ServerClosedError):
             RawClient(stale.host, stale.client_port, session=session, password=password, last_zxid=seen, read_only=True)

@@ -20,6 +20,7 @@ from tests.compat.zookeeper.mixed_ensemble import (
 )
 from tests.compat.zookeeper.uncommitted_txn import append_uncommitted_create
 from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import assert_equal_trees, metrics
 from tests.support.zookeeper_wire import RawClient, create_body, path_version_body, path_watch_body, set_body
@@ -183,7 +184,7 @@ def test_sessions_move_between_kinds(tmp_path: Path) -> None:
         expiring = RawClient(theirs.host, theirs.client_port, timeout_ms=2000)
         call(expiring, Op.CREATE, create_body("/mortal", b"", None, 1))
         expiring.close()
-        wait_until(lambda: not exists(second, "/mortal"), 30, "the Quorate leader expires the session")
+        wait_until(lambda: not exists(second, "/mortal"), TIMEOUT_S, "the Quorate leader expires the session")
         watcher.call(Op.CLOSE_SESSION)
         watcher.close()
 
@@ -209,7 +210,7 @@ def test_observers_of_both_kinds(tmp_path: Path) -> None:
         assert ensemble.leader().kind == OURS, "with equal histories sid 2 wins over sid 1"
         for observer in (our_observer, their_observer):
             # lambda default
-            wait_until(lambda o=observer: o.mode == "observer", 60, "observes the Quorate leader")  # type: ignore[misc]
+            wait_until(lambda o=observer: o.mode == "observer", TIMEOUT_S, "observes the Quorate leader")  # type: ignore[misc]
         write(our_observer, "/ours-leads-our-observer")
         write(their_observer, "/ours-leads-their-observer")
         start(voters[2])
@@ -231,7 +232,7 @@ def test_members_are_replaced_one_by_one(tmp_path: Path, kinds: list[str]) -> No
                 start(member)
                 ensemble.leader()
                 # lambda default
-                wait_until(lambda m=member: bool(m.mode), 60, "serves under a leader")  # type: ignore[misc]
+                wait_until(lambda m=member: bool(m.mode), TIMEOUT_S, "serves under a leader")  # type: ignore[misc]
                 write(member, f"/{kind}-{member.sid}")
             tree = assert_equal_trees(ensemble)
             assert {"/theirs", f"/{kind}-1", f"/{kind}-2", f"/{kind}-3"} <= tree.keys()

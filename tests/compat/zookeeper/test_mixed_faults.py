@@ -12,6 +12,7 @@ import pytest
 from kazoo.client import KazooClient
 from tests.compat.zookeeper.mixed_ensemble import TRUNC, call, exists, mixed, new_output, start, write
 from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import four_letter_word, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 from tests.support.zookeeper_wire import RawClient, create_body
@@ -19,7 +20,6 @@ from tests.support.zookeeper_wire import RawClient, create_body
 from quorate.zookeeper.protocol.constants import Op
 
 TAIL = [f"/tail-{number}" for number in range(5)]
-TIMEOUT = 30.0
 TRUNCATED = "truncating the log"
 REPLACED = "quorate.zookeeper.persistence.store: snapshot 0x2"
 """The log line for the installation of the leader's snapshot of the second epoch."""
@@ -48,12 +48,12 @@ def leave_uncommitted_tail(leader: Member, followers: list[Member]) -> None:
         call(client, Op.CREATE, create_body("/last-committed"))
         for follower in followers:
             # lambda default
-            wait_until(lambda f=follower: logged(f, "/last-committed"), TIMEOUT, "logged by all")  # type: ignore[misc]
+            wait_until(lambda f=follower: logged(f, "/last-committed"), TIMEOUT_S, "logged by all")  # type: ignore[misc]
             follower.pause()
-        wait_until(lambda: all(map(is_paused, followers)), TIMEOUT, "the followers are paused")
+        wait_until(lambda: all(map(is_paused, followers)), TIMEOUT_S, "the followers are paused")
         for path in TAIL:
             client.send(Op.CREATE, create_body(path))
-        wait_until(lambda: all(logged(leader, path) for path in TAIL), TIMEOUT, "the leader logs the tail")
+        wait_until(lambda: all(logged(leader, path) for path in TAIL), TIMEOUT_S, "the leader logs the tail")
         for member in (leader, *followers):
             member.kill()
     for follower in followers:
@@ -109,7 +109,7 @@ def holder(ensemble: Ensemble, session: int) -> Member | None:
 
 
 def becomes(read: Callable[[], Any], value: object, what: str) -> None:
-    wait_until(lambda: bool(read() == value), TIMEOUT, what)
+    wait_until(lambda: bool(read() == value), TIMEOUT_S, what)
 
 
 @pytest.mark.parametrize("rounds", [2, pytest.param(5, marks=pytest.mark.soak)])
@@ -118,7 +118,7 @@ def test_kazoo_client_fails_over_when_its_member_dies(tmp_path: Path, rounds: in
     with mixed(tmp_path, THEIRS, OURS, OURS) as ensemble:
         ensemble.start()
         client = KazooClient(ensemble.addresses, timeout=10.0, randomize_hosts=False)
-        client.start(timeout=TIMEOUT)
+        client.start(timeout=TIMEOUT_S)
         try:
             session = client.client_id[0]
             client.create("/mine", b"", ephemeral=True)
@@ -127,7 +127,7 @@ def test_kazoo_client_fails_over_when_its_member_dies(tmp_path: Path, rounds: in
             client.DataWatch("/seen", lambda data, _stat: seen.append(data))
             kinds: list[str] = []
             for round_ in range(rounds):
-                wait_until(lambda: holder(ensemble, session) is not None, TIMEOUT, "connected")
+                wait_until(lambda: holder(ensemble, session) is not None, TIMEOUT_S, "connected")
                 member = holder(ensemble, session)
                 assert member is not None
                 kinds.append(member.kind)

@@ -12,7 +12,6 @@ import pytest
 from tests.compat.zookeeper.dynamic_ensemble import (
     OBSERVER,
     SETTINGS,
-    TIMEOUT,
     Change,
     ConfigNode,
     DynamicEnsemble,
@@ -28,6 +27,7 @@ from tests.compat.zookeeper.dynamic_ensemble import (
 )
 from tests.compat.zookeeper.mixed_ensemble import call, start, write
 from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, THEIRS_IN_SOAK, Ensemble
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import four_letter_word, free_ports, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees, metrics
 from tests.support.zookeeper_wire import is_event, path_watch_body
@@ -148,7 +148,7 @@ def refuse_a_second_change(ensemble: DynamicEnsemble, cast: Cast) -> None:
         second = client.send(Op.RECONFIG, Change(leaving=sids(cast.extra)).body)
         # The follower gets the second proposal, which is the error, only after the leader has checked the request.
         logged = struct.pack(">qi", client.handshake.session, second)
-        wait_until(lambda: has_logged(cast.follower, logged), TIMEOUT, "the refusal is logged")
+        wait_until(lambda: has_logged(cast.follower, logged), TIMEOUT_S, "the refusal is logged")
         for member in cast.pair:
             member.resume()
         assert [frame.err for frame in client.read_until(second)] == [Code.OK, Code.RECONFIG_IN_PROGRESS]
@@ -216,7 +216,7 @@ def swap_programs_with_a_pending_change(ensemble: DynamicEnsemble) -> None:
             member.pause()
         client.send(Op.RECONFIG, Change(added).body)
         addresses = added.partition(";")[0].encode()
-        wait_until(lambda: all(has_logged(member, addresses) for member in logged), TIMEOUT, "the change is logged")
+        wait_until(lambda: all(has_logged(member, addresses) for member in logged), TIMEOUT_S, "the change is logged")
         assert dynamic_files(cast.leader)["next"] == dynamic_files(cast.follower)["next"]
         for member in ensemble.members:
             member.kill()

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from tests.integration.zookeeper.sasl_ensemble import java_login
 from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, THEIRS_IN_SOAK, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.matrices import sliced
 from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
@@ -13,7 +14,6 @@ from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.zookeeper.protocol.constants import Op
 
-TIMEOUT = 60.0
 MODULE = "org.apache.zookeeper.server.auth.DigestLoginModule"
 ENABLED, LEARNER, SERVER = "quorum.auth.enableSasl", "quorum.auth.learnerRequireSasl", "quorum.auth.serverRequireSasl"
 
@@ -39,7 +39,7 @@ def switch(member: Member, *switches: str) -> None:
 
 
 def create(member: Member, path: str) -> None:
-    with RawClient(member.host, member.client_port, timeout=TIMEOUT) as client:
+    with RawClient(member.host, member.client_port, timeout=TIMEOUT_S) as client:
         assert client.call(Op.CREATE, create_body(path, b"x"))[-1].err == 0
 
 
@@ -84,7 +84,7 @@ def test_member_without_password_is_rejected(tmp_path: Path, outsider: str, pass
         first.wait_serving()
         second.wait_serving()
         why = "wrong password for user" if password else "connected without a login"
-        wait_until(lambda: why in first.process.output(), TIMEOUT, "the login is rejected")
+        wait_until(lambda: why in first.process.output(), TIMEOUT_S, "the login is rejected")
         assert third.process.alive
         assert third.mode == ""
         create(first, "/without-it")

@@ -20,6 +20,7 @@ from tests.compat.zookeeper.dynamic_ensemble import (
 )
 from tests.compat.zookeeper.mixed_ensemble import SETTINGS, exists, new_output, start, write
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient
 
@@ -44,7 +45,7 @@ def set_reconfig(member: Member, enabled: bool) -> None:
 
 
 def assert_stops(member: Member, status: int, *phrases: str) -> None:
-    wait_until(lambda: not member.process.alive, 60, f"member {member.sid} stops")
+    wait_until(lambda: not member.process.alive, TIMEOUT_S, f"member {member.sid} stops")
     output = member.process.output()
     error = [line for line in output.splitlines() if "this member stops" in line][-1]
     assert all(phrase in error for phrase in phrases), error
@@ -72,11 +73,11 @@ def test_reconfig_that_needs_quorate_ack_does_not_commit(tmp_path: Path) -> None
             client.send(Op.RECONFIG, Change(joining=f"{absent_server(4)},{absent_server(5)}").body)
             for member in (one, two):
                 assert_stops(member, 1, "leader 3 has a reconfig", "voters 1, 2, 3, 4, 5", "has voters 1, 2, 3 (")
-        wait_until(lambda: not apache.mode, 60, "the leader loses its quorum")
+        wait_until(lambda: not apache.mode, TIMEOUT_S, "the leader loses its quorum")
         # The Apache member has the longest log, so it is elected and proposes the reconfig again.
         before = one.process.output()
         one.start()
-        wait_until(lambda: "FOLLOWING" in new_output(one, before), 60, "member 1 votes for the Apache member")
+        wait_until(lambda: "FOLLOWING" in new_output(one, before), TIMEOUT_S, "member 1 votes for the Apache member")
         two.start()
         for member in (one, two):
             assert_stops(member, 1, "leader 3", "voters 1, 2, 3, 4, 5")

@@ -7,13 +7,12 @@ import pytest
 import trustme
 from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, THEIRS_IN_SOAK, Ensemble, Member
 from tests.support.key_stores import PASSWORD, Holder, trust_store
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.zookeeper.protocol.constants import Op
-
-TIMEOUT = 60.0
 
 
 def secured(kinds: list[str], folder: Path, authority: trustme.CA) -> Ensemble:
@@ -80,14 +79,14 @@ def test_only_member_certificates_are_accepted(tmp_path: Path) -> None:
         second.wait_serving()
         wait_until(
             lambda: "handshake: the certificate is not accepted" in first.process.output(),
-            TIMEOUT,
+            TIMEOUT_S,
             "the unknown CA is rejected",
         )
         # A certificate from the right CA, but for another host.
         outsider = Holder(authority, tmp_path / "others", "member", host="elsewhere.example")
         wait_until(
             lambda: "the certificate is for elsewhere.example, expected one of 127.0.0.1" in first.process.output(),
-            TIMEOUT,
+            TIMEOUT_S,
             "the wrong host name is rejected",
         )
         assert third.mode == ""

@@ -10,6 +10,7 @@ import pytest
 from tests.compat.zookeeper.dynamic_ensemble import set_members
 from tests.compat.zookeeper.mixed_ensemble import SETTINGS
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import four_letter_word, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
@@ -38,7 +39,7 @@ def write_at_each(ensemble: Ensemble) -> None:
 
     for member in ensemble.members:
         if member.process.alive:
-            wait_until(lambda: bool(member.mode) and written(member), 90, f"member {member.sid} writes")  # noqa: B023
+            wait_until(lambda: bool(member.mode) and written(member), TIMEOUT_S, f"member {member.sid} writes")  # noqa: B023
 
 
 def shown_addresses(member: Member, hosts: list[str]) -> dict[str, Any]:

@@ -10,6 +10,7 @@ import pytest
 from tests.compat.zookeeper.mixed_ensemble import SETTINGS, write
 from tests.integration.zookeeper.java_cli import command_line
 from tests.support.ensembles import OURS, Ensemble
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until, why_no_apache
 
 with pytest.MonkeyPatch.context() as loading:
@@ -34,7 +35,9 @@ def _no_cluster_to_terminate() -> Iterator[None]:
 def ensemble(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Ensemble]:
     settings = {**SETTINGS, "maxSessionTimeout": "30000", **dict.fromkeys(_KEYS, "true")}
     with Ensemble([OURS] * 3, tmp_path, settings) as members:
-        wait_until(lambda: all(member.mode in ("leader", "follower") for member in members.members), 60, "a quorum")
+        wait_until(
+            lambda: all(member.mode in ("leader", "follower") for member in members.members), TIMEOUT_S, "a quorum"
+        )
         cluster = [
             SimpleNamespace(address=member.address, running=True, stop=member.stop, run=member.start)
             for member in members.members

@@ -8,9 +8,10 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from tests.compat.zookeeper.dynamic_ensemble import SUPER_USER, TIMEOUT, Change, DynamicEnsemble, server_line, sids
+from tests.compat.zookeeper.dynamic_ensemble import SUPER_USER, Change, DynamicEnsemble, server_line, sids
 from tests.compat.zookeeper.mixed_ensemble import exists
 from tests.support.ensembles import OURS, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import APACHE_VERSION, QUICK_JAVA, ROOT, wait_until
 
 KAZOO = ROOT / ".deps" / "kazoo"
@@ -57,7 +58,7 @@ def test_curator_follows_the_ensemble_to_members_that_it_was_never_given(ensembl
 
         def wait_for(members: list[Member]) -> None:
             addresses = {member.address for member in members}
-            wait_until(lambda: execute("servers")[1] == addresses, TIMEOUT, f"Curator uses {addresses}")
+            wait_until(lambda: execute("servers")[1] == addresses, TIMEOUT_S, f"Curator uses {addresses}")
 
         try:
             ensemble.attach(*new)

@@ -6,6 +6,7 @@ from pathlib import Path
 from kazoo.client import KazooClient
 from tests.support.clusters import running_ensemble
 from tests.support.ensembles import OURS, THEIRS
+from tests.support.limits import TIMEOUT_S
 from tests.support.recordings import Recording
 from tests.support.zookeeper_wire import RawClient, create_body
 
@@ -27,7 +28,7 @@ def listings(kind: str, folder: Path, settings: dict[str, str] | None = None) ->
     """Return the sequence numbers of a queue's children after each new one, and then those of ``ephemerals``."""
     with running_ensemble(kind, folder, settings=settings) as hosts:
         client = KazooClient(hosts, timeout=40)
-        client.start(60)
+        client.start(TIMEOUT_S)
         try:
             found = []
             for _ in range(14):

@@ -16,6 +16,7 @@ from puresasl.client import SASLClient
 from tests.integration.zookeeper.java_cli import command_line
 from tests.integration.zookeeper.sasl_ensemble import MODULE, USERS, java_login, logins, quoted
 from tests.support.ensembles import OURS, THEIRS, THEIRS_IN_SOAK, Ensemble
+from tests.support.limits import TIMEOUT_S
 from tests.support.recordings import Recording
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body
 
@@ -28,7 +29,6 @@ from quorate.transactions.drivers.zookeeper import OwnConnection
 from quorate.zookeeper.client import Client, Reply, WatchedEvent, requests
 from quorate.zookeeper.protocol.constants import AUTH_XID, PING_XID, Code, KeeperState, Op
 
-TIMEOUT = 60.0
 NULL = b"\xff" * 4
 
 
@@ -50,7 +50,7 @@ def connect(ensemble: Ensemble) -> Iterator[Connect]:
         options = {"mechanism": "DIGEST-MD5", "username": user, "password": password or USERS.get(user)}
         client = KazooClient(ensemble.addresses, sasl_options=options if user else None)
         clients.append(client)
-        client.start(timeout=TIMEOUT)
+        client.start(timeout=TIMEOUT_S)
         return client
 
     yield make
@@ -134,7 +134,7 @@ def test_quorate_commands_and_libraries_log_in(tmp_path: Path) -> None:
         # The connection that the transaction coordinator uses for its decision log.
         address = OwnConnection(f"zookeeper://bob:{quote(USERS['bob'], safe='')}@{member.address}")
         try:
-            (reply,) = address.request([create("/decisions", b"")], TIMEOUT)
+            (reply,) = address.request([create("/decisions", b"")], TIMEOUT_S)
             assert reply.code == 0
         finally:
             address.close()
@@ -149,7 +149,7 @@ def test_quorate_commands_and_libraries_log_in(tmp_path: Path) -> None:
             await opened.wait()
             ensemble.client.stop()
 
-        asyncio.run(asyncio.wait_for(registry(), TIMEOUT))
+        asyncio.run(asyncio.wait_for(registry(), TIMEOUT_S))
 
 
 # The server's response to each login, and whether it keeps the connection
@@ -260,7 +260,7 @@ def test_session_moves_to_new_connection_only_after_login(tmp_path: Path) -> Non
     login = bytes(4) + pack_string("digest") + pack_string("bob:secret")
     with logins(OURS, tmp_path, {"enforce.auth.enabled": "true", "enforce.auth.schemes": "digest"}, 3) as servers:
         for member in servers.members:
-            connect = partial(RawClient, member.host, member.client_port, timeout_ms=40_000, timeout=TIMEOUT)
+            connect = partial(RawClient, member.host, member.client_port, timeout_ms=40_000, timeout=TIMEOUT_S)
             with connect() as old:
                 old.call(Op.AUTH, login, AUTH_XID)
                 with connect(session=old.handshake.session, password=old.handshake.password) as new:

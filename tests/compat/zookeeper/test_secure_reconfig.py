@@ -11,6 +11,7 @@ from tests.compat.zookeeper.test_mixed_sasl import ENABLED, LEARNER, SERVER, wit
 from tests.compat.zookeeper.test_mixed_static_members import RECONFIG
 from tests.support.ensembles import OURS, Member
 from tests.support.key_stores import PASSWORD, Holder
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 from tests.support.zookeeper_wire import RawClient
@@ -27,7 +28,7 @@ def add(member: Member, line: str) -> None:
 
 
 def admin_status(port: int, name: str) -> int:
-    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)) as connection:
         connection.request("GET", "/commands/ruok", headers={"Host": f"{name}:{port}"})
         return connection.getresponse().status
 
@@ -59,7 +60,7 @@ def test_new_servers_join(tmp_path: Path) -> None:
         elsewhere.start()
         start(by_address, by_name)
         refusal = "is for 127.0.0.5, expected one of 127.0.0.2, 127.0.0.3, or a name of its own address 127.0.0.1"
-        wait_until(lambda: refusal in three.process.output(), 60, "a certificate for another host is refused")
+        wait_until(lambda: refusal in three.process.output(), TIMEOUT_S, "a certificate for another host is refused")
         assert elsewhere.mode == ""
 
         leader = ensemble.leader()
@@ -70,6 +71,6 @@ def test_new_servers_join(tmp_path: Path) -> None:
 
         assert admin_status(admin_port, "zk6.invalid") == 403
         add(leader, "server.6=zk6.invalid:2888:3888:observer;2181")
-        wait_until(lambda: admin_status(admin_port, "zk6.invalid") == 200, 60, "the new name is accepted")
+        wait_until(lambda: admin_status(admin_port, "zk6.invalid") == 200, TIMEOUT_S, "the new name is accepted")
         assert_equal_trees(ensemble)
         assert not any("Traceback" in member.process.output() for member in ensemble.members)

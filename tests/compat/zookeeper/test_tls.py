@@ -17,9 +17,9 @@ from kazoo.security import ACL, Id, make_acl
 from tests.integration.zookeeper.java_cli import command_line
 from tests.support.ensembles import OURS, THEIRS_IN_SOAK, Ensemble, Member
 from tests.support.key_stores import PASSWORD, Holder, java_name, replaced, trust_store
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import four_letter_word, free_ports, wait_until
 
-TIMEOUT = 60.0
 SESSION_SECONDS = 40.0
 """Longer than a server restart on a busy machine."""
 NAME = "CN=client,OU=[^,]+,O=Tests\\\\, and more"
@@ -82,7 +82,7 @@ class Secured:
         """Run a command on the admin server, which accepts both HTTP and HTTPS."""
         address = f"{scheme}://127.0.0.1:{self.admin[member.sid]}/commands/{name}"
         context = self.context(None) if scheme == "https" else None
-        with urllib.request.urlopen(address, timeout=TIMEOUT, context=context) as response:
+        with urllib.request.urlopen(address, timeout=TIMEOUT_S, context=context) as response:
             found: dict[str, object] = json.load(response)
             return found
 
@@ -116,7 +116,7 @@ def connect(secured: Secured) -> Iterator[Connect]:
         hosts = hosts or (secured.ensemble.addresses if holder is None else secured.addresses)
         client = KazooClient(hosts, timeout=SESSION_SECONDS, **tls)
         clients.append(client)
-        client.start(timeout=TIMEOUT)
+        client.start(timeout=TIMEOUT_S)
         return client
 
     yield make
@@ -132,10 +132,10 @@ def lose_member(secured: Secured, reconnected: Callable[[], bool]) -> None:
     ]
     member.kill()
     if secured.kind == OURS:
-        wait_until(reconnected, TIMEOUT, "the client is connected again")
+        wait_until(reconnected, TIMEOUT_S, "the client is connected again")
     member.start()
     member.wait_serving()
-    wait_until(reconnected, TIMEOUT, "the client is connected again")
+    wait_until(reconnected, TIMEOUT_S, "the client is connected again")
 
 
 def test_kazoo_writes_reads_watches_and_reconnects(secured: Secured, connect: Connect) -> None:
@@ -144,12 +144,12 @@ def test_kazoo_writes_reads_watches_and_reconnects(secured: Secured, connect: Co
     seen: list[int] = []
     client.DataWatch("/kazoo", lambda data, stat: seen.append(len(data or b"")))
     other.set("/kazoo", b"two")
-    wait_until(lambda: seen == [300_000, 3], TIMEOUT, "the watch fires")
+    wait_until(lambda: seen == [300_000, 3], TIMEOUT_S, "the watch fires")
     session = client.client_id
     lose_member(secured, lambda: client.connected and client.retry(client.exists, "/kazoo") is not None)
     other.retry(other.set, "/kazoo", b"after")
     assert client.retry(client.get, "/kazoo")[0] in (b"two", b"after")
-    wait_until(lambda: seen[-1] == 5, TIMEOUT, "the watch is restored")
+    wait_until(lambda: seen[-1] == 5, TIMEOUT_S, "the watch is restored")
     assert client.client_id == session
 
 
@@ -209,7 +209,7 @@ def test_x509_authentication_can_be_enforced(kind: str, tmp_path: Path) -> None:
         unknown = KazooClient(member.address)
         try:
             for client in (known, unknown):
-                client.start(TIMEOUT)
+                client.start(TIMEOUT_S)
             assert known.exists("/")
             with pytest.raises(SessionClosedRequireSaslError):
                 unknown.exists("/")
@@ -222,7 +222,7 @@ def test_x509_authentication_can_be_enforced(kind: str, tmp_path: Path) -> None:
 def send_word(port: int, context: ssl.SSLContext | None, word: bytes = b"ruok\n") -> bytes:
     """Return the response to a four-letter word, which is empty if the connection is rejected."""
     found = b""
-    with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), TIMEOUT) as plain:
+    with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as plain:
         connection = plain if context is None else context.wrap_socket(plain, server_hostname="127.0.0.1")
         connection.sendall(word)
         while part := connection.recv(65536):
@@ -258,7 +258,7 @@ def test_incomplete_handshakes_do_not_block_other_clients(secured: Secured, conn
     (member, *_) = secured.ensemble.members
     with contextlib.ExitStack() as waiting:
         for port in (secured.ports[member.sid], member.client_port) * 20:
-            half = waiting.enter_context(socket.create_connection(("127.0.0.1", port), TIMEOUT))
+            half = waiting.enter_context(socket.create_connection(("127.0.0.1", port), TIMEOUT_S))
             half.sendall(b"\x16\x03\x01\x02\x00\x01")  # the start of a ClientHello
         client = connect(secured.client, f"127.0.0.1:{secured.ports[member.sid]}")
         assert client.exists("/")
@@ -293,7 +293,7 @@ def test_changed_stores_are_reloaded_without_restart(secured: Secured, connect: 
 
     def serial() -> str:
         with (
-            socket.create_connection(("127.0.0.1", port), TIMEOUT) as plain,
+            socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as plain,
             secured.context(secured.client).wrap_socket(plain, server_hostname="127.0.0.1") as connection,
         ):
             shown = connection.getpeercert()
@@ -305,20 +305,20 @@ def test_changed_stores_are_reloaded_without_restart(secured: Secured, connect: 
     kept = secured.server.p12.read_bytes()
     replaced(secured.server.p12, b"half a file")
     wait_until(
-        lambda: "certificates changed but could not be reloaded" in log(), TIMEOUT, "the member sees the bad store"
+        lambda: "certificates changed but could not be reloaded" in log(), TIMEOUT_S, "the member sees the bad store"
     )
     assert serial() == secured.server.serial
     replaced(secured.server.p12, kept)
     renewed = Holder(secured.authority, secured.folder, "server")
-    wait_until(lambda: serial() == renewed.serial, TIMEOUT, "the new certificate is shown")
+    wait_until(lambda: serial() == renewed.serial, TIMEOUT_S, "the new certificate is shown")
     assert client.exists("/")
     # A CA that was removed from the trust store is no longer trusted.
     trust_store(trustme.CA(), secured.folder / "other.jks", "JKS")
     trusted = (secured.folder / "trust.jks").read_bytes()
     replaced(secured.folder / "trust.jks", (secured.folder / "other.jks").read_bytes())
-    wait_until(lambda: not send_word(port, secured.context(secured.client)), TIMEOUT, "the old CA is rejected")
+    wait_until(lambda: not send_word(port, secured.context(secured.client)), TIMEOUT_S, "the old CA is rejected")
     replaced(secured.folder / "trust.jks", trusted)
-    wait_until(lambda: bool(send_word(port, secured.context(secured.client))), TIMEOUT, "the CA is trusted again")
+    wait_until(lambda: bool(send_word(port, secured.context(secured.client))), TIMEOUT_S, "the CA is trusted again")
 
 
 @QUORATE_ONLY

@@ -7,6 +7,7 @@ import pytest
 from kazoo.client import KazooClient
 from tests.compat.zookeeper.make_old_data_dirs import TESTDATA
 from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.limits import TIMEOUT_S
 from tests.support.recordings import Recording
 from tests.support.zookeeper_trees import Tree, assert_equal_trees
 
@@ -25,7 +26,7 @@ def upgraded(kind: str, old: list[Path], folder: Path, settings: dict[str, str])
         # These sessions are the first transactions. Apache's members report the same zxid only after them.
         for member in ensemble.members:
             client = KazooClient(member.address, timeout=10)
-            client.start(30)
+            client.start(TIMEOUT_S)
             system.append(sorted(client.get_children("/zookeeper")))
             if "config" in system[-1]:
                 assert b"server.1=" in client.get("/zookeeper/config")[0]

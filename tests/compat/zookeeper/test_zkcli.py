@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import QUICK_JAVA, classpath, why_no_apache
 from tests.support.recordings import Recording
 
@@ -171,7 +172,7 @@ def run(member: Member, commands: list[str]) -> tuple[list[str], list[str]]:
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        timeout=120,
+        timeout=TIMEOUT_S,
         check=False,
     )
     lines = [unordered(line) for line in result.stdout.splitlines() if line and line != "WATCHER::"]

@@ -17,10 +17,10 @@ from typing import Self
 
 import pytest
 from tests.support import corruption
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, WaitTimeoutError, wait_until
 
 DAMAGED, LAGGING, ABSENT = REPLICAS = 1, 2, 3
-TIMEOUT = 120.0
 _ELECTION_WINDOW = 1.5
 """Seconds that two replicas get to form a quorum that they must not form. A slow machine cannot fail the test."""
 
@@ -119,7 +119,7 @@ class Service(ABC):
                 assert process.alive, f"replica {replica} ended:\n{process.output()[-2000:]}"
             return all(self.serves(replica) for replica in replicas)
 
-        wait_until(serving, TIMEOUT, f"replicas {replicas} serve")
+        wait_until(serving, TIMEOUT_S, f"replicas {replicas} serve")
 
     def write(self, replica: int, count: int) -> None:
         names = [f"item-{len(self.acknowledged) + number}" for number in range(count)]
@@ -137,7 +137,7 @@ class Service(ABC):
             assert not lost, f"replica {replica} lost {len(lost)} of {len(before)} acknowledged writes: {sorted(lost)}"
 
     def _wait_for(self, replica: int, names: set[str]) -> None:
-        wait_until(lambda: names <= self.names(replica), TIMEOUT, f"replica {replica} catches up")
+        wait_until(lambda: names <= self.names(replica), TIMEOUT_S, f"replica {replica} catches up")
 
     def kill_all(self) -> None:
         for replica in REPLICAS:
@@ -175,7 +175,7 @@ class Service(ABC):
         """Start the replica alone, and return whether it accepts its files."""
         self.launch(replica)
         process = self.process(replica)
-        wait_until(lambda: not process.alive or self.listens(replica), TIMEOUT, f"replica {replica} starts or ends")
+        wait_until(lambda: not process.alive or self.listens(replica), TIMEOUT_S, f"replica {replica} starts or ends")
         return process.alive
 
     def run(self, file: str, damage: Damage, outcome: Outcome, logged: str) -> None:

@@ -5,8 +5,9 @@ from abc import abstractmethod
 from pathlib import Path
 
 from tests.faults.corruption.damage import cut, cut_in, flip, flip_in, old_copy, remove, zero_sector
-from tests.faults.corruption.matrix import ABSENT, DAMAGED, LAGGING, REPLICAS, TIMEOUT, Matrix, Outcome, Service
+from tests.faults.corruption.matrix import ABSENT, DAMAGED, LAGGING, REPLICAS, Matrix, Outcome, Service
 from tests.support.corruption import swap_in
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 REFUSES, ABSTAINS, SERVES, UNDETECTED = Outcome
@@ -57,7 +58,7 @@ class PaxosService(Service):
         self.write(DAMAGED, 10)
         self.check(DAMAGED, ABSENT)
         self.process(ABSENT).kill()
-        wait_until(self._superblock_is_current, TIMEOUT, "the superblock has the end of the journal")
+        wait_until(self._superblock_is_current, TIMEOUT_S, "the superblock has the end of the journal")
         self.save()
 
     def _grow(self) -> None:

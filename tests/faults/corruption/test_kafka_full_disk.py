@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Producer
-from tests.integration.kafka.cluster_helpers import FAST_SETTINGS, TIMEOUT, client, configure, send_request, state
+from tests.integration.kafka.cluster_helpers import FAST_SETTINGS, client, configure, send_request, state
 from tests.integration.kafka.test_deletion_safety import RECORDS, create, read, write
 from tests.support.kafka import OURS, Cluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.node.kafka.reserve import FILE
@@ -34,10 +35,10 @@ def fill(cluster: Cluster, number: int) -> None:
 
     def has_stopped() -> bool:
         producer.produce("big", bytes(400_000))
-        producer.flush(TIMEOUT)
+        producer.flush(TIMEOUT_S)
         return not cluster.node(number).process.alive
 
-    wait_until(has_stopped, TIMEOUT, "the disk is full")
+    wait_until(has_stopped, TIMEOUT_S, "the disk is full")
     assert cluster.node(number).stop() == 1
 
 
@@ -50,10 +51,10 @@ def test_only_node_frees_its_disk_by_a_lower_retention(disk: Path, tmp_path: Pat
         create(cluster, "big", [1], {"segment.bytes": str(1 << 20)})
         fill(cluster, 1)
         node.start()
-        wait_until(lambda: "registered" in node.log().partition(FULL)[2], TIMEOUT, "the node runs")
+        wait_until(lambda: "registered" in node.log().partition(FULL)[2], TIMEOUT_S, "the node runs")
         node.kill()
         node.start("--override", f"log.retention.bytes={1 << 20}")
-        wait_until(lambda: "free space again" in node.log(), TIMEOUT, "retention frees space")
+        wait_until(lambda: "free space again" in node.log(), TIMEOUT_S, "retention frees space")
         cluster.serving()
         assert node.log().count(FULL) == 2
         assert (disk / FILE).exists()
@@ -71,11 +72,11 @@ def test_follower_stays_out_of_the_way_until_records_are_deleted(disk: Path, tmp
         producer = Producer(client(cluster))
         for _ in range(5):  # The follower has no room for these.
             producer.produce("big", bytes(400_000))
-        assert producer.flush(TIMEOUT) == 0
+        assert producer.flush(TIMEOUT_S) == 0
         node.start()
-        wait_until(lambda: "registered" in node.log().partition(FULL)[2], TIMEOUT, "the node runs")
+        wait_until(lambda: "registered" in node.log().partition(FULL)[2], TIMEOUT_S, "the node runs")
         write(cluster, "big")
         assert leader.known_brokers() == {1, 2}
         rows = [{"name": "big", "partitions": [{"partition_index": 0, "offset": -1}]}]
         send_request(leader, "DeleteRecords", 1, topics=rows, timeout_ms=1000)
-        wait_until(lambda: len(state(leader, "big")["isr_nodes"]) == 2, TIMEOUT, "the follower is in sync")
+        wait_until(lambda: len(state(leader, "big")["isr_nodes"]) == 2, TIMEOUT_S, "the follower is in sync")

@@ -8,11 +8,12 @@ from typing import Any
 
 import pytest
 from tests.faults.corruption.damage import remove
-from tests.faults.corruption.matrix import ABSENT, DAMAGED, LAGGING, REPLICAS, TIMEOUT, Outcome, parameters
+from tests.faults.corruption.matrix import ABSENT, DAMAGED, LAGGING, REPLICAS, Outcome, parameters
 from tests.faults.corruption.paxos import MATRIX, SHORT, PaxosService
 from tests.support.corruption import delete
 from tests.support.kafka import OURS, Cluster
 from tests.support.kafka_wire import Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, wait_until
 
 SEGMENT = 64 << 10
@@ -52,7 +53,7 @@ class Controllers(PaxosService):
 
     def _request(self, replica: int, api: str, version: int, **fields: Any) -> dict[str, Any]:
         node = self.cluster.node(replica)
-        with Wire(node.host, node.port, TIMEOUT) as wire:
+        with Wire(node.host, node.port, TIMEOUT_S) as wire:
             return wire.request(api, version, **fields)
 
     def _create(self, replica: int, name: str) -> bool:
@@ -62,7 +63,7 @@ class Controllers(PaxosService):
 
     def put(self, replica: int, names: list[str]) -> None:
         for name in names:
-            wait_until(lambda: self._create(replica, name), TIMEOUT, f"{name} is created")  # noqa: B023
+            wait_until(lambda: self._create(replica, name), TIMEOUT_S, f"{name} is created")  # noqa: B023
 
     def fill(self) -> None:
         client = {"entity_type": "client-id", "entity_name": "c" * (SEGMENT // 4)}

@@ -20,6 +20,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from tests.support import corruption
 from tests.support.kafka import OURS, Cluster, Node
 from tests.support.kafka_wire import Fields, Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import WaitTimeoutError, free_ports, wait_until
 
 from quorate.kafka import protocol
@@ -27,7 +28,6 @@ from quorate.kafka.log import file_names
 from quorate.kafka.log.manifest import unpack_manifest
 from quorate.kafka.protocol.batches import batches, check_crc, records
 
-TIMEOUT = 120
 SETTINGS = {
     "log.initial.task.delay.ms": "0",
     "log.retention.check.interval.ms": "200",
@@ -237,12 +237,12 @@ class Matrix:
             )
         ]
         admin = AdminClient(self.client())
-        for future in admin.create_topics(topics, request_timeout=TIMEOUT).values():
+        for future in admin.create_topics(topics, request_timeout=TIMEOUT_S).values():
             future.result()
         for topic in topics:
             self.cluster.wait_for_topic(topic.topic)
         producer = Producer({**self.client(), "transactional.id": "matrix", "transaction.timeout.ms": 600_000})
-        producer.init_transactions(TIMEOUT)
+        producer.init_transactions(TIMEOUT_S)
         for number in range(ROUNDS):
             if number == OLD_FROM:
                 self.damaged.pause()
@@ -254,10 +254,10 @@ class Matrix:
         checkpoint = self.data / file_names.HIGH_WATERMARKS
         count = len(TOPICS) * len(self.cells)
         wait_until(
-            lambda: checkpoint.read_text().count(f" {2 * ROUNDS}\n") >= count, TIMEOUT, "the checkpoint is saved"
+            lambda: checkpoint.read_text().count(f" {2 * ROUNDS}\n") >= count, TIMEOUT_S, "the checkpoint is saved"
         )
         if checkpointed:
-            wait_until(self.is_checkpointed, TIMEOUT, "the recovery points are at the ends of the logs")
+            wait_until(self.is_checkpointed, TIMEOUT_S, "the recovery points are at the ends of the logs")
         for node in (self.complete, self.damaged):
             node.stop() if clean else node.kill()
 
@@ -273,13 +273,13 @@ class Matrix:
         for topic in TOPICS:
             for partition in range(len(self.cells)):
                 producer.produce(topic, value, b"%d" % number, partition, timestamp=self.times[-1])
-        assert producer.flush(TIMEOUT) == 0
+        assert producer.flush(TIMEOUT_S) == 0
         if number % 3 == 1:
-            producer.abort_transaction(TIMEOUT)
+            producer.abort_transaction(TIMEOUT_S)
         else:
-            producer.commit_transaction(TIMEOUT)
+            producer.commit_transaction(TIMEOUT_S)
             self.expected.append(value)
-        wait_until(lambda: set(self.offsets(TOPICS, -1).values()) == {2 * number + 2}, TIMEOUT, "all have the marker")
+        wait_until(lambda: set(self.offsets(TOPICS, -1).values()) == {2 * number + 2}, TIMEOUT_S, "all have the marker")
 
     def damage(self) -> None:
         for topic in TOPICS:
@@ -302,7 +302,7 @@ class Matrix:
             send_request(self.damaged, "ElectLeaders", 2, election_type=1, topic_partitions=chosen, timeout_ms=30_000)
             return not offline
 
-        wait_until(all_serve, TIMEOUT, "the losses are accepted")
+        wait_until(all_serve, TIMEOUT_S, "the losses are accepted")
         return {cell for number, cell in enumerate(self.cells) if number in accepted}
 
     # ---- Client-side checks
@@ -345,7 +345,7 @@ class Matrix:
         try:
             consumer.assign([TopicPartition(*key, OFFSET_BEGINNING) for key in values])
             with contextlib.suppress(WaitTimeoutError):
-                wait_until(poll, TIMEOUT, "the partitions are read")
+                wait_until(poll, TIMEOUT_S, "the partitions are read")
         finally:
             consumer.close()
         assert not self.describe(waiting), "these have neither an end nor an error"
@@ -366,7 +366,7 @@ class Matrix:
         return all(len(row["isr_nodes"]) == 3 for topic in topics for row in topic["partitions"])
 
     def metric(self, name: str) -> float:
-        with urlopen(f"http://127.0.0.1:{self._metrics}/metrics", timeout=TIMEOUT) as response:
+        with urlopen(f"http://127.0.0.1:{self._metrics}/metrics", timeout=TIMEOUT_S) as response:
             (value,) = re.findall(rf"^{name} (\S+)$", response.read().decode(), re.MULTILINE)
         return float(value)
 
@@ -399,12 +399,12 @@ class Matrix:
             return not problems
 
         with contextlib.suppress(WaitTimeoutError):
-            wait_until(repaired, TIMEOUT, "all replicas are repaired")
+            wait_until(repaired, TIMEOUT_S, "all replicas are repaired")
         assert not problems
 
 
 def send_request(node: Node, api: str, version: int, **fields: object) -> Fields:
-    with Wire(node.host, node.port, TIMEOUT) as wire:
+    with Wire(node.host, node.port, TIMEOUT_S) as wire:
         return wire.request(api, version, **fields)
 
 
@@ -458,12 +458,16 @@ def test_damage_to_one_replica_loses_nothing(matrix: Matrix, end: str) -> None:
     matrix.check_replicated()
     for number in (0, 8, 9, 12, 17):
         wanted = {2 * number}
-        wait_until(lambda: set(matrix.offsets([REPLICATED], matrix.times[number]).values()) == wanted, TIMEOUT, "times")  # noqa: B023
+        wait_until(
+            lambda: set(matrix.offsets([REPLICATED], matrix.times[number]).values()) == wanted,  # noqa: B023
+            TIMEOUT_S,
+            "times",
+        )
 
     matrix.damaged.stop()
     matrix.configure("quorate.log.scrub.bytes.per.second=100000000")
     matrix.start(matrix.damaged)
-    wait_until(lambda: matrix.metric("quorate_kafka_scrubber_passes_total") > 0, TIMEOUT, "the scrubber has read all")
+    wait_until(lambda: matrix.metric("quorate_kafka_scrubber_passes_total") > 0, TIMEOUT_S, "the scrubber has read all")
     matrix.wait_repaired()
     assert 0 < matrix.metric("quorate_kafka_damaged_replicas") < len(matrix.cells), "only those without another replica"
 

@@ -8,10 +8,11 @@ from pathlib import Path
 import pytest
 from tests.faults.corruption import paxos
 from tests.faults.corruption.damage import remove
-from tests.faults.corruption.matrix import ABSENT, DAMAGED, LAGGING, REPLICAS, TIMEOUT, Outcome, parameters
+from tests.faults.corruption.matrix import ABSENT, DAMAGED, LAGGING, REPLICAS, Outcome, parameters
 from tests.faults.corruption.paxos import SHORT, PaxosService
 from tests.support.corruption import swap_in
 from tests.support.kv_cluster import KvCluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess
 
 from quorate.kv.client.sync import Client
@@ -55,7 +56,7 @@ class Store(PaxosService):
         return status is not None and not status["health"]["problem"] and self.process(status["leader"]).alive
 
     def _client(self, replica: int) -> Client:
-        return Client([self.cluster.client_address(replica)], timeout=TIMEOUT)
+        return Client([self.cluster.client_address(replica)], timeout=TIMEOUT_S)
 
     def put(self, replica: int, names: list[str]) -> None:
         with self._client(replica) as client:
@@ -69,7 +70,7 @@ class Store(PaxosService):
     def names(self, replica: int) -> set[str]:
         with self._client(replica) as client:
             # The connected member serves a stale read from its own state.
-            items = client.list("item-", staleness=TIMEOUT)
+            items = client.list("item-", staleness=TIMEOUT_S)
         return {item.key for item in items if item.value == VALUE}
 
 
@@ -93,7 +94,7 @@ def test_damaged_member_can_rejoin(store: Store) -> None:
     store.run("journal", remove, Outcome.REFUSES, SHORT)
     store.restore(LAGGING, ABSENT)
     rejoin = [sys.executable, "-m", "quorate", "rejoin", "kv", str(store.root / f"{DAMAGED}.toml")]
-    subprocess.run(rejoin, check=True, timeout=TIMEOUT)
+    subprocess.run(rejoin, check=True, timeout=TIMEOUT_S)
     try:
         store.start(*REPLICAS)
         store.check(*REPLICAS)
@@ -110,7 +111,7 @@ def test_damaged_member_can_be_replaced(store: Store) -> None:
         store.launch(NEW)
         replace = ["member", "replace", str(DAMAGED), str(NEW), *store.cluster.options(NEW)]
         command = [sys.executable, "-m", "quorate", *replace, "--file", str(store.root / f"{ABSENT}.toml")]
-        subprocess.run(command, check=True, timeout=TIMEOUT)
+        subprocess.run(command, check=True, timeout=TIMEOUT_S)
         store.process(ABSENT).kill()
         store.wait_serving(LAGGING, NEW)
         store.check(NEW, LAGGING)

@@ -8,19 +8,10 @@ from pathlib import Path
 import pytest
 from kazoo.client import KazooClient
 from tests.faults.corruption.damage import cut, cut_in, flip, flip_in, old_copy, remove, zero_sector
-from tests.faults.corruption.matrix import (
-    ABSENT,
-    DAMAGED,
-    LAGGING,
-    REPLICAS,
-    TIMEOUT,
-    Matrix,
-    Outcome,
-    Service,
-    parameters,
-)
+from tests.faults.corruption.matrix import ABSENT, DAMAGED, LAGGING, REPLICAS, Matrix, Outcome, Service, parameters
 from tests.support.corruption import delete, flip_bit, swap_in
 from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, four_letter_word, wait_until
 
 REFUSES, ABSTAINS, SERVES, UNDETECTED = Outcome
@@ -49,7 +40,7 @@ class ZooKeeper(Service):
     @contextmanager
     def _client(self, replica: int) -> Iterator[KazooClient]:
         client = KazooClient(self.ensemble.member(replica).address, timeout=30)
-        client.start(TIMEOUT)
+        client.start(TIMEOUT_S)
         try:
             yield client
         finally:
@@ -68,12 +59,12 @@ class ZooKeeper(Service):
     def prepare(self) -> None:
         """Leave ``DAMAGED`` with a snapshot from its leader, and logs of three epochs after that snapshot."""
         self._begin_epoch()
-        wait_until(self.file(MEMBERS).exists, TIMEOUT, "the member list is recorded")
+        wait_until(self.file(MEMBERS).exists, TIMEOUT_S, "the member list is recorded")
         self.process(DAMAGED).stop()
         with self._client(ABSENT) as client:
             # Write more than commitLogCount, so that the leader sends a snapshot.
             for result in [client.set_async("/item-0", VALUE) for _ in range(520)]:
-                result.get(TIMEOUT)
+                result.get(TIMEOUT_S)
         self.start(DAMAGED)
         self.write(DAMAGED, 10)
         self._end_epoch()
@@ -93,10 +84,10 @@ class ZooKeeper(Service):
         self.start(LAGGING, ABSENT)
         self.start(DAMAGED)
         self.write(DAMAGED, 10)
-        self.ensemble.wait_converged(TIMEOUT)
+        self.ensemble.wait_converged(TIMEOUT_S)
 
     def _end_epoch(self) -> None:
-        self.ensemble.wait_converged(TIMEOUT)
+        self.ensemble.wait_converged(TIMEOUT_S)
         for replica in REPLICAS:
             self.process(replica).stop()
 
@@ -293,7 +284,9 @@ def test_wiped_observer_follows_leader_of_earlier_epoch(tmp_path: Path) -> None:
         observer.stop()
         (observer.folder / ACCEPTED).write_text("99")
         observer.start()
-        wait_until(lambda: "than the accepted epoch 99" in observer.process.output(), TIMEOUT, "it refuses the leader")
+        wait_until(
+            lambda: "than the accepted epoch 99" in observer.process.output(), TIMEOUT_S, "it refuses the leader"
+        )
         observer.stop()
         observer.wipe()
         observer.start()

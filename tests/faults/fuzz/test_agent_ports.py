@@ -13,7 +13,8 @@ import pytest
 from tests.faults.fuzz.frames import mutated
 from tests.faults.fuzz.json_bodies import READS, mutate_json
 from tests.faults.fuzz.ports import corrupt, http_requests
-from tests.support.consul_agents import QUORATE, TIMEOUT_S, Agent, Agents
+from tests.support.consul_agents import QUORATE, Agent, Agents
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.consul.catalog.definitions import SOURCE

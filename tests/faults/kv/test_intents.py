@@ -13,6 +13,7 @@ from unittest.mock import patch
 import pytest
 from tests.support.intents import Steps, no_wait_for_locks
 from tests.support.kv_cluster import KEY, KvCluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.cli.main import main
@@ -86,7 +87,7 @@ def test_writer_waits_for_finish(kv: Client, cluster: KvCluster) -> None:
         writer = threading.Thread(target=lambda: done.append(other.put("a", b"mine")))
         with patch.object(LockWait, "next_pause", autospec=True, side_effect=LockWait.next_pause) as pauses:
             writer.start()
-            wait_until(lambda: pauses.call_count > 1, 60.0, "the writer has tried again")
+            wait_until(lambda: pauses.call_count > 1, TIMEOUT_S, "the writer has tried again")
         assert not done
         steps.finish()
         writer.join()
@@ -148,7 +149,7 @@ class RawClient:
 
     def __init__(self, address: str) -> None:
         host, port = address.split(":")
-        self._socket = socket.create_connection((host, int(port)), timeout=60)
+        self._socket = socket.create_connection((host, int(port)), timeout=TIMEOUT_S)
         self.hello = self.send(wire.HELLO, wire.MAGIC + bytes((wire.VERSION,)))
 
     def send(self, op: int, body: bytes) -> tuple[int, bytes]:
@@ -252,5 +253,5 @@ def test_metrics_count_intents(kv: Client, cluster: KvCluster) -> None:
 
 def _metrics(cluster: KvCluster) -> str:
     leader = cluster.steady()
-    with urllib.request.urlopen(f"http://{cluster.http(leader)}/metrics", timeout=60) as response:
+    with urllib.request.urlopen(f"http://{cluster.http(leader)}/metrics", timeout=TIMEOUT_S) as response:
         return str(response.read().decode())

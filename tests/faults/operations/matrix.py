@@ -13,8 +13,9 @@ from pathlib import Path
 from typing import Self
 
 import pytest
-from tests.faults.corruption.matrix import REPLICAS, TIMEOUT, Service
+from tests.faults.corruption.matrix import REPLICAS, Service
 from tests.support import corruption
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 CONFLICT = r"two histories.*quorate rejoin"
@@ -43,7 +44,7 @@ class OperatedService(Service):
         """Give up the history of stopped replicas, as the runbook describes."""
         for replica in replicas:
             command = [sys.executable, "-m", "quorate", "rejoin", *self.rejoin_arguments(replica)]
-            subprocess.run(command, check=True, timeout=TIMEOUT)
+            subprocess.run(command, check=True, timeout=TIMEOUT_S)
 
     def empty(self, *replicas: int) -> None:
         """Leave the replicas with a mount point that has no volume."""
@@ -104,7 +105,7 @@ class OperatedService(Service):
         def stopped() -> list[int]:
             return [replica for replica in REPLICAS if not self.process(replica).alive]
 
-        wait_until(lambda: bool(stopped()) or all(map(self.serves, REPLICAS)), TIMEOUT, "all serve, or one refuses")
+        wait_until(lambda: bool(stopped()) or all(map(self.serves, REPLICAS)), TIMEOUT_S, "all serve, or one refuses")
         for replica in (found := stopped()):
             assert self.logged(replica, self.conflict), self.process(replica).output()
         return found
@@ -145,7 +146,7 @@ def empty_on_one_while_one_is_down(service: OperatedService) -> None:
     service.mount(OLD, 2)
     service.launch(1)
     service.launch(2)
-    wait_until(lambda: service.logged(2, service.waiting), TIMEOUT, "the replica says what it waits for")
+    wait_until(lambda: service.logged(2, service.waiting), TIMEOUT_S, "the replica says what it waits for")
     assert not service.serves(2)
     service.recover()
 
@@ -165,7 +166,7 @@ def empty_on_two_while_one_is_down(service: OperatedService) -> None:
         service.start(1, 2)
         service.write(1, 20)
     service.launch(3)
-    wait_until(lambda: not service.process(1).alive and not service.process(2).alive, TIMEOUT, "both refuse")
+    wait_until(lambda: not service.process(1).alive and not service.process(2).alive, TIMEOUT_S, "both refuse")
     assert service.logged(1, service.conflict)
     service.mount(CURRENT, 1, 2)
     service.recover()

@@ -14,9 +14,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.faults.corruption.matrix import REPLICAS, TIMEOUT
+from tests.faults.corruption.matrix import REPLICAS
 from tests.faults.operations.matrix import CURRENT, FOREIGN, ROWS, OperatedService, rows
 from tests.support.consul_agents import QUORATE, Agent
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 IN_CI = ("empty on two while one runs",)
@@ -54,7 +55,7 @@ class Servers(OperatedService):
 
     def put(self, replica: int, names: list[str]) -> None:
         for name in names:
-            wait_until(lambda: self._call(replica, "PUT", f"/v1/kv/{name}", b""), TIMEOUT, "a write")  # noqa: B023
+            wait_until(lambda: self._call(replica, "PUT", f"/v1/kv/{name}", b""), TIMEOUT_S, "a write")  # noqa: B023
 
     def names(self, replica: int) -> set[str]:
         return set(self._call(replica, "GET", "/v1/kv/item-?keys&stale") or ())
@@ -66,7 +67,7 @@ class Servers(OperatedService):
         raise NotImplementedError
 
     def wait_logged(self, replica: int, pattern: str) -> None:
-        wait_until(lambda: self.logged(replica, pattern), TIMEOUT, f"server {replica} logs {pattern!r}")
+        wait_until(lambda: self.logged(replica, pattern), TIMEOUT_S, f"server {replica} logs {pattern!r}")
 
     def recover_alone(self, replica: int) -> None:
         """Restart a server with a ``peers.json`` that lists only itself."""
@@ -89,7 +90,7 @@ def empty_on_two_while_one_runs(servers: Servers) -> None:
         servers.launch(replica)
     for replica in (1, 2):
         servers.wait_logged(replica, "joining an existing cluster")
-    wait_until(lambda: servers.listens(3), TIMEOUT, "the server listens")
+    wait_until(lambda: servers.listens(3), TIMEOUT_S, "the server listens")
     assert not any(map(servers.serves, REPLICAS))
     servers.recover_alone(3)
     servers.recover()
@@ -172,7 +173,7 @@ def test_server_from_before_a_recovery_stops(servers: Servers) -> None:
         servers.empty(2)
         servers.recover_alone(3)
         servers.launch(1)
-        wait_until(lambda: not servers.process(1).alive, TIMEOUT, "the old server stops")
+        wait_until(lambda: not servers.process(1).alive, TIMEOUT_S, "the old server stops")
         assert servers.logged(1, "has recovered the cluster without this server")
         servers.give_up(1)
         servers.recover()
@@ -211,7 +212,7 @@ def test_server_with_a_full_disk_stops_and_returns(servers: Servers) -> None:
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=20m", "tmpfs", servers.folder(3)], check=True)
     try:
         servers.start(*REPLICAS)
-        wait_until(has_stopped, TIMEOUT, "the disk is full")
+        wait_until(has_stopped, TIMEOUT_S, "the disk is full")
         assert servers.logged(3, "(?i)no space left")
         servers.check(1, 2)
         subprocess.run(["mount", "-o", "remount,size=128m", servers.folder(3)], check=True)

@@ -16,6 +16,7 @@ from tests.faults.chaos.transactions.transfer_worker import AMOUNT, move
 from tests.faults.transactions.test_txn_cli import TxnCli
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.support.bank_fixtures import bank, servers
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT
 
 from quorate.common.time_units import MILLISECOND
@@ -60,7 +61,7 @@ class Application(TxnCli):
 
     def refuses(self, gtid: str, why: str = enrollments.UNKNOWN_ENROLLMENT) -> None:
         """Check that every command reports the transaction, and that none ends it."""
-        until(lambda: {"gtid": gtid, "why": why} in self.json("sweep")[1]["orphaned"], "it is reported", 120.0, 0.2)
+        until(lambda: {"gtid": gtid, "why": why} in self.json("sweep")[1]["orphaned"], "it is reported", TIMEOUT_S, 0.2)
         status, out, _ = self.run("sweep")
         assert (status, why in out) == (1, True)
         assert why in self.run("describe", gtid)[1]
@@ -69,7 +70,7 @@ class Application(TxnCli):
         assert gtid in self._known()
 
     def recovers(self, gtid: str) -> None:
-        until(lambda: self.run("sweep")[1] and gtid not in self._known(), "recovery ends it", 120.0, 0.2)
+        until(lambda: self.run("sweep")[1] and gtid not in self._known(), "recovery ends it", TIMEOUT_S, 0.2)
 
     def force_commit(self, gtid: str) -> None:
         status, out, err = self.run("resolve", gtid, "--commit", "--force", "--reason", "the other part is there")
@@ -78,7 +79,7 @@ class Application(TxnCli):
     def python(self, program: str) -> str:
         """Run a program that has the configuration file as its argument, and return its output."""
         command = [sys.executable, "-c", program, str(self.file)]
-        done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120)
+        done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_S)
         assert done.stderr.count("Traceback") == 0, done.stderr
         return done.stdout
 
@@ -197,7 +198,7 @@ def test_recovery_with_a_wrong_clock(shop: Application, skew: float) -> None:
         from quorate.cli.main import main
         main(["txn", "sweep", "--config", sys.argv[1]])
     """
-    until(lambda: shop.python(program) and not shop._known(), "recovery ends both", 120.0)
+    until(lambda: shop.python(program) and not shop._known(), "recovery ends both", TIMEOUT_S)
     shop.bank.check(moved=AMOUNT)
 
 

@@ -9,11 +9,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.faults.corruption.matrix import REPLICAS, TIMEOUT
+from tests.faults.corruption.matrix import REPLICAS
 from tests.faults.operations.matrix import CONFLICT, OperatedService, rows
 from tests.integration.kafka.raw_requests import Topic, send_request
 from tests.support import corruption
 from tests.support.kafka import OURS, Cluster, Node
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, wait_until
 
 from quorate.kafka.protocol import ErrorCode
@@ -33,7 +34,7 @@ def create(node: Node, name: str, replicas: list[int]) -> None:
         (row,) = send_request(node, "CreateTopics", 5, topics=[topic], timeout_ms=30_000)["topics"]
         return ErrorCode(row["error_code"]) in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS)
 
-    wait_until(exists, TIMEOUT, f"{name} is created")
+    wait_until(exists, TIMEOUT_S, f"{name} is created")
 
 
 def topics(node: Node) -> set[str]:
@@ -57,7 +58,7 @@ def put(cluster: Cluster, node: Node, name: str) -> None:
 
     create(node, RECORDS, sorted(node.known_brokers()))
     create(node, name, [node.number])
-    wait_until(acknowledged, TIMEOUT, f"{name} is acknowledged")
+    wait_until(acknowledged, TIMEOUT_S, f"{name} is acknowledged")
 
 
 def items(cluster: Cluster, node: Node) -> set[str]:
@@ -71,7 +72,7 @@ def items(cluster: Cluster, node: Node) -> set[str]:
         found[:] = topic.record_keys()
         return len(found) >= int(end)
 
-    wait_until(read, TIMEOUT, "the leader serves the records")
+    wait_until(read, TIMEOUT_S, "the leader serves the records")
     return topics(node) & {key.decode() for key in found if key}
 
 
@@ -115,7 +116,7 @@ class Nodes(OperatedService):
         if replicas == REPLICAS:
             # The third broker leaves the ISR. Otherwise only it could lead on the old copies of the other two.
             self.cluster.node(3).stop()
-            wait_until(lambda: 3 not in self._isr(1), TIMEOUT, "the third broker has left the ISR")
+            wait_until(lambda: 3 not in self._isr(1), TIMEOUT_S, "the third broker has left the ISR")
         super().stop(*replicas)
 
     def save(self) -> None:
@@ -125,7 +126,7 @@ class Nodes(OperatedService):
 
     def check(self, *replicas: int) -> None:
         super().check(*replicas)
-        wait_until(lambda: self._isr(replicas[0]) >= set(replicas), TIMEOUT, "all are in sync")
+        wait_until(lambda: self._isr(replicas[0]) >= set(replicas), TIMEOUT_S, "all are in sync")
 
     def _isr(self, replica: int) -> set[int]:
         return set(Topic(self.cluster.node(replica), RECORDS).partitions()[0]["isr_nodes"])
@@ -183,7 +184,7 @@ def test_brokers_refuse_a_dedicated_controller_with_the_wrong_volume(
         controller.start()
         for node in cluster.nodes if brokers == "stopped" else ():
             node.start()
-        wait_until(lambda: not any(node.process.alive for node in cluster.nodes), TIMEOUT, "all brokers refuse")
+        wait_until(lambda: not any(node.process.alive for node in cluster.nodes), TIMEOUT_S, "all brokers refuse")
         for node in cluster.nodes:
             assert len(re.findall(CONFLICT, node.log())) == 1, node.log()
             assert not [*node.folder.glob("data/*-stray")]
@@ -193,15 +194,15 @@ def test_brokers_refuse_a_dedicated_controller_with_the_wrong_volume(
             corruption.swap_in(tmp_path / "current", controller.folder)
         for node in cluster.nodes if remedy == "rejoin" else ():
             command = [sys.executable, "-m", "quorate", "rejoin", "kafka-broker", str(node.config)]
-            subprocess.run(command, check=True, timeout=TIMEOUT)
+            subprocess.run(command, check=True, timeout=TIMEOUT_S)
         cluster.start()
         cluster.serving()
         if remedy == "rejoin":
             # The older metadata lacks this topic, but the records of the other one are all there.
-            wait_until(lambda: any(first.folder.glob("data/after-0.*-stray")), TIMEOUT, "the topic is set aside")
+            wait_until(lambda: any(first.folder.glob("data/after-0.*-stray")), TIMEOUT_S, "the topic is set aside")
             create(first, "after", [1])
         put(cluster, first, "last")
-        wait_until(lambda: items(cluster, first) == {"before", "after", "last"}, TIMEOUT, "all items are served")
+        wait_until(lambda: items(cluster, first) == {"before", "after", "last"}, TIMEOUT_S, "all items are served")
 
 
 def test_voters_grow_by_an_edit_and_shrink_by_force(tmp_path: Path) -> None:
@@ -230,11 +231,11 @@ def test_voters_grow_by_an_edit_and_shrink_by_force(tmp_path: Path) -> None:
         cluster.serving()
         restart(three)
         cluster.serving()
-        wait_until(lambda: voters() == [1, 2, 3], TIMEOUT, "three voters")
+        wait_until(lambda: voters() == [1, 2, 3], TIMEOUT_S, "three voters")
         put(cluster, first, "grown")
         cluster.wait_for_topic("grown")
         first.stop()
-        refused = subprocess.run(force, capture_output=True, text=True, check=False, timeout=TIMEOUT)
+        refused = subprocess.run(force, capture_output=True, text=True, check=False, timeout=TIMEOUT_S)
         assert "controller 2 runs at" in refused.stderr
 
         first.start()
@@ -242,9 +243,9 @@ def test_voters_grow_by_an_edit_and_shrink_by_force(tmp_path: Path) -> None:
         for node in others:
             node.kill()
         restart(alone)
-        wait_until(lambda: f"`quorate member force {first.config}`" in first.log(), TIMEOUT, "the remedy is logged")
+        wait_until(lambda: f"`quorate member force {first.config}`" in first.log(), TIMEOUT_S, "the remedy is logged")
         first.stop()
-        subprocess.run(force, check=True, timeout=TIMEOUT)
+        subprocess.run(force, check=True, timeout=TIMEOUT_S)
         first.start()
         cluster.serving()
         assert (voters(), items(cluster, first)) == ([1], {"before", "grown"})

@@ -12,10 +12,11 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
-from tests.faults.corruption.matrix import REPLICAS, TIMEOUT
+from tests.faults.corruption.matrix import REPLICAS
 from tests.faults.corruption.test_kv import VALUE, Store
 from tests.faults.operations.matrix import CURRENT, OLD, ROWS, OperatedService, rows
 from tests.support.kv_cluster import KvCluster, format_store
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 IN_CI = ("empty on one", "empty on two while one runs", "from another cluster")
@@ -40,7 +41,7 @@ class OperatedStore(OperatedService, Store):
     def follow(self, replica: int, command: str) -> None:
         """Run the last command in the member's log that matches the pattern ``command``."""
         *_, found = re.findall(f"`(quorate {command})`", self.process(replica).output())
-        subprocess.run([sys.executable, "-m", *shlex.split(found)], check=True, timeout=TIMEOUT)
+        subprocess.run([sys.executable, "-m", *shlex.split(found)], check=True, timeout=TIMEOUT_S)
 
     def replace_disks(self, *replicas: int) -> None:
         for replica in replicas:
@@ -50,7 +51,7 @@ class OperatedStore(OperatedService, Store):
             self.follow(replica, "format [^`]* --join")
 
     def health(self, replica: int) -> int:
-        with closing(HTTPConnection(self.cluster.http(replica), timeout=TIMEOUT)) as connection:
+        with closing(HTTPConnection(self.cluster.http(replica), timeout=TIMEOUT_S)) as connection:
             connection.request("GET", "/health")
             return connection.getresponse().status
 
@@ -58,7 +59,7 @@ class OperatedStore(OperatedService, Store):
 def empty_on_one(store: OperatedStore) -> None:
     store.replace_disks(1)
     store.recover()
-    wait_until(lambda: store.health(1) == 200, TIMEOUT, "the member is healthy")
+    wait_until(lambda: store.health(1) == 200, TIMEOUT_S, "the member is healthy")
     store.stop(1)
     store.mount(CURRENT, 1)
     store.recover()
@@ -69,7 +70,7 @@ def empty_on_one_while_one_is_down(store: OperatedStore) -> None:
     store.mount(OLD, 2)
     assert store.starts(1)
     assert store.starts(2)
-    wait_until(lambda: store.logged(2, store.waiting), TIMEOUT, "the member says what it waits for")
+    wait_until(lambda: store.logged(2, store.waiting), TIMEOUT_S, "the member says what it waits for")
     assert not store.serves(2)
     store.recover()
 
@@ -77,15 +78,15 @@ def empty_on_one_while_one_is_down(store: OperatedStore) -> None:
 def empty_on_two_while_one_runs(store: OperatedStore) -> None:
     store.replace_disks(1, 2)
     assert all(map(store.starts, REPLICAS))
-    wait_until(lambda: store.logged(3, "quorate restore"), TIMEOUT, "the survivor names the remedy")
+    wait_until(lambda: store.logged(3, "quorate restore"), TIMEOUT_S, "the survivor names the remedy")
     assert [*map(store.health, REPLICAS)] == [503] * 3
     status = [sys.executable, "-m", "quorate", "status", store.cluster.client_address(3)]
-    table = subprocess.run(status, capture_output=True, text=True, timeout=TIMEOUT).stdout
+    table = subprocess.run(status, capture_output=True, text=True, timeout=TIMEOUT_S).stdout
     assert re.search(r"not serving +[1-9]", table), "the runbook chooses the survivor by this number"
     store.kill_all()
     for replica in (1, 2):
         arguments = ["restore", "kv", f"{store.root}/{replica}.toml", f"{store.folder(3)}/data"]
-        subprocess.run([sys.executable, "-m", "quorate", *arguments], check=True, timeout=TIMEOUT)
+        subprocess.run([sys.executable, "-m", "quorate", *arguments], check=True, timeout=TIMEOUT_S)
     store.follow(3, "restore [^`]*")
     assert list(store.folder(3).glob("data/set-aside-1/journal/*"))
     store.recover()
@@ -117,12 +118,12 @@ def test_copy_on_other_ports_refuses_until_it_was_moved(store: OperatedStore, tm
             )
         try:
             store.start(*REPLICAS)
-            refusal = subprocess.run(copy.command(1), capture_output=True, text=True, timeout=TIMEOUT)
+            refusal = subprocess.run(copy.command(1), capture_output=True, text=True, timeout=TIMEOUT_S)
             assert refusal.returncode == 2
             assert f"`quorate member move {tmp_path}/1.toml`" in refusal.stderr
             for replica in REPLICAS:
                 move = [sys.executable, "-m", "quorate", "member", "move", copy.command(replica)[-1]]
-                subprocess.run(move, check=True, timeout=TIMEOUT)
+                subprocess.run(move, check=True, timeout=TIMEOUT_S)
                 copy.start(replica)
             with copy.client() as client:
                 assert {item.key for item in client.list("item-")} == store.acknowledged
@@ -139,7 +140,7 @@ def test_member_from_before_a_restore_is_left_out(store: OperatedStore) -> None:
     store.empty(2, 3)
     for replica in (2, 3):
         arguments = ["restore", "kv", f"{store.root}/{replica}.toml", f"{store.copy_of(CURRENT, 3)}/data"]
-        subprocess.run([sys.executable, "-m", "quorate", *arguments], check=True, timeout=TIMEOUT)
+        subprocess.run([sys.executable, "-m", "quorate", *arguments], check=True, timeout=TIMEOUT_S)
     try:
         assert store.refusing() == [1]
         store.recover(1)
@@ -151,11 +152,13 @@ def test_member_from_before_a_restore_is_left_out(store: OperatedStore) -> None:
 def test_history_that_was_given_up_can_be_restored(store: OperatedStore) -> None:
     store.restore(*REPLICAS)
     quorate = [sys.executable, "-m", "quorate"]
-    subprocess.run([*quorate, "rejoin", *store.rejoin_arguments(1)], check=True, timeout=TIMEOUT)
+    subprocess.run([*quorate, "rejoin", *store.rejoin_arguments(1)], check=True, timeout=TIMEOUT_S)
     backup = (store.folder(1) / "data/set-aside-1").rename(store.root / "given-up")
     store.empty(*REPLICAS)
     for replica in REPLICAS:
-        subprocess.run([*quorate, "restore", "kv", store.root / f"{replica}.toml", backup], check=True, timeout=TIMEOUT)
+        subprocess.run(
+            [*quorate, "restore", "kv", store.root / f"{replica}.toml", backup], check=True, timeout=TIMEOUT_S
+        )
     try:
         store.recover()
     finally:
@@ -194,7 +197,7 @@ def test_member_with_a_full_disk_stops_and_returns(store: OperatedStore) -> None
             store.fill()
             return not store.process(3).alive
 
-        wait_until(has_stopped, TIMEOUT, "the disk is full")
+        wait_until(has_stopped, TIMEOUT_S, "the disk is full")
         assert store.logged(3, "(?i)no space left")
         store.check(1, 2)
         subprocess.run(["mount", "-o", "remount,size=32m", store.folder(3)], check=True)

@@ -7,12 +7,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.faults.corruption.matrix import REPLICAS, TIMEOUT
+from tests.faults.corruption.matrix import REPLICAS
 from tests.faults.corruption.test_zookeeper import ZooKeeper
 from tests.faults.operations.matrix import OLD, ROWS, OperatedService, rows
 from tests.integration.cli.test_backup import connected, quorate
 from tests.support import corruption
 from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, wait_until
 
 from quorate.cli.main import main
@@ -113,7 +114,7 @@ def test_files_before_the_newest_snapshot_are_deleted(zookeeper: OperatedZooKeep
     def numbered(prefix: str) -> list[tuple[int, Path]]:
         return sorted((int(path.suffix[1:], 16), path) for path in folder.glob(f"{prefix}.*"))
 
-    wait_until(lambda: numbered("snapshot")[-1][0] >> 32 > 1, TIMEOUT, "the leader takes a snapshot")
+    wait_until(lambda: numbered("snapshot")[-1][0] >> 32 > 1, TIMEOUT_S, "the leader takes a snapshot")
     *snapshots, (newest, _) = numbered("snapshot")
     for _, path in (*snapshots, *[log for log in numbered("log") if log[0] <= newest][:-1]):
         path.unlink()

@@ -19,6 +19,7 @@ import pymysql
 import pytest
 from tests.support.bank import Bank, until
 from tests.support.databases import MariaDB, MySQL, PgBouncer, why_no_mysql, why_no_pgbouncer
+from tests.support.limits import TIMEOUT_S
 from tests.support.replication import (
     ASYNCHRONOUS,
     LOSSY,
@@ -273,7 +274,7 @@ def test_cancelled_waits_do_not_count_as_replicated(ledgers: Ledgers, decisions:
             return len(cancelled) >= 4 * len(commits) or all(one.done() for one in commits)
 
         try:
-            until(has_cancelled_enough, "the coordinators wait again and again", 120.0, 0.05)
+            until(has_cancelled_enough, "the coordinators wait again and again", TIMEOUT_S, 0.05)
         finally:
             database.fail_over()
         assert [type(one.exception()) for one in commits] == [AbortedError] * len(commits)
@@ -293,14 +294,14 @@ def test_flush_status_does_not_hide_a_cancelled_wait(ledgers: Ledgers, decisions
         # This raises the count that is reset below.
         for beat in (-1, -2):
             inserting = threads.submit(database.query, f"insert into beats values ({beat})")
-            until(database.cancel_waits, "the insert waits for the replica", 120.0)
+            until(database.cancel_waits, "the insert waits for the replica", TIMEOUT_S)
             inserting.exception()
         voting = threads.submit(tx.prepare)
         try:
-            until(lambda: database.query(waiting), "the vote waits for the replica", 120.0)
+            until(lambda: database.query(waiting), "the vote waits for the replica", TIMEOUT_S)
             database.query("flush local status")
             cancelled = {(session,) for session in database.cancel_waits()}
-            until(lambda: voting.done() or set(database.query(waiting)) - cancelled, "the vote has ended", 120.0)
+            until(lambda: voting.done() or set(database.query(waiting)) - cancelled, "the vote has ended", TIMEOUT_S)
         finally:
             database.fail_over()
         assert type(voting.exception()) is AbortedError
@@ -351,7 +352,7 @@ def test_new_primary_does_not_confirm_a_decision_that_it_lacks(ledgers: Ledgers,
 
     def fail_over(when: str, point: str) -> None:
         if (when, point) == ("before", "failing: read, durably") and database.server is primary:
-            assert cancelled.wait(120.0)  # The primary must first answer the query that cancelled the wait.
+            assert cancelled.wait(TIMEOUT_S)  # The primary must first answer the query that cancelled the wait.
             database.fail_over()
 
     database.query("create schema quorate authorization app")
@@ -364,7 +365,7 @@ def test_new_primary_does_not_confirm_a_decision_that_it_lacks(ledgers: Ledgers,
             tx = prepared(coordinator)
             database.cut()
             committing = threads.submit(tx.commit)
-            until(database.cancel_waits, "the commit waits for the standby", 120.0)
+            until(database.cancel_waits, "the commit waits for the standby", TIMEOUT_S)
             cancelled.set()
             error = committing.exception()
     assert database.server is not primary
@@ -449,7 +450,7 @@ def test_transfers_under_load(ledgers: Ledgers, decisions: Path, caplog: pytest.
 
     def progress() -> None:
         goal = len(acknowledged) + 30
-        until(lambda: len(acknowledged) >= goal, "transfers commit", 120.0)
+        until(lambda: len(acknowledged) >= goal, "transfers commit", TIMEOUT_S)
 
     def is_finished() -> bool:
         report = coordinator.sweep()
@@ -471,7 +472,7 @@ def test_transfers_under_load(ledgers: Ledgers, decisions: Path, caplog: pytest.
             stop.set()
             for worker in workers:
                 worker.join()
-        until(is_finished, "recovery has finished", 120.0, 0.3)
+        until(is_finished, "recovery has finished", TIMEOUT_S, 0.3)
         reported = {gtid for gtid, _, _ in coordinator.sweep().unresolved}
         records = coordinator.executor.run(all_records(coordinator.engine.log))
     failing, stable = ledgers.entries()

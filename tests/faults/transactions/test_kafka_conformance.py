@@ -13,8 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.support.kafka import APACHE, OURS, TIMEOUT_S
+from tests.support.kafka import APACHE, OURS
 from tests.support.kafka_observer import Observer, SharedCluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports
 
 from lab.checkers.conformance import RULES, Harness, Rule, hold

@@ -34,6 +34,7 @@ from tests.support.databases import (
     why_not_installed,
 )
 from tests.support.dropping_proxy import DroppingProxy
+from tests.support.limits import TIMEOUT_S
 
 from lab.checkers.conformance import RULES, Conformance, Harness
 from quorate import transactions
@@ -711,7 +712,7 @@ def test_branches_are_ended_on_the_promoted_replica(lts: MySQL, tmp_path: Path, 
             if (when, point) != ("after", "log: decide") or replica.query("select @@read_only") == [(0,)]:
                 return
             source.query("set global read_only = 1")
-            until(lambda: replica.query(executed) == source.query(executed), "the replica has caught up", 60.0)
+            until(lambda: replica.query(executed) == source.query(executed), "the replica has caught up", TIMEOUT_S)
             assert len(replica.xids()) == 2
             with opened(replica, "one") as early, pytest.raises(ParticipantError, match="read only"):
                 run(early.recover())

@@ -19,6 +19,7 @@ from tests.support.clusters import running_cluster
 from tests.support.console import PAGES, Ui, log_in
 from tests.support.console import shown as console_page
 from tests.support.deadlines import SLACK
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, free_ports
 
 from quorate.cli.commands.txn import needs_operator
@@ -103,7 +104,7 @@ class TxnCli:
         }  # fmt: skip
         known = self._known()
         words = [sys.executable, "-m", "tests.faults.chaos.transactions.transfer_worker", json.dumps(task)]
-        done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=120)
+        done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_S)
         assert done.returncode == -9, done
         (name,) = self._known() - known
         return name
@@ -508,7 +509,7 @@ class ServeProcess:
         )
 
     def get(self, path: str) -> tuple[int, str]:
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=60)
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=TIMEOUT_S)
         try:
             connection.request("GET", path)
             response = connection.getresponse()
@@ -529,7 +530,7 @@ class ServeProcess:
 
     def end(self) -> str:
         self.process.terminate()
-        _, err = self.process.communicate(timeout=30)
+        _, err = self.process.communicate(timeout=TIMEOUT_S)
         assert self.process.returncode == 0, err
         return err
 

@@ -17,6 +17,7 @@ from kazoo.exceptions import BadVersionError
 from kazoo.security import make_digest_acl
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.kv_cluster import KvCluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 
 from quorate.cli.main import main
@@ -24,8 +25,6 @@ from quorate.common.time_units import DAY
 from quorate.kv.client.errors import ConflictError
 
 pytestmark = pytest.mark.slow
-
-TIMEOUT_S = 60.0
 
 
 def quorate(*words: object, status: int = 0) -> str:

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from tests.support.commands import TIMEOUT_S
+from tests.support.limits import TIMEOUT_S
 
 from quorate.cli.commands import COMMANDS
 from quorate.cli.commands.completion import candidates

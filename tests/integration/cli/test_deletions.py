@@ -11,6 +11,7 @@ import pytest
 from tests.integration.kafka.raw_requests import Topic
 from tests.support.kafka import OURS, Cluster
 from tests.support.kv_cluster import KvCluster
+from tests.support.limits import TIMEOUT_S
 from tests.unit.transactions.local_logs import NOW, fill, gtid
 
 from quorate.cluster.admin_client import sockets
@@ -19,8 +20,6 @@ from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 pytestmark = pytest.mark.slow
-
-TIMEOUT_S = 120.0
 
 
 def quorate(*words: object, status: int = 0) -> str:

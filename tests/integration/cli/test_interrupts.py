@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 from tests.support.kv_cluster import format_store
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports
 
 from quorate.cli.interrupts import INTERRUPTED
 
 pytestmark = pytest.mark.slow
 
-TIMEOUT_S = 60.0
 MOMENTS = {
     "watch": [("cb", 1), ("cb", 30), ("_watch", 1)],
     "up": [("cb", 1), ("cb", 30), ("preload", 2), ("_set_role", 4)],

@@ -8,8 +8,9 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
-from tests.integration.cli.test_backup import TIMEOUT_S, quorate
+from tests.integration.cli.test_backup import quorate
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.common.jute import pack_string

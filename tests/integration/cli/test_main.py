@@ -7,13 +7,18 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 
 import quorate
 
 
 def run(*words: str) -> tuple[int, str, str]:
     done = subprocess.run(
-        [sys.executable, "-m", "quorate", *words], capture_output=True, text=True, timeout=60, stdin=subprocess.DEVNULL
+        [sys.executable, "-m", "quorate", *words],
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+        stdin=subprocess.DEVNULL,
     )
     return done.returncode, done.stdout, done.stderr
 
@@ -95,7 +100,11 @@ def imported(*words: str) -> set[str]:
     """Return the modules that are loaded after the command ends with a usage error."""
     code = "import sys; from quorate.cli.main import main; main(sys.argv[1:]); print(*sys.modules)"
     done = subprocess.run(
-        [sys.executable, "-c", code, *words], capture_output=True, text=True, timeout=60, stdin=subprocess.DEVNULL
+        [sys.executable, "-c", code, *words],
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+        stdin=subprocess.DEVNULL,
     )
     return set(done.stdout.split())
 

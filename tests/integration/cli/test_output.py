@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 from tests.support.clusters import running_cluster, zookeeper_spec
-from tests.support.commands import TIMEOUT_S, Commands
+from tests.support.commands import Commands
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.cli import txn_format

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 
 import quorate
 from quorate.cli.main import main
@@ -54,7 +55,7 @@ def test_the_control_client_refuses_a_cloned_folder(cloned: Path) -> None:
 def test_up_reads_a_cloned_folder_only_once_it_is_adopted(cloned: Path) -> None:
     (cloned / "settings.json").write_text("{")
     for options, message in (([], REFUSAL), (["--adopt"], "is damaged"), ([], "is damaged")):
-        done = subprocess.run(launcher.quorate("up", *options), capture_output=True, text=True, timeout=120)
+        done = subprocess.run(launcher.quorate("up", *options), capture_output=True, text=True, timeout=TIMEOUT_S)
         assert message in done.stderr
 
 

@@ -15,13 +15,13 @@ from typing import Any
 
 import psutil
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import restore_signals, wait_until
 
 from quorate.cli.main import main
 
 pytestmark = pytest.mark.slow
 
-TIMEOUT_S = 120.0
 QUORATE = (sys.executable, "-m", "quorate")
 SMALL = ("--services", "zookeeper=1")
 WAITS = ("sh", "-c", "echo started; exec cat")

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import psutil
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess
 
 from quorate.cli.commands import registry
 from quorate.cli.main import main
 
 SECRET = "s3cr3t"
-TIMEOUT_S = 60.0
 
 
 @pytest.mark.parametrize(

@@ -12,11 +12,9 @@ from pathlib import Path
 
 import psutil
 import pytest
+from tests.support.limits import TIMEOUT_S
 
 pytestmark = pytest.mark.slow
-
-TIMEOUT_S = 30.0
-"""Seconds to wait for a condition. A passing test never waits this long."""
 
 
 class Platform:

@@ -5,7 +5,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from tests.support.commands import TIMEOUT_S, Commands
+from tests.support.commands import Commands
+from tests.support.limits import TIMEOUT_S
 
 from quorate.cluster.start import _temporary
 

@@ -20,14 +20,13 @@ import redis
 import trustme
 from kazoo.client import KazooClient
 from tests.support.certificates import issue
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, free_row, wait_until
 from tests.support.up import Up
 
 from lab.simulation import protocols
 from quorate.cluster.data_dir import CONTROL, MARKER, PORTS_SPANNED
 from quorate.kv.client.sync import Client
-
-TIMEOUT_S = 60.0
 
 
 @pytest.fixture

@@ -22,6 +22,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 from tests.support.clusters import running_cluster, zookeeper_spec
 from tests.support.console import Ui, get
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports
 from tests.support.upstream import original, start_proxies
 
@@ -40,7 +41,6 @@ from quorate.testing.zookeeper import ZooKeeperService
 
 pytestmark = pytest.mark.slow
 
-TIMEOUT_S = 60.0
 SERVICES = ("kafka", "zookeeper", "consul", "sentinel")
 KAFKA_LOGIN = {"KAFKA_SASL_MECHANISM": "SCRAM-SHA-256", "KAFKA_SASL_USERNAME": "ann", "KAFKA_SASL_PASSWORD": "secret"}
 

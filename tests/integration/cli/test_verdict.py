@@ -9,12 +9,12 @@ from tests.support.console import Ui, get
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.kafka import APACHE
 from tests.support.kafka import Cluster as KafkaCluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.cli.main import main
 from quorate.testing.members import Service
 
-TIMEOUT_S = 120
 WAIT = ("--wait", str(TIMEOUT_S))
 
 

@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 from tests.support.clusters import running_cluster, zookeeper_spec
-from tests.support.commands import TIMEOUT_S, Commands
+from tests.support.commands import Commands
+from tests.support.limits import TIMEOUT_S
 
 from quorate.inspection.zookeeper import ZooKeeperClient
 

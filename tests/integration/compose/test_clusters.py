@@ -14,12 +14,12 @@ import pytest
 import redis
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient, NewTopic
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 
 from quorate.cluster.certificates import generate
 
 pytestmark = pytest.mark.slow
-TIMEOUT_S = 120
 
 BROKERS = """
 services:

@@ -11,10 +11,10 @@ import psycopg
 import pytest
 import redis
 from tests.support import databases
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 
 pytestmark = pytest.mark.slow
-TIMEOUT_S = 120
 UP = [sys.executable, "-m", "quorate", "up", "--data-dir=data", "--with-parent", f"--timeout={TIMEOUT_S}"]
 
 

@@ -18,6 +18,7 @@ from tests.support.clusters import http_addresses, running_cluster, steady_regis
 from tests.support.consul import program as consul_program
 from tests.support.consul import why_no_consul
 from tests.support.go import CONSUL_TEMPLATE, build_go_program
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.testing import RegistryService
@@ -143,7 +144,7 @@ def test_blocking_query_waits_for_a_change(members: Consuls) -> None:
 def test_many_concurrent_blocking_queries(cluster: RegistryService, members: Consuls) -> None:
     """Each query has its own connection. A few machines that run consul-template open hundreds."""
     index, _ = members[0].kv.get("many")
-    waiting = [http.client.HTTPConnection(http_addresses(cluster)[0], timeout=60) for _ in range(300)]
+    waiting = [http.client.HTTPConnection(http_addresses(cluster)[0], timeout=TIMEOUT_S) for _ in range(300)]
     try:
         for connection in waiting:
             connection.request("GET", f"/v1/kv/many?index={index}&wait=60s")
@@ -235,7 +236,9 @@ def test_go_client(cluster: RegistryService) -> None:
     Terraform and Vault backends.
     """
     program = build_go_program("consulgo", ["go", "install", "."], Path(__file__).with_name("consulgo"))
-    ended = subprocess.run([program, *http_addresses(cluster)], capture_output=True, text=True, timeout=90, check=False)
+    ended = subprocess.run(
+        [program, *http_addresses(cluster)], capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+    )
     assert (ended.stderr, ended.returncode) == ("", 0)
     assert ended.stdout.split() == [
         "keys",
@@ -267,7 +270,7 @@ def test_consul_template_rerenders_when_a_key_changes(members: Consuls, tmp_path
     try:
 
         def wait_for_output(text: str) -> None:
-            wait_until(lambda: target.exists() and target.read_text() == text, 60, f"{target} is {text!r}")
+            wait_until(lambda: target.exists() and target.read_text() == text, TIMEOUT_S, f"{target} is {text!r}")
 
         wait_for_output("none|a=1 |hosts/a ")
         three.kv.put("ct/hosts/b", "2")
@@ -284,7 +287,7 @@ def test_consul_template_rerenders_when_a_key_changes(members: Consuls, tmp_path
     finally:
         # consul-template ignores SIGTERM.
         process.send_signal(signal.SIGINT)
-        process.wait(30)
+        process.wait(TIMEOUT_S)
 
 
 @pytest.mark.compat
@@ -300,7 +303,7 @@ def test_consul_cli(cluster: RegistryService, members: Consuls, tmp_path: Path) 
             input=input_,
             capture_output=True,
             text=True,
-            timeout=60,
+            timeout=TIMEOUT_S,
             check=False,
         )
         assert ended.returncode == 0, ended.stderr

@@ -14,6 +14,7 @@ import consul
 import pytest
 from tests.support.clusters import running_cluster
 from tests.support.go import CONSUL_TEMPLATE, build_go_program
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, wait_until
 from tests.support.registry_nodes import RegistryNodes
 
@@ -36,7 +37,7 @@ def test_go_client(nodes: RegistryNodes) -> None:
     """Run Consul's Go client: registration, heartbeats, filters, watches, maintenance, external nodes and events."""
     folder = Path(__file__).with_name("consulgo")
     program = build_go_program("consulservices", ["go", "install", "./consulservices"], folder)
-    ended = subprocess.run([program, *nodes.http], capture_output=True, text=True, timeout=90, check=False)
+    ended = subprocess.run([program, *nodes.http], capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     assert (ended.stderr, ended.returncode) == ("", 0)
     assert ended.stdout.split() == ["register", "watching", "maintenance", "catalog", "events", "ending"]
 
@@ -67,7 +68,7 @@ def test_python_consul(nodes: RegistryNodes) -> None:
     program = Path(__file__).with_name("python_consul.py")
     environment = {**os.environ, "PYTHONPATH": str(PYTHON_CONSUL)}
     ended = subprocess.run(
-        [sys.executable, program, nodes.http[1]], capture_output=True, text=True, timeout=90, env=environment
+        [sys.executable, program, nodes.http[1]], capture_output=True, text=True, timeout=TIMEOUT_S, env=environment
     )
     assert (ended.stderr, ended.returncode) == ("", 0)
 
@@ -117,7 +118,7 @@ def test_consul_template_follows_a_service(members: list[consul.Consul], nodes: 
     try:
 
         def wait_for_output(text: str) -> None:
-            wait_until(lambda: target.exists() and target.read_text() == text, 60, f"{target} is {text!r}")
+            wait_until(lambda: target.exists() and target.read_text() == text, TIMEOUT_S, f"{target} is {text!r}")
 
         wait_for_output("|")
         passing = {**consul.Check.ttl("600s"), "Status": "passing"}
@@ -133,7 +134,7 @@ def test_consul_template_follows_a_service(members: list[consul.Consul], nodes: 
     finally:
         # consul-template ignores SIGTERM.
         process.send_signal(signal.SIGINT)
-        process.wait(30)
+        process.wait(TIMEOUT_S)
 
 
 @pytest.mark.compat
@@ -159,15 +160,15 @@ def test_prometheus_discovers_targets(
     try:
         passing = {**consul.Check.ttl("600s"), "Status": "passing"}
         members[1].agent.service.register("prom-web", service_id="t1", address="10.0.0.1", port=80, check=passing)
-        wait_until(lambda: targets() == ["10.0.0.1:80"], 60, "one target")
+        wait_until(lambda: targets() == ["10.0.0.1:80"], TIMEOUT_S, "one target")
         members[1].agent.service.register("prom-web", service_id="t2", address="10.0.0.2", port=81, check=passing)
-        wait_until(lambda: targets() == ["10.0.0.1:80", "10.0.0.2:81"], 60, "two targets")
+        wait_until(lambda: targets() == ["10.0.0.1:80", "10.0.0.2:81"], TIMEOUT_S, "two targets")
         members[1].agent.service.deregister("t1")
-        wait_until(lambda: targets() == ["10.0.0.2:81"], 60, "the other target")
+        wait_until(lambda: targets() == ["10.0.0.2:81"], TIMEOUT_S, "the other target")
     finally:
         members[1].agent.service.deregister("t2")
         process.terminate()
-        process.wait(30)
+        process.wait(TIMEOUT_S)
 
 
 @pytest.mark.slow
@@ -183,7 +184,7 @@ def test_stale_reads_work_without_a_leader(tmp_path: Path) -> None:
                 assert len(json.loads(response.read())) == 1
                 return str(response.headers["X-Consul-KnownLeader"])
 
-        wait_until(lambda: known_leader() == "false", 30, "the member reports that it has no leader")
+        wait_until(lambda: known_leader() == "false", TIMEOUT_S, "the member reports that it has no leader")
         with pytest.raises(consul.ConsulException, match="No cluster leader"):
             client.health.service("left")
         nodes.start()

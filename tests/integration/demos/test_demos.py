@@ -15,6 +15,7 @@ import psutil
 import psycopg
 import pytest
 from tests.support.databases import Postgres, path_with_postgres, why_no_postgres
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, restore_signals, wait_until
 
 from quorate import outbox
@@ -61,7 +62,7 @@ def demo(*arguments: str, locale: str = "C.UTF-8", terminal: int | None = None) 
             finally:
                 process.terminate()
         assert os.listdir(folder) == []
-        wait_until(lambda: not running_in(os.path.realpath(folder)), 30, "the end of the demo's processes")
+        wait_until(lambda: not running_in(os.path.realpath(folder)), TIMEOUT_S, "the end of the demo's processes")
 
 
 def passed(*arguments: str, locale: str = "C.UTF-8") -> str:

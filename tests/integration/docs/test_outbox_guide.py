@@ -13,6 +13,7 @@ import pytest
 from tests.support import snippets
 from tests.support.clusters import running_cluster
 from tests.support.databases import Postgres, why_no_postgres
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, free_ports, wait_until
 
 from quorate import outbox
@@ -20,7 +21,6 @@ from quorate import outbox
 pytestmark = pytest.mark.slow
 
 PAGE = "guides/outbox.md"
-TIMEOUT_S = 120
 
 
 @pytest.fixture(scope="module")

@@ -8,6 +8,7 @@ from xml.etree import ElementTree
 
 import psutil
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import restore_signals, wait_until
 from tests.support.scenarios import EXPLORE, QUICK, SERIAL, environment, explore, server, worker, write
 
@@ -118,12 +119,12 @@ def test_a_signal_leaves_nothing_behind(tmp_path: Path, number: int, status: int
     command, variables = [*EXPLORE, str(scenario), "--jobs=1"], environment(TMPDIR=str(temporary))
     with subprocess.Popen(command, env=variables, preexec_fn=restore_signals) as search:
         try:
-            wait_until((tmp_path / "acting").exists, 120, "the action runs")
+            wait_until((tmp_path / "acting").exists, TIMEOUT_S, "the action runs")
             descendants = psutil.Process(search.pid).children(recursive=True)
         finally:
             search.send_signal(number)
-        assert search.wait(120) == status
-    wait_until(lambda: not any(map(_is_alive, descendants)), 60, "all processes have ended")
+        assert search.wait(TIMEOUT_S) == status
+    wait_until(lambda: not any(map(_is_alive, descendants)), TIMEOUT_S, "all processes have ended")
     if number == signal.SIGINT:
         assert not [*temporary.glob("quorate-explore-*"), *temporary.glob("quorate-testing-*")]
 

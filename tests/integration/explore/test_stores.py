@@ -13,6 +13,7 @@ import redis
 from confluent_kafka import Producer
 from kazoo.client import KazooClient
 from tests.support.clusters import running_cluster
+from tests.support.limits import TIMEOUT_S
 
 from quorate.explore.reports.text import describe
 from quorate.explore.stores.consul import ConsulStore
@@ -25,7 +26,6 @@ from quorate.explore.verdict import DataChecker, Observation
 from quorate.testing import Cluster, Kafka, Registry, ZooKeeper
 
 pytestmark = pytest.mark.slow
-TIMEOUT_S = 60
 
 
 @pytest.fixture

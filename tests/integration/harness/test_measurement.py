@@ -4,6 +4,7 @@ import sys
 from pathlib import Path
 
 from tests.support.ensembles import OURS, Ensemble
+from tests.support.limits import TIMEOUT_S
 from tests.support.measurement import options, report
 from tests.support.measurement.deletions import deletions
 from tests.support.processes import wait_until
@@ -58,7 +59,7 @@ main(["zookeeper", {str(member.config)!r}])
     with ensemble:
         wait_until(
             lambda: "zookeeper/admin/four_letter_words.py" in report.Measurement([tmp_path]).lines,
-            60,
+            TIMEOUT_S,
             "lines are saved",
         )
         member.kill()

@@ -7,9 +7,8 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, wait_until
-
-TIMEOUT = 120.0
 
 LEAKING_TEST = """
 import os, subprocess, time
@@ -36,7 +35,7 @@ def start_run(folder: Path, seconds: int) -> tuple["subprocess.Popen[str]", int]
         text=True,
         process_group=0,
     )
-    wait_until((folder / "pid").exists, TIMEOUT, "the test starts its server")
+    wait_until((folder / "pid").exists, TIMEOUT_S, "the test starts its server")
     return run, int((folder / "pid").read_text())
 
 
@@ -53,13 +52,13 @@ def test_an_interrupted_run_leaves_no_server(tmp_path: Path, number: signal.Sign
     run, server = start_run(tmp_path, 1000)
     assert not has_exited(server)
     os.killpg(run.pid, number)
-    run.communicate(timeout=TIMEOUT)
-    wait_until(lambda: has_exited(server), TIMEOUT, "the server is killed")
+    run.communicate(timeout=TIMEOUT_S)
+    wait_until(lambda: has_exited(server), TIMEOUT_S, "the server is killed")
 
 
 def test_a_complete_run_that_leaks_a_server_fails(tmp_path: Path) -> None:
     run, server = start_run(tmp_path, 0)
-    output, _ = run.communicate(timeout=TIMEOUT)
+    output, _ = run.communicate(timeout=TIMEOUT_S)
     assert f"left behind: process {server}: /bin/sleep 1000" in output
     assert run.returncode == pytest.ExitCode.TESTS_FAILED
     assert has_exited(server)

@@ -3,7 +3,6 @@
 from tests.support.kafka import Cluster, Node
 from tests.support.kafka_wire import Fields, Wire
 
-TIMEOUT = 60
 FAST_SETTINGS = {
     "log.initial.task.delay.ms": "0",
     "log.retention.check.interval.ms": "100",

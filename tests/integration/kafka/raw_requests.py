@@ -10,12 +10,12 @@ from typing import Any
 from tests.support.kafka import Node
 from tests.support.kafka_logs import all_records
 from tests.support.kafka_wire import Fields, Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.kafka.protocol import Api, ErrorCode, decode_response, encode_request
 from quorate.kafka.protocol.batches import Record, batches, build
 
-TIMEOUT_S = 60.0
 HOUR_MS = 3_600_000
 _TOPIC_RESOURCE = 2
 _LOADING = (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.NOT_COORDINATOR)

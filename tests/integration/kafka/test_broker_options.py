@@ -14,7 +14,6 @@ import trustme
 from confluent_kafka import Producer
 from tests.integration.kafka.raw_requests import (
     HOUR_MS,
-    TIMEOUT_S,
     Topic,
     commit,
     configure,
@@ -30,6 +29,7 @@ from tests.support.kafka import OURS, Cluster, Node
 from tests.support.kafka_tokens import PACKAGE, publish_key
 from tests.support.kafka_wire import Fields
 from tests.support.key_stores import PASSWORD, Holder, encrypted_key, pkcs12_trust_store, replaced
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 from tests.support.sockets import is_closed_by_peer, negotiated, tls_client
 

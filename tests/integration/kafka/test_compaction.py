@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from tests.integration.kafka.cluster_helpers import FAST_SETTINGS, TIMEOUT, client, configure, start, state
+from tests.integration.kafka.cluster_helpers import FAST_SETTINGS, client, configure, start, state
 from tests.support import corruption
 from tests.support.kafka import OURS, Cluster, Node
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.slow
@@ -29,7 +30,7 @@ def write(cluster: Cluster, topic: str, pairs: Iterable[Pair], batch: int = 50) 
     producer = Producer({**client(cluster), "batch.num.messages": batch, "queue.buffering.max.messages": 0})
     for key, value in pairs:
         producer.produce(topic, value, key, on_delivery=lambda error, _: errors.add(error))
-    assert producer.flush(TIMEOUT) == 0
+    assert producer.flush(TIMEOUT_S) == 0
     assert errors == {None}
 
 
@@ -40,7 +41,7 @@ def read(cluster: Cluster, topic: str, offset: int = OFFSET_BEGINNING) -> tuple[
     try:
         consumer.assign([TopicPartition(topic, 0, offset)])
         found: list[Pair] = []
-        while (message := consumer.poll(TIMEOUT)) is not None:
+        while (message := consumer.poll(TIMEOUT_S)) is not None:
             if (error := message.error()) is not None:
                 return found, error.code()
             found.append((message.key(), message.value()))
@@ -67,7 +68,7 @@ def test_compacted_partition_survives_a_directory_move(single: Cluster, tmp_path
     # The first segment holds only superseded records, and the later ones have gaps at their ends.
     pairs = [(b"%d" % (n if n > 1500 and n % 500 < 100 else n % 100), b"%01000d" % n) for n in range(4500)]
     write(single, "state", pairs)
-    wait_until(lambda: compacted(node, "state"), TIMEOUT, "the partition is compacted")
+    wait_until(lambda: compacted(node, "state"), TIMEOUT_S, "the partition is compacted")
     found, _ = read(single, "state")
     assert len(found) < 2000
     assert dict(found) == dict(pairs)
@@ -95,7 +96,7 @@ def test_cleaner_stops_at_corruption_until_the_log_is_salvaged(single: Cluster) 
     configure(node, {"log.cleaner.enable": "true"})
     start(single, node)
     message = f"state-0/{first.name} is damaged at byte 0, offset 0"
-    wait_until(lambda: message in node.log(), TIMEOUT, "the cleaner reports the damage")
+    wait_until(lambda: message in node.log(), TIMEOUT_S, "the cleaner reports the damage")
     assert read(single, "state") == ([], KafkaError.INVALID_MSG)
     assert read(single, "state", 1) == (pairs[1:], KafkaError._PARTITION_EOF)
 
@@ -103,7 +104,7 @@ def test_cleaner_stops_at_corruption_until_the_log_is_salvaged(single: Cluster) 
     node.start("--salvage", "state-0")
     single.serving()
     assert "the records at offsets 0 to 0 are lost and will be skipped" in node.log()
-    wait_until(lambda: compacted(node, "state"), TIMEOUT, "the partition is compacted")
+    wait_until(lambda: compacted(node, "state"), TIMEOUT_S, "the partition is compacted")
     assert read(single, "state") == (pairs[1:], KafkaError._PARTITION_EOF)
     assert len([*first.parent.glob("*.damaged")]) == 1
 
@@ -116,8 +117,8 @@ def test_segment_with_too_many_keys_is_compacted_in_two_passes(single: Cluster) 
     producer = Producer(client(single))
     late = int(config_mtime_ms(node) + 1_000_000)
     producer.produce("big", b"v", b"last", timestamp=late)
-    assert producer.flush(TIMEOUT) == 0
-    wait_until(lambda: "big-0: compacted up to offset 520000," in node.log(), 10 * TIMEOUT, "the second pass ends")
+    assert producer.flush(TIMEOUT_S) == 0
+    wait_until(lambda: "big-0: compacted up to offset 520000," in node.log(), 10 * TIMEOUT_S, "the second pass ends")
 
 
 def config_mtime_ms(node: Node) -> float:
@@ -128,19 +129,19 @@ def config_mtime_ms(node: Node) -> float:
 def test_follower_truncates_across_transaction_markers(tmp_path: Path) -> None:
     def transactions(*outcomes: tuple[bytes, bool]) -> None:
         producer = Producer({**client(cluster), "transactional.id": "shop"})
-        producer.init_transactions(TIMEOUT)
+        producer.init_transactions(TIMEOUT_S)
         for value, commit in outcomes:
             producer.begin_transaction()
             producer.produce("orders", value)
-            assert producer.flush(TIMEOUT) == 0
-            producer.commit_transaction(TIMEOUT) if commit else producer.abort_transaction(TIMEOUT)
+            assert producer.flush(TIMEOUT_S) == 0
+            producer.commit_transaction(TIMEOUT_S) if commit else producer.abort_transaction(TIMEOUT_S)
 
     def wait_for(leader: int, in_sync: int) -> None:
         def reached() -> bool:
             found = state(third, "orders")
             return (found["leader_id"], len(found["isr_nodes"])) == (leader, in_sync)
 
-        wait_until(reached, TIMEOUT, f"broker {leader} leads, with {in_sync} in sync")
+        wait_until(reached, TIMEOUT_S, f"broker {leader} leads, with {in_sync} in sync")
 
     def values() -> list[bytes | None]:
         return [value for _, value in read(cluster, "orders")[0]]
@@ -149,10 +150,10 @@ def test_follower_truncates_across_transaction_markers(tmp_path: Path) -> None:
         first, second, third = cluster.nodes
         create(cluster, "orders", [1, 2], {"unclean.leader.election.enable": "true"})
         transactions((b"aborted", False), (b"kept", True))
-        wait_until(lambda: values() == [b"kept"], TIMEOUT, "the marker is replicated")
+        wait_until(lambda: values() == [b"kept"], TIMEOUT_S, "the marker is replicated")
         second.stop()
         transactions((b"aborted and cut", False), (b"cut", True))
-        wait_until(lambda: values() == [b"kept", b"cut"], TIMEOUT, "the marker is written")
+        wait_until(lambda: values() == [b"kept", b"cut"], TIMEOUT_S, "the marker is written")
         first.kill()
         second.start()
         wait_for(2, 1)
@@ -161,7 +162,7 @@ def test_follower_truncates_across_transaction_markers(tmp_path: Path) -> None:
         wait_for(2, 2)
         second.stop()
         wait_for(1, 1)
-        wait_until(lambda: values() == [b"kept", b"new"], TIMEOUT, "the truncated replica has the new transaction")
+        wait_until(lambda: values() == [b"kept", b"new"], TIMEOUT_S, "the truncated replica has the new transaction")
 
 
 @pytest.mark.parametrize("fault", ["bit", "first bit", "tail"])
@@ -191,5 +192,5 @@ def test_two_damaged_replicas_repair_each_other(tmp_path: Path, fault: str) -> N
                 return False
             return len(first) == 100 * size and first == second and len(state(third, "orders")["isr_nodes"]) == 2
 
-        wait_until(repaired, TIMEOUT, "both replicas are intact and in sync")
+        wait_until(repaired, TIMEOUT_S, "both replicas are intact and in sync")
         assert read(cluster, "orders") == (pairs, KafkaError._PARTITION_EOF)

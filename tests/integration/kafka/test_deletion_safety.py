@@ -8,17 +8,10 @@ from pathlib import Path
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
-from tests.integration.kafka.cluster_helpers import (
-    FAST_SETTINGS,
-    TIMEOUT,
-    client,
-    configure,
-    send_request,
-    start,
-    state,
-)
+from tests.integration.kafka.cluster_helpers import FAST_SETTINGS, client, configure, send_request, start, state
 from tests.support import corruption
 from tests.support.kafka import OURS, Cluster, Node
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.kafka.log.file_names import METADATA_POSITION, REJOINED
@@ -34,7 +27,7 @@ def create(cluster: Cluster, topic: str, replicas: list[int], config: dict[str, 
     admin = AdminClient(client(cluster))
     admin.create_topics([NewTopic(topic, 1, replica_assignment=[replicas], config=config or {})])[topic].result()
     cluster.wait_for_topic(topic)
-    wait_until(lambda: state(cluster.node(replicas[0]), topic)["leader_id"] >= 0, TIMEOUT, f"{topic} has a leader")
+    wait_until(lambda: state(cluster.node(replicas[0]), topic)["leader_id"] >= 0, TIMEOUT_S, f"{topic} has a leader")
     write(cluster, topic)
 
 
@@ -44,7 +37,7 @@ def write(cluster: Cluster, topic: str) -> None:
     for value in RECORDS:
         timestamp = int(time.time() - 3600) * 1000
         producer.produce(topic, value, timestamp=timestamp, on_delivery=lambda error, _: errors.append(error))
-    producer.flush(TIMEOUT)
+    producer.flush(TIMEOUT_S)
     assert errors == [None] * len(RECORDS)
 
 
@@ -54,7 +47,7 @@ def read(cluster: Cluster, topic: str) -> list[bytes | None]:
     try:
         consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
         found = []
-        while (message := consumer.poll(TIMEOUT)) is not None and message.error() is None:
+        while (message := consumer.poll(TIMEOUT_S)) is not None and message.error() is None:
             found.append(message.value())
         assert message is not None
         assert (error := message.error()) is not None
@@ -74,7 +67,7 @@ def startup_error(node: Node) -> str:
     """Start a node that must exit with an error, and return what it logged."""
     before = len(node.log())
     node.start()
-    wait_until(lambda: not node.process.alive, TIMEOUT, "the node refuses to start")
+    wait_until(lambda: not node.process.alive, TIMEOUT_S, "the node refuses to start")
     assert node.stop() in (1, 2)
     return node.log()[before:]
 
@@ -150,7 +143,7 @@ def test_metadata_from_an_older_backup_is_rejected(single: Cluster, tmp_path: Pa
     assert partition_dirs(data, "newer") == ["newer-0"]
     rejoin.kafka_broker(str(node.config))
     start(single, node)
-    wait_until(lambda: partition_dirs(data, "newer") == ["newer-0-stray"], TIMEOUT, "the unknown topic is set aside")
+    wait_until(lambda: partition_dirs(data, "newer") == ["newer-0-stray"], TIMEOUT_S, "the unknown topic is set aside")
     assert "the cluster's metadata has no such topic" in node.log()
     assert has_records(next(data.glob("newer-0*")))
     assert read(single, "orders") == RECORDS
@@ -197,11 +190,11 @@ def test_transaction_is_visible_after_a_restore(single: Cluster, tmp_path: Path)
     def commit_and_stop(value: bytes) -> None:
         start(single, node)
         producer = Producer({**client(single), "transactional.id": "shop"})
-        producer.init_transactions(TIMEOUT)
+        producer.init_transactions(TIMEOUT_S)
         producer.begin_transaction()
         producer.produce("orders", value)
-        producer.commit_transaction(TIMEOUT)
-        wait_until(lambda: value in read(single, "orders"), TIMEOUT, "the transaction is visible")
+        producer.commit_transaction(TIMEOUT_S)
+        wait_until(lambda: value in read(single, "orders"), TIMEOUT_S, "the transaction is visible")
         node.stop()
 
     node.stop()
@@ -223,14 +216,14 @@ def test_replica_move_and_failed_log_directory(single: Cluster) -> None:
     start(single, node)
     moved = [{"path": str(second), "topics": [{"name": "orders", "partitions": [0]}]}]
     send_request(node, "AlterReplicaLogDirs", 1, dirs=moved)
-    wait_until(lambda: not partition_dirs(first, "orders"), TIMEOUT, "the source of the move is deleted")
-    wait_until(lambda: partition_dirs(second, "orders") == ["orders-0"], TIMEOUT, "the copy is renamed")
+    wait_until(lambda: not partition_dirs(first, "orders"), TIMEOUT_S, "the source of the move is deleted")
+    wait_until(lambda: partition_dirs(second, "orders") == ["orders-0"], TIMEOUT_S, "the copy is renamed")
     create(single, "kept", [1])
     assert (partition_dirs(first, "kept"), partition_dirs(second, "orders")) == (["kept-0"], ["orders-0"])
 
     second.rename(away)
     second.touch()
-    wait_until(lambda: write_fails(node), TIMEOUT, "the directory fails")
+    wait_until(lambda: write_fails(node), TIMEOUT_S, "the directory fails")
     for topic in ("new1", "new2"):
         create(single, topic, [1])
     node.stop()
@@ -247,7 +240,7 @@ def test_replica_move_and_failed_log_directory(single: Cluster) -> None:
     away.rename(second)
     corruption.copy(second / "orders-0", first / "orders-0")
     node.start()
-    wait_until(lambda: not node.process.alive, TIMEOUT, "the node refuses both logs")
+    wait_until(lambda: not node.process.alive, TIMEOUT_S, "the node refuses both logs")
     assert "duplicate log directories" in node.log()
     (first / "orders-0").rename(away)
     start(single, node)
@@ -278,7 +271,9 @@ def test_node_without_quorum_ignores_stale_retention_in_its_snapshot(three: Clus
     admin.create_topics([topic])["kept"].result()
     three.wait_for_topic("kept")
     alter(admin, "kept", "leader.replication.throttled.replicas", "0:111111111," * 2600 + "0:1")
-    wait_until(lambda: any((node.folder / "metadata").rglob("*snap*")), TIMEOUT, "that large change causes a snapshot")
+    wait_until(
+        lambda: any((node.folder / "metadata").rglob("*snap*")), TIMEOUT_S, "that large change causes a snapshot"
+    )
     alter(admin, "kept", "retention.ms", "-1")
     write(three, "kept")
     for each in three.nodes:
@@ -287,12 +282,12 @@ def test_node_without_quorum_ignores_stale_retention_in_its_snapshot(three: Clus
     before = checkpoint.stat().st_mtime_ns
     node.start()
     # The first retention pass is scheduled before the first checkpoint.
-    wait_until(lambda: checkpoint.stat().st_mtime_ns != before, TIMEOUT, "a checkpoint is written")
+    wait_until(lambda: checkpoint.stat().st_mtime_ns != before, TIMEOUT_S, "a checkpoint is written")
     assert has_records(node.folder / "data" / "kept-0")
     start(three, *three.nodes[:2])
     assert read(three, "kept") == RECORDS
     alter(admin, "kept", "retention.ms", "1000")
-    wait_until(lambda: "kept-0: deleting 1 segments" in node.log(), TIMEOUT, "retention runs with a quorum")
+    wait_until(lambda: "kept-0: deleting 1 segments" in node.log(), TIMEOUT_S, "retention runs with a quorum")
 
 
 def test_logs_are_deleted_with_evidence_and_marked_stray_without(three: Cluster) -> None:
@@ -314,7 +309,7 @@ def test_logs_are_deleted_with_evidence_and_marked_stray_without(three: Cluster)
     reassign("reassigned")
     wait_until(
         lambda: not partition_dirs(data, "deleted") + partition_dirs(data, "reassigned"),
-        TIMEOUT,
+        TIMEOUT_S,
         "the logs are deleted",
     )
     node.stop()
@@ -324,11 +319,11 @@ def test_logs_are_deleted_with_evidence_and_marked_stray_without(three: Cluster)
     corruption.swap_in(data / "reassigned-later-0" / "partition.metadata", data / "other-id-0" / "partition.metadata")
     start(three, node)
     for topic in ("no-id", "other-id"):
-        wait_until(lambda topic=topic: 3 in state(node, topic)["isr_nodes"], TIMEOUT, "the replica is in sync")  # type: ignore[misc]
+        wait_until(lambda topic=topic: 3 in state(node, topic)["isr_nodes"], TIMEOUT_S, "the replica is in sync")  # type: ignore[misc]
         assert partition_dirs(data, topic) == [f"{topic}-0", f"{topic}-0-stray"]
         assert all(map(has_records, data.glob(f"{topic}-0*")))
     assert partition_dirs(data, "reassigned-later") == ["reassigned-later-0-stray"]
-    wait_until(lambda: not partition_dirs(data, "deleted-later"), TIMEOUT, "the replayed deletion is carried out")
+    wait_until(lambda: not partition_dirs(data, "deleted-later"), TIMEOUT_S, "the replayed deletion is carried out")
     for reason in ("is missing or damaged", "has the topic id", "does not assign the partition to this broker"):
         assert reason in node.log()
 
@@ -341,7 +336,7 @@ def test_replica_with_missing_directory_does_not_truncate_the_others(three: Clus
     node.stop()
     corruption.delete(node.folder / "data" / "orders-0")
     start(three, node)
-    wait_until(lambda: "its folder is missing or was set aside" in node.log(), TIMEOUT, "the loss is reported")
+    wait_until(lambda: "its folder is missing or was set aside" in node.log(), TIMEOUT_S, "the loss is reported")
     start(three, three.node(2))
-    wait_until(lambda: len(state(node, "orders")["isr_nodes"]) == 2, TIMEOUT, "the replica is in sync")
+    wait_until(lambda: len(state(node, "orders")["isr_nodes"]) == 2, TIMEOUT_S, "the replica is in sync")
     assert read(three, "orders") == RECORDS

@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 from tests.integration.kafka.cluster_helpers import configure
 from tests.integration.kafka.raw_requests import Topic
-from tests.support.kafka import OURS, TIMEOUT_S, Cluster, Node
+from tests.support.kafka import OURS, Cluster, Node
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.common import properties

@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 from tests.integration.kafka.cluster_helpers import configure
 from tests.integration.kafka.test_deletion_safety import RECORDS, create, read, startup_error
-from tests.support.kafka import CLUSTER_ID, OURS, TIMEOUT_S, Cluster, Node
+from tests.support.kafka import CLUSTER_ID, OURS, Cluster, Node
+from tests.support.limits import TIMEOUT_S
 
 from quorate.cli.commands import kafka
 from quorate.cli.commands.tool import server

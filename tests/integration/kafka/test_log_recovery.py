@@ -5,9 +5,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from tests.integration.kafka.raw_requests import HOUR_MS, TIMEOUT_S, Topic, configure, send_request
+from tests.integration.kafka.raw_requests import HOUR_MS, Topic, configure, send_request
 from tests.support import corruption
 from tests.support.kafka import OURS, Cluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.slow

@@ -15,8 +15,7 @@ from confluent_kafka import Producer
 from kafka.net.sasl.oauth import AbstractTokenProvider
 from tests.support.kafka import OURS, java, why_no_apache
 from tests.support.kafka_tokens import PACKAGE, TokenNode
-
-TIMEOUT_S = 60.0
+from tests.support.limits import TIMEOUT_S
 
 
 @pytest.fixture(scope="module")

@@ -12,9 +12,9 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 from confluent_kafka import admin as administration
 from confluent_kafka.admin import AdminClient
 from tests.support.kafka import format_file
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
-TIMEOUT_S = 60.0
 HOST = "127.0.0.1"
 PLAIN_MODULE = "org.apache.kafka.common.security.plain.PlainLoginModule"
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from tests.compat.kafka.cases.harness import NOW, Harness, codes, topic
 from tests.support.kafka import OURS, Cluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.raw_batches import framed, record
 
@@ -25,7 +26,7 @@ def test_timestamps_are_correct_in_both_modes(mode: str, malformed: tuple[int, .
             return found
 
         assert codes(harness.create(topic("t", 1, 1), topic("timeless", 1, 1))) == ()
-        wait_until(lambda: offset("t", -1) == offset("timeless", -1) == 0, 30, "the topics have leaders")
+        wait_until(lambda: offset("t", -1) == offset("timeless", -1) == 0, TIMEOUT_S, "the topics have leaders")
         for codec in range(5):
             data = framed(record(0) + record(1, time=1), 2, NOW + 2 * codec, codec, max_timestamp=-1)
             assert codes(harness.produce("t", data)) == ()
@@ -34,6 +35,6 @@ def test_timestamps_are_correct_in_both_modes(mode: str, malformed: tuple[int, .
 
         assert codes(harness.produce("timeless", framed(record(0), 1, -1))) == ()
         os.utime(cluster.node(1).folder / "data" / "timeless-0" / f"{0:020}.log", (0, 0))
-        wait_until(lambda: offset("timeless", -2) == 1, 60, "the segment without timestamps has expired")
+        wait_until(lambda: offset("timeless", -2) == 1, TIMEOUT_S, "the segment without timestamps has expired")
         assert offset("t", -2) == 0
         harness.close()

@@ -14,6 +14,7 @@ from confluent_kafka.admin import AdminClient, ClusterMetadata, ConfigResource
 from kazoo.client import KazooClient
 from kazoo.exceptions import NoNodeError
 from tests.support.kafka_round_trip import TOPIC, round_trip
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import (
     ServerProcess,
     apache_command,
@@ -26,8 +27,6 @@ from tests.support.processes import (
 from quorate.node.kafka.zookeeper_mode import MARKER
 
 pytestmark = pytest.mark.slow
-
-TIMEOUT_S = 180.0
 
 
 class Broker:

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.unit.simulation.lock_service import FORGETFUL, LOCATION, SIMULATION
 
 from lab import commands as program
@@ -135,7 +136,7 @@ def test_progress_is_shown_only_on_a_terminal(tmp_path: Path) -> None:
             cwd=ROOT,
             stdout=subprocess.PIPE,
             stderr=theirs,
-            timeout=120,
+            timeout=TIMEOUT_S,
             check=True,
         )
         os.close(theirs)
@@ -165,7 +166,7 @@ def test_summary_is_printed_after_interrupt() -> None:
         assert process.stdout is not None
         first = process.stdout.readline()
         process.send_signal(signal.SIGINT)
-        out, err = process.communicate(timeout=120)
+        out, err = process.communicate(timeout=TIMEOUT_S)
     assert first.startswith(b"seed ")
     assert re.search(rb"^\d+ seeds, \d+ failed, ", out, re.MULTILINE)
     assert err == b""
@@ -298,7 +299,7 @@ def run_in_subprocess(folder: Path, hash_seed: str, *words: str) -> tuple[str, b
         env={**os.environ, "PYTHONHASHSEED": hash_seed},
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=TIMEOUT_S,
     )
     assert done.stderr == ""
     return done.stdout.replace(file.name, ""), file.read_bytes()

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.clusters import running_cluster, zookeeper_spec
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, free_ports
 
 from quorate.testing import Sentinel
@@ -72,5 +73,5 @@ def test_alerts_fire_when_they_should() -> None:
     if promtool is None:
         pytest.skip("there is no promtool (scripts/deps/promtool)")
     for command in (["check", "rules", "alerts.yml"], ["test", "rules", "alerts-test.yml"]):
-        done = subprocess.run([promtool, *command], cwd=RULES, capture_output=True, text=True, timeout=60)
+        done = subprocess.run([promtool, *command], cwd=RULES, capture_output=True, text=True, timeout=TIMEOUT_S)
         assert done.returncode == 0, done.stdout + done.stderr

@@ -16,6 +16,7 @@ import redis
 from tests.support import planted
 from tests.support.console import console_of
 from tests.support.kafka_wire import Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.up import Up
 from tests.support.zookeeper_wire import RawClient, create_body, path_watch_body
@@ -35,14 +36,14 @@ class Platform:
         self.console = console
 
     def page(self) -> str:
-        with urllib.request.urlopen(self.console, timeout=60) as response:
+        with urllib.request.urlopen(self.console, timeout=TIMEOUT_S) as response:
             return str(response.read().decode())
 
     def port(self, service: str, name: str = "client") -> int:
         return recorded_ports(self.folder)[service][0][name]
 
     def get(self, service: str, port: str, path: str) -> str:
-        with urllib.request.urlopen(f"http://{HOST}:{self.port(service, port)}{path}", timeout=60) as response:
+        with urllib.request.urlopen(f"http://{HOST}:{self.port(service, port)}{path}", timeout=TIMEOUT_S) as response:
             return str(response.read().decode())
 
     def shows(self, service: str, errors: int, metrics_port: str = "") -> None:
@@ -57,7 +58,7 @@ class Platform:
             row = rf'>{address}</span></td>\s*<td><span class="badge bad">\w+ {re.escape(role)}<'
             return re.search(row, self.page()) is not None
 
-        wait_until(on_page, 60, "the page shows the errors")
+        wait_until(on_page, TIMEOUT_S, "the page shows the errors")
         if metrics_port:
             metrics = self.get(service, metrics_port, "/metrics")
             assert re.search(rf"^quorate_internal_errors_total {errors}(\.0)?$", metrics, re.MULTILINE)
@@ -115,7 +116,7 @@ def test_consul(platform: Platform) -> None:
 
 
 def test_store(platform: Platform) -> None:
-    with socket.create_connection((HOST, platform.port("kv")), 60) as store, store.makefile("rb") as stream:
+    with socket.create_connection((HOST, platform.port("kv")), TIMEOUT_S) as store, store.makefile("rb") as stream:
         head = wire.GET_HEAD.pack(0, 0)
         put = commands.pack_command(
             commands.COMMIT, commands.commit_body([], [commands.Write(commands.PUT, b"bug", b"")])

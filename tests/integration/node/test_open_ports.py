@@ -14,11 +14,11 @@ import trustme
 from tests.support.certificates import issue
 from tests.support.kafka import format_file
 from tests.support.kv_cluster import format_store
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
 pytestmark = pytest.mark.slow
 
-TIMEOUT_S = 30.0
 WARNING = "open to the network without authentication"
 LOGIN = 'org.apache.kafka.common.security.plain.PlainLoginModule required username="a" password="b" user_a="b";'
 

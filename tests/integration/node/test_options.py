@@ -9,8 +9,8 @@ from contextlib import ExitStack, closing
 import pytest
 from kazoo.client import KazooClient
 from tests.support.clusters import running_cluster, steady_leader
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
-from tests.support.sockets import TIMEOUT_S
 
 from quorate.kv.client.errors import KvError
 from quorate.kv.client.sync import Client

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import httpx
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 
 pytestmark = pytest.mark.slow
@@ -21,7 +22,7 @@ COMMANDS = {
 @pytest.mark.parametrize("framework", COMMANDS)
 def test_one_of_several_edits_of_a_version_succeeds(framework: str, tmp_path: Path) -> None:
     (port,) = free_ports(1)
-    client = httpx.Client(base_url=f"http://127.0.0.1:{port}/pages", timeout=60, trust_env=False)
+    client = httpx.Client(base_url=f"http://127.0.0.1:{port}/pages", timeout=TIMEOUT_S, trust_env=False)
 
     def is_up() -> bool:
         try:
@@ -34,7 +35,7 @@ def test_one_of_several_edits_of_a_version_succeeds(framework: str, tmp_path: Pa
 
     with client, subprocess.Popen([sys.executable, *COMMANDS[framework], str(port)], cwd=tmp_path) as server:
         try:
-            wait_until(is_up, 120, "the server")
+            wait_until(is_up, TIMEOUT_S, "the server")
             with ThreadPoolExecutor(3) as threads:
                 assert sorted(threads.map(edit, [client.get("/1").headers["ETag"]] * 3)) == [200, 412, 412]
             page = client.get("/1")

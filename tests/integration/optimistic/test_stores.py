@@ -16,6 +16,7 @@ from requests.adapters import HTTPAdapter
 from tests.support.consul_agents import Consul
 from tests.support.dropping_proxy import DroppingProxy
 from tests.support.ensembles import THEIRS, Ensemble
+from tests.support.limits import TIMEOUT_S
 
 from quorate import optimistic
 from quorate.common.address import split_host_port
@@ -93,7 +94,7 @@ class Store:
         if awaited:
             return AsyncClient(hosts)
         kazoo = KazooClient(hosts, timeout=30, command_retry={"max_tries": 3})
-        kazoo.start(60)
+        kazoo.start(TIMEOUT_S)
         self._stack.callback(kazoo.close)
         self._stack.callback(kazoo.stop)
         return kazoo

@@ -3,6 +3,7 @@
 import http.client
 import json
 
+from tests.support.limits import TIMEOUT_S
 from tests.support.registry_nodes import create_token
 
 ROOT = "secret"
@@ -17,7 +18,7 @@ def create_tokens(address: str) -> None:
 
 
 def send_request(address: str, method: str, path: str, body: object, token: str = ROOT) -> tuple[int, bytes]:
-    connection = http.client.HTTPConnection(address, timeout=30)
+    connection = http.client.HTTPConnection(address, timeout=TIMEOUT_S)
     try:
         connection.request(method, path, json.dumps(body), {"X-Consul-Token": token})
         response = connection.getresponse()

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_acl, make_digest_acl
-from tests.support.registry import TIMEOUT, call, eventually, run
+from tests.support.limits import TIMEOUT_S
+from tests.support.registry import call, eventually, run
 
 from lab.simulation.registry.instances import register
 from quorate.registry.registry import Registry
@@ -21,8 +22,8 @@ SECRET = "registry:secret"
 @pytest.fixture
 def owner(ensemble: str) -> Iterator[KazooClient]:
     """Yield a client with the bridge's credentials."""
-    client = KazooClient(ensemble, timeout=TIMEOUT, auth_data=[("digest", SECRET)])
-    client.start(TIMEOUT)
+    client = KazooClient(ensemble, timeout=TIMEOUT_S, auth_data=[("digest", SECRET)])
+    client.start(TIMEOUT_S)
     try:
         yield client
         client.delete("/services", recursive=True)
@@ -41,8 +42,8 @@ def test_bridge_writes_below_a_protected_path(ensemble: str, owner: KazooClient)
 
     run(main, ensemble, SECRET)
     # Curator clients have no credentials.
-    anonymous = KazooClient(ensemble, timeout=TIMEOUT)
-    anonymous.start(TIMEOUT)
+    anonymous = KazooClient(ensemble, timeout=TIMEOUT_S)
+    anonymous.start(TIMEOUT_S)
     try:
         assert json.loads(anonymous.get("/services/web/n1:w1")[0])["address"] == "10.0.0.5"
     finally:

@@ -13,7 +13,8 @@ import pytest
 from kazoo.client import KazooClient
 from tests.support.clusters import running_ensemble, servers_of
 from tests.support.ensembles import OURS
-from tests.support.registry import TIMEOUT, call, eventually, run
+from tests.support.limits import TIMEOUT_S
+from tests.support.registry import call, eventually, run
 
 from lab.simulation.registry.instances import register
 from quorate.registry.curator import bridge
@@ -30,8 +31,8 @@ CURATOR_NODE = {"name": "db", "id": "d1", "address": "10.0.0.7", "port": 5432, "
 @pytest.fixture(autouse=True)
 def no_znodes(ensemble: str) -> None:
     """Delete what earlier tests have left. Each test has a new catalog."""
-    client = KazooClient(ensemble, timeout=TIMEOUT)
-    client.start(TIMEOUT)
+    client = KazooClient(ensemble, timeout=TIMEOUT_S)
+    client.start(TIMEOUT_S)
     try:
         client.delete("/services", recursive=True)
     finally:

@@ -15,16 +15,17 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import NoNodeError
 from tests.support.consul_api import ConsulApi, index_of, ports
 from tests.support.ensembles import OURS, Ensemble
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
-from tests.support.registry import TIMEOUT, Member, eventually, run_members
+from tests.support.registry import Member, eventually, run_members
 
 from quorate.common.time_units import MILLISECOND
 
 
 @contextmanager
 def connected(ensemble: Ensemble) -> Iterator[KazooClient]:
-    client = KazooClient(ensemble.addresses, timeout=TIMEOUT)
-    client.start(TIMEOUT)
+    client = KazooClient(ensemble.addresses, timeout=TIMEOUT_S)
+    client.start(TIMEOUT_S)
     try:
         yield client
     finally:
@@ -46,7 +47,7 @@ def wait_until_published(ensemble: Ensemble, port: int) -> None:
                 return bool(json.loads(client.get("/services/web/host:web")[0])["port"] == port)
             return False
 
-        wait_until(is_published, TIMEOUT, f"port {port} is published")
+        wait_until(is_published, TIMEOUT_S, f"port {port} is published")
 
 
 @pytest.mark.slow

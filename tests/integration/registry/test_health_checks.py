@@ -14,6 +14,7 @@ import grpc
 import pytest
 import trustme
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
@@ -151,7 +152,7 @@ def test_check_reports_the_state_of_its_server(node: RegistryNode, name: str) ->
     def check() -> Any:
         return node.request("GET", "/v1/agent/checks")[f"service:{name}"]
 
-    wait_until(lambda: bool(check()["Output"]), 60, "the check has run")
+    wait_until(lambda: bool(check()["Output"]), TIMEOUT_S, "the check has run")
     _, status, output = CASES[name]
     found = check()
     assert (found["Status"], output in found["Output"]) == (status, True), found["Output"]

@@ -15,6 +15,7 @@ import consul
 import pytest
 from tests.integration.registry.acl import READER, ROOT, WEB, create_tokens, send_request
 from tests.support.go import build_go_program
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNodes
 
@@ -140,7 +141,7 @@ def test_script_checks_require_enable_script_checks(
             == 200
         )
         node = allowed.nodes[0]
-        wait_until(lambda: node.request("GET", "/v1/health/service/web?passing"), 30, "the program has passed")
+        wait_until(lambda: node.request("GET", "/v1/health/service/web?passing"), TIMEOUT_S, "the program has passed")
         found = node.request("GET", "/v1/health/service/web")
         assert found[0]["Checks"][-1]["Output"] == "from a program\n"
 
@@ -151,6 +152,8 @@ def test_go_client_manages_tokens(nodes: RegistryNodes) -> None:
     program = build_go_program(
         "consultokens", ["go", "install", "./consultokens"], Path(__file__).parents[1] / "consul" / "consulgo"
     )
-    ended = subprocess.run([program, nodes.http[0], ROOT], capture_output=True, text=True, timeout=90, check=False)
+    ended = subprocess.run(
+        [program, nodes.http[0], ROOT], capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+    )
     assert (ended.stderr, ended.returncode) == ("", 0)
     assert ended.stdout.split() == ["policy", "token", "rights", "deleted"]

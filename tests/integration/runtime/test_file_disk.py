@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from tests.integration.runtime.harness import SEES_PAGE_CACHE
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.common.disk import (
@@ -54,7 +55,7 @@ class Harness:
 
         for operations in submissions:
             self.disk.submit(operations, done)
-        self.loop.run_until_complete(asyncio.wait_for(finished, 30))
+        self.loop.run_until_complete(asyncio.wait_for(finished, TIMEOUT_S))
         return ends
 
     def read(self, path: str, offset: int = 0, length: int = 1000) -> bytes | StorageError:
@@ -62,7 +63,7 @@ class Harness:
         self.disk.file(path).read(offset, length, found.set_result)
         assert not found.done()
         # the future is untyped
-        return self.loop.run_until_complete(asyncio.wait_for(found, 30))  # type: ignore[no-any-return]
+        return self.loop.run_until_complete(asyncio.wait_for(found, TIMEOUT_S))  # type: ignore[no-any-return]
 
     def close(self) -> None:
         self.disk.close()
@@ -379,7 +380,7 @@ def test_in_memory_detects_evicted_pages(tmp_path: Path) -> None:
         os.posix_fadvise(file.fd, 0, 0, os.POSIX_FADV_DONTNEED)
         return not file.in_memory(0, 1 << 20)
 
-    wait_until(evicted, 60, "the eviction is detected")
+    wait_until(evicted, TIMEOUT_S, "the eviction is detected")
 
 
 def _target(fd: str) -> str:
@@ -476,7 +477,7 @@ def test_small_and_large_batches_keep_their_order(harness: Harness) -> None:
         size += len(data)
         if index % 4 == 0:
             harness.loop.run_until_complete(asyncio.sleep(0))
-    harness.loop.run_until_complete(asyncio.wait_for(finished, 60))
+    harness.loop.run_until_complete(asyncio.wait_for(finished, TIMEOUT_S))
     assert ends == list(range(60))
     content = harness.disk.read("f")
     assert len(content) == size
@@ -593,10 +594,10 @@ def test_lock_excludes_other_users(tmp_path: Path) -> None:
         "except UsageError as error:\n    sys.exit(str(error))\n"
     )
     command = [sys.executable, "-c", program, str(folder)]
-    refused = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+    refused = subprocess.run(command, capture_output=True, text=True, check=False, timeout=TIMEOUT_S)
     assert "is in use by process" in refused.stderr
     harness.close()
-    assert subprocess.run(command, check=False, timeout=60).returncode == 0
+    assert subprocess.run(command, check=False, timeout=TIMEOUT_S).returncode == 0
     # That process has exited and released its lock.
     other.lock()
     other.close()
@@ -638,7 +639,7 @@ def _call_all(harness: Harness, *calls: tuple[Callable[[str, Done], None], str])
     for call, path in calls:
         call(path, done)
     assert not ends
-    harness.loop.run_until_complete(asyncio.wait_for(finished, 30))
+    harness.loop.run_until_complete(asyncio.wait_for(finished, TIMEOUT_S))
     return ends
 
 

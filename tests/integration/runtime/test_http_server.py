@@ -2,6 +2,8 @@
 
 import asyncio
 
+from tests.support.limits import TIMEOUT_S
+
 from quorate.net.http.message import Pending, Request
 from quorate.net.http.server import HttpServer
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -24,4 +26,4 @@ def test_disconnect_cancels_pending_response_at_once() -> None:
         await gone.wait()
         listener.close()
 
-    asyncio.run(asyncio.wait_for(main(), 30))
+    asyncio.run(asyncio.wait_for(main(), TIMEOUT_S))

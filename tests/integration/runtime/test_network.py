@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 import uvloop
 from tests.integration.runtime.harness import Harness, Recorder, harness
+from tests.support.limits import TIMEOUT_S
 
 from quorate.common.environment import Connection, Handler
 from quorate.common.time_units import HOUR, MILLISECOND, SECOND
@@ -484,10 +485,10 @@ class TestRun:
         with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, text=True) as process:
             assert process.stdout is not None
             port = int(process.stdout.readline())
-            with socket.create_connection(("127.0.0.1", port), 20) as client:
+            with socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as client:
                 client.sendall(b"last words")
                 assert client.recv(100) == b"last words"
-            assert process.wait(20) == 0
+            assert process.wait(TIMEOUT_S) == 0
 
 
 @pytest.mark.parametrize("loop", [asyncio.new_event_loop, uvloop.new_event_loop])
@@ -564,7 +565,7 @@ def test_flood_from_one_address_is_limited_and_released(harness: Harness, member
     for _ in range(2):
         accepted.clear()
         with contextlib.ExitStack() as flood:
-            clients = [flood.enter_context(socket.create_connection(listener.address, 20)) for _ in range(60)]
+            clients = [flood.enter_context(socket.create_connection(listener.address, TIMEOUT_S)) for _ in range(60)]
             # a bound default
             harness.until(lambda clients=clients: sum(map(_is_closed, clients)) + len(accepted) == len(clients))  # type: ignore[misc]
             assert 0 < len(accepted) < 40
@@ -613,7 +614,7 @@ def test_a_client_waits_while_no_descriptor_is_left(harness: Harness, caplog: py
     server, listening = Recorder(), Exhausted()
     listening.bind(("127.0.0.1", 0))
     listener = harness.real.listen_on([listening], lambda: server)
-    with socket.create_connection(listener.address, 20) as client:
+    with socket.create_connection(listener.address, TIMEOUT_S) as client:
         client.sendall(b"hello")
         harness.until(lambda: server.data == b"hello")
     harness.until(lambda: server.reason)
@@ -645,7 +646,7 @@ def test_a_client_that_is_accepted_as_the_listener_closes_gets_no_handler(harnes
     server = Recorder()
     harness.real._clients = Closing(harness.real.now, 0)
     listener = harness.env.listen("127.0.0.1", 0, lambda: server)
-    with socket.create_connection(listener.address, 20) as client:
+    with socket.create_connection(listener.address, TIMEOUT_S) as client:
         harness.until(lambda: _is_closed(client))
     assert (server.events, left) == ([], ["127.0.0.1"])
 

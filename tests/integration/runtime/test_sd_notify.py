@@ -8,9 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, free_ports
-
-TIMEOUT_S = 30.0
 
 
 @pytest.fixture

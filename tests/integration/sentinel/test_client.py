@@ -18,8 +18,9 @@ from redis.asyncio.retry import Retry as AsyncRetry
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 from tests.support import snippets
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
-from tests.support.redis import REDIS, REDIS_8, TIMEOUT_S, VALKEY, DataServer
+from tests.support.redis import REDIS, REDIS_8, VALKEY, DataServer
 
 from quorate.sentinel.client import OutcomeUnknownError, aio, execute_confirmed
 

@@ -11,11 +11,9 @@ import psutil
 import pytest
 import redis
 from tests.support.console import PAGES, Ui, get
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 from tests.support.redis import MASTER_NAME, OURS, REDIS, STRICT, VALKEY, DataServer, Fleet, SentinelNode
-
-TIMEOUT_S = 120
-"""A sentinel that the machine has stalled is in TILT mode for 30 s."""
 
 
 def status(sentinel: SentinelNode, *options: str) -> subprocess.CompletedProcess[str]:

@@ -12,9 +12,10 @@ import pytest
 import redis
 import trustme
 from tests.support.key_stores import Holder, encrypted_key
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until, why_no_namespaces
 from tests.support.redis import MASTER_NAME, OURS, VALKEY, Fleet, SentinelNode
-from tests.support.sockets import TIMEOUT_S, is_closed_by_peer, listeners, negotiated, tls_client
+from tests.support.sockets import is_closed_by_peer, listeners, negotiated, tls_client
 
 LOCAL3_WARNING = b"<156>"
 """The syslog priority: facility 19, severity 4."""

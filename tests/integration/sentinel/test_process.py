@@ -14,8 +14,9 @@ from typing import Any
 import pytest
 import redis
 import trustme
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
-from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, VALKEY, DataServer, Fleet, SentinelNode, client
+from tests.support.redis import MASTER_NAME, OURS, REDIS, VALKEY, DataServer, Fleet, SentinelNode, client
 from tests.support.snippets import snippet
 
 

@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 import redis
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, wait_until
-from tests.support.redis import MASTER_NAME, REDIS, REDIS_8, STRICT, TIMEOUT_S, VALKEY, DataServer, Fleet
+from tests.support.redis import MASTER_NAME, REDIS, REDIS_8, STRICT, VALKEY, DataServer, Fleet
 
 from quorate.sentinel.client import execute_confirmed
 

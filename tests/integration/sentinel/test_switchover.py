@@ -5,8 +5,9 @@ import threading
 from pathlib import Path
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, VALKEY, Fleet
+from tests.support.redis import MASTER_NAME, OURS, REDIS, VALKEY, Fleet
 
 pytestmark = [pytest.mark.soak, pytest.mark.parametrize("kind", [REDIS, VALKEY])]
 

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.unit.simulation.lock_service import FORGETFUL, LOCATION, SIMULATION, LockService
 
 from lab.simulation.engine.batch import Batch, RunSummary, Totals
@@ -161,6 +162,6 @@ def test_busy_worker_exits_when_its_input_closes() -> None:
         worker.assign([4, 5])
         assert b'"seed": 4' in worker.output.readline()
         worker.input.close()
-        assert worker.process.wait(60) == 0
+        assert worker.process.wait(TIMEOUT_S) == 0
     finally:
         worker.terminate()

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.unit.simulation.lock_service import FORGETFUL
 
 from lab.simulation.engine import trace as kinds
@@ -81,7 +82,7 @@ def in_node(folder: Path, program: str, data: dict[str, Any], expression: str) -
         "const page = require('./page.js'), data = require('./data.json'), {events, kinds, lanes} = data;"
         f"process.stdout.write(JSON.stringify({expression}));"
     )
-    done = subprocess.run([NODE, "-e", script], cwd=folder, capture_output=True, text=True, timeout=60)
+    done = subprocess.run([NODE, "-e", script], cwd=folder, capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
 
@@ -240,7 +241,7 @@ def dumped(folder: Path, text: str) -> str:
         ],
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=TIMEOUT_S,
     )
     assert done.returncode == 0, done.stderr
     return done.stdout

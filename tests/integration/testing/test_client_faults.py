@@ -16,6 +16,7 @@ from confluent_kafka.admin import AdminClient
 from kazoo.client import KazooClient, KazooState
 from kazoo.exceptions import ConnectionLoss
 from tests.support.clusters import running_cluster, zookeeper_spec
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.upstream import original, start_proxies
 
@@ -32,7 +33,6 @@ from quorate.testing.zookeeper import ZooKeeperService
 pytestmark = pytest.mark.slow
 needs_linux = pytest.mark.skipif("/proc" in syscalls.missing(), reason="needs Linux")
 
-TIMEOUT_S = 60.0
 SERVICES = ("kafka", "zookeeper", "consul")
 WORKER = """
 import sys

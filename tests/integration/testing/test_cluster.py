@@ -17,6 +17,7 @@ import pytest
 from kazoo.client import KazooClient, KazooState
 from kazoo.exceptions import NoNodeError
 from tests.support.kafka_wire import Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, four_letter_word, wait_until
 from tests.support.snippets import snippet
 from tests.support.zookeeper_wire import RawClient, create_body
@@ -31,7 +32,6 @@ from quorate.testing import Cluster, ClusterError, Kafka, Registry, ZooKeeper
 from quorate.testing.parts import SERVICE_TYPES
 from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Code, Op
 
-TIMEOUT_S = 60.0
 WITH_QUORUM = ("kv", "registry", "zookeeper")
 
 

@@ -15,12 +15,12 @@ from pathlib import Path
 import psutil
 import pytest
 from tests.support import macos
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import restore_signals, wait_until
 
 from quorate.cluster.data_dir import CONTROL, KEY
 from quorate.testing import Cluster
 
-TIMEOUT_S = 120.0
 LOGS_WORK = """
 import sys
 def log(event, arguments):

@@ -7,13 +7,12 @@ from http.client import HTTPConnection
 
 import pytest
 from tests.support.clusters import running_cluster
+from tests.support.limits import TIMEOUT_S
 
 from quorate.cluster.control_client import ControlClient
 from quorate.common.address import split_host_port
 from quorate.faults.protocols.consul import ConsulAdapter
 from quorate.testing import Cluster
-
-TIMEOUT_S = 60
 
 
 @pytest.fixture(scope="module")

@@ -2,6 +2,7 @@
 
 import httpx
 import pytest
+from tests.support.limits import TIMEOUT_S
 
 from quorate.common.address import split_host_port
 from quorate.faults.http_recorder import HttpCall, HttpRecorder, HttpResponse
@@ -12,7 +13,7 @@ from quorate.testing.http import serving
 @pytest.mark.slow
 def test_only_the_executed_calls_are_recorded(http_service: RecordedHttpService) -> None:
     http_service.respond("POST", "/charges", {"id": 7}, status=201)
-    with httpx.Client(base_url=http_service.url, timeout=60) as client:
+    with httpx.Client(base_url=http_service.url, timeout=TIMEOUT_S) as client:
         with http_service.faults.error("POST", 503, path="/charges"):
             assert client.post("/charges").status_code == 503
         with http_service.faults.drop_request("PATCH"), pytest.raises(httpx.TransportError):
@@ -33,6 +34,6 @@ def test_calls_are_forwarded_to_a_fake() -> None:
     fake = HttpRecorder()
     fake.respond("*", "*", HttpResponse(402, b"declined", {"Retry-After": "1"}))
     with serving(fake) as behind, serving(recorder := HttpRecorder(split_host_port(behind))) as address:
-        response = httpx.put(f"http://{address}/a", content=b"b", timeout=60)
+        response = httpx.put(f"http://{address}/a", content=b"b", timeout=TIMEOUT_S)
     assert (response.text, response.headers["retry-after"]) == ("declined", "1")
     assert recorder.calls == fake.calls == [HttpCall("PUT", "/a", "", b"b", 402)]

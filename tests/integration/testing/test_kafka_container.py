@@ -7,12 +7,11 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka.admin import AdminClient, ConfigResource
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports
 
 from quorate.errors import ConfigError, UsageError
 from quorate.testing import KafkaContainer
-
-TIMEOUT_S = 120.0
 
 
 @pytest.mark.slow

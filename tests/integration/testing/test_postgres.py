@@ -17,6 +17,7 @@ import pytest
 from redis import Redis
 from tests.support import databases
 from tests.support.console import Ui
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, wait_until
 
 from quorate.cluster.data_dir import MARKER, DataFolder
@@ -66,7 +67,7 @@ def test_a_prepared_transaction_survives_faults(postgres: PostgresService) -> No
     with closing(psycopg.connect(postgres.url)):
         member.pause()
         processes = psutil.Process(member.pid).children(recursive=True)
-        wait_until(lambda: states(processes) == {psutil.STATUS_STOPPED}, 60, "the pause of all processes")
+        wait_until(lambda: states(processes) == {psutil.STATUS_STOPPED}, TIMEOUT_S, "the pause of all processes")
         member.kill()
         assert not states(processes)
     member.start()
@@ -90,7 +91,7 @@ def test_a_later_test_gets_an_empty_database() -> None:
         query(server, "create database other")
         query(server, "begin; insert into orders values (1); prepare transaction 'it''s'")
         clusters.release(first)
-        wait_until(lambda: not server._has_clients(), 60, "the end of the sessions")
+        wait_until(lambda: not server._has_clients(), TIMEOUT_S, "the end of the sessions")
         assert clusters.acquire(Postgres()) is first
         assert query(server, "select to_regclass('orders')") == [None]
         query(server, "create role shop")
@@ -110,7 +111,7 @@ def test_a_change_outside_the_databases_is_noticed(postgres: PostgresService) ->
     ):
         before = postgres._server_state()
         query(postgres, statement)
-        wait_until(partial(has_changed, before), 60, f"the effect of {statement}")
+        wait_until(partial(has_changed, before), TIMEOUT_S, f"the effect of {statement}")
 
 
 def test_a_kept_folder_keeps_its_data_and_settings(tmp_path: Path) -> None:
@@ -132,7 +133,7 @@ def test_a_kept_folder_keeps_its_data_and_settings(tmp_path: Path) -> None:
         keeper = psutil.Process(cluster.postgres[1].pid)
         processes = [keeper, *keeper.children(recursive=True)]
         psutil.Process(keeper.ppid()).kill()
-        wait_until(lambda: not states(processes), 60, "the end of a paused server with its supervisor")
+        wait_until(lambda: not states(processes), TIMEOUT_S, "the end of a paused server with its supervisor")
         cluster.close()
     (member / "data/PG_VERSION").write_text("7\n")
     with pytest.raises(UsageError, match=r"PostgreSQL 7, which wrote .* apt-get install postgresql"):
@@ -175,10 +176,10 @@ def test_the_console_shows_it(postgres: PostgresService) -> None:
 
     with (
         Ui("--data-dir", postgres._control.describe().data_dir, "--faults") as ui,
-        httpx.Client(trust_env=False, follow_redirects=True, timeout=60) as browser,
+        httpx.Client(trust_env=False, follow_redirects=True, timeout=TIMEOUT_S) as browser,
     ):
         for url in (ui.printed, ui.printed.replace("/?", "/ui/faults?")):
-            wait_until(partial(shows, browser, url), 60, f"the member in {url}")
+            wait_until(partial(shows, browser, url), TIMEOUT_S, f"the member in {url}")
 
 
 def test_a_command_gets_the_variables() -> None:
@@ -205,7 +206,7 @@ def test_a_command_gets_the_variables() -> None:
 def test_an_impossible_option_is_refused(tmp_path: Path, option: str, message: str) -> None:
     (tmp_path / "security.toml").write_text("[postgres]\ntls = true\n")
     command = [*QUORATE, "up", "--data-dir=data", "--services=postgres", "--with-parent", option]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 2
     assert message in done.stderr
 

@@ -13,6 +13,7 @@ import psycopg
 import pytest
 from tests.support import databases
 from tests.support.directors import Observer, observed
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.faults.director import Exchange, Fault
@@ -186,8 +187,8 @@ def test_the_held_write_of_a_dead_client_is_never_executed(server: PostgresServi
     def client(port: int) -> None:
         with closing(psycopg.connect(server.url, port=port)) as connection:
             connection.pgconn.send_query(INSERT.encode())
-            wait_until(lambda: events == ["arrived"], 60, "the hold")
-        wait_until(lambda: events == ["arrived", "abandoned"], 60, "the end of the connection")
+            wait_until(lambda: events == ["arrived"], TIMEOUT_S, "the hold")
+        wait_until(lambda: events == ["arrived", "abandoned"], TIMEOUT_S, "the end of the connection")
 
     assert observed("postgres", server.addresses[0], client, Holder()) == []
     assert rows(server) == 0

@@ -16,6 +16,7 @@ import httpx
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer
 from tests.support.clusters import running_cluster, store_client, zookeeper_spec
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body
 
@@ -31,7 +32,6 @@ from quorate.zookeeper.protocol.constants import Code, Op
 
 pytestmark = pytest.mark.slow
 
-TIMEOUT_S = 60.0
 FAST_HEARTBEATS = {"group.consumer.heartbeat.interval.ms": 100, "group.consumer.min.heartbeat.interval.ms": 100}
 
 

@@ -17,6 +17,7 @@ from tests.support.bank import Bank
 from tests.support.clusters import running_cluster, running_ensemble, store_client
 from tests.support.decisions import drop_database_logs
 from tests.support.ensembles import OURS, THEIRS
+from tests.support.limits import TIMEOUT_S
 
 from quorate.errors import QuorateError, RemoteProtocolError, UsageError
 from quorate.kv.client.sync import Client
@@ -223,7 +224,7 @@ class TestRegisters:
         barrier = threading.Barrier(len(logs))
 
         def write(writer: int, version: int) -> bool:
-            barrier.wait(60)
+            barrier.wait(TIMEOUT_S)
             return bool(do(logs[writer], "write_register", "events", "a", version, bytes([writer])))
 
         with ThreadPoolExecutor(len(logs)) as threads:
@@ -265,7 +266,7 @@ class TestContract:
         def decide(log: Any, make: Callable[[Gtid], DecisionRecord]) -> list[DecisionRecord]:
             found = []
             for gtid in gtids:
-                barrier.wait(30)
+                barrier.wait(TIMEOUT_S)
                 found.append(do(log, "decide", make(gtid)))
             return found
 
@@ -326,7 +327,7 @@ class TestContract:
         barrier = threading.Barrier(len(logs))
 
         def claim(log: Any) -> bool:
-            barrier.wait(30)
+            barrier.wait(TIMEOUT_S)
             return claims(log, BEGAN)
 
         with ThreadPoolExecutor(len(logs)) as threads:

@@ -6,6 +6,7 @@ import sys
 import pytest
 from tests.support import snippets
 from tests.support.bank import Bank
+from tests.support.limits import TIMEOUT_S
 
 from quorate.kv.client.sync import Client
 from quorate.testing import Cluster
@@ -28,7 +29,7 @@ def test_the_example_commits_in_both_databases_and_the_store(bank: Bank) -> None
             .replace("timeout=5", "timeout=60")
         )
         for _ in range(2):
-            done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120)
+            done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=TIMEOUT_S)
             assert (done.returncode, done.stdout) == (0, "committed\n"), done.stderr
         with Client(cluster.kv.hosts) as store:
             assert [(item.key, item.value) for item in store.list("orders/")] == [("orders/last", b"apples")]

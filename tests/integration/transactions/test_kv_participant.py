@@ -19,6 +19,7 @@ from tests.support.deadlines import SLACK, slow_coordinator_clock
 from tests.support.decisions import decide_only, stored_records
 from tests.support.intents import SPACE, Steps, no_wait_for_locks
 from tests.support.kv_status import group_status
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.errors import QuorateError, UsageError
@@ -228,7 +229,7 @@ def test_transaction_of_a_crashed_coordinator_is_resolved(
             assert not report.foreign
             return outcome(kv, tx.gtid) != commands.PREPARED
 
-        wait_until(swept, 30.0, "recovery finishes it")
+        wait_until(swept, TIMEOUT_S, "recovery finishes it")
     assert values(kv, *KEYS, ATTACHED_KEY) == ([b"new"] * 4 if committed else [b"old", b"old", b"old", None])
     assert outcome(kv, tx.gtid) == (commands.COMMITTED if committed else commands.ABORTED)
     dead.close()
@@ -391,7 +392,7 @@ def test_recovery_aborts_and_fences(kv: Client, cluster: KvService, tmp_path: Pa
         sweep_every=None,
         timeout=TRANSACTION_TIMEOUT,
     ) as co:
-        wait_until(lambda: co.sweep().aborted == [(tx.gtid, "inventory")], 30.0, "recovery aborts it")
+        wait_until(lambda: co.sweep().aborted == [(tx.gtid, "inventory")], TIMEOUT_S, "recovery aborts it")
     dead.close()
     with pytest.raises(QuorateError, match="aborted before it was prepared"):
         kv.coordinator.prepare(f"{tx.gtid}/inventory", 0.0, [], [_put("a")])

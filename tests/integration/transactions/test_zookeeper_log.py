@@ -18,6 +18,7 @@ from tests.support.bank import TRANSACTION_TIMEOUT
 from tests.support.clusters import running_ensemble
 from tests.support.ensembles import THEIRS_IN_COMPAT
 from tests.support.flaky_proxy import FlakyProxy
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import in_a_child, wait_until
 from tests.support.zookeeper_wire import RawClient, ServerClosedError
 
@@ -220,8 +221,8 @@ def expire(client: KazooClient, address: str) -> None:
             other.call(Op.CLOSE_SESSION)
         return False
 
-    wait_until(is_closed, 60, "the session is closed")
-    wait_until(lambda: client.client_id not in (None, before), 60, "the client has a new session")
+    wait_until(is_closed, TIMEOUT_S, "the session is closed")
+    wait_until(lambda: client.client_id not in (None, before), TIMEOUT_S, "the client has a new session")
 
 
 def test_expired_session_is_replaced(ensemble: str, space: str) -> None:
@@ -246,7 +247,7 @@ def test_batched_reads_must_share_one_session(ensemble: str, monkeypatch: pytest
         def get_async(path: str) -> Any:
             if requests:
                 # A pending response would be lost with the session.
-                requests[0].get(timeout=30)
+                requests[0].get(timeout=TIMEOUT_S)
                 expire(client, ensemble)
             requests.append(real_get_async(path))
             return requests[-1]

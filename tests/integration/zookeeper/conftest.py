@@ -7,6 +7,7 @@ import pytest
 from kazoo.client import KazooClient
 from tests.support.clusters import running_ensemble
 from tests.support.ensembles import OURS
+from tests.support.limits import TIMEOUT_S
 
 Connect = Callable[..., KazooClient]
 
@@ -27,7 +28,7 @@ def connect(hosts: str) -> Iterator[Connect]:
     def make() -> KazooClient:
         client = KazooClient(hosts=hosts, timeout=30.0)
         clients.append(client)
-        client.start(timeout=60)
+        client.start(timeout=TIMEOUT_S)
         return client
 
     yield make

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import QUICK_JAVA, classpath, wait_until
 
 
@@ -31,13 +32,13 @@ class CommandLine:
         """Wait until ``count`` lines match ``pattern``."""
         wait_until(
             lambda: sum(bool(re.search(pattern, line)) for line in self.lines) >= count,
-            30,
+            TIMEOUT_S,
             f"{count} times {pattern!r} in {self.lines}",
         )
 
     def quit(self) -> None:
         self.type("quit")
-        assert self._process.wait(30) == 0
+        assert self._process.wait(TIMEOUT_S) == 0
 
 
 @contextmanager

@@ -6,9 +6,10 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from tests.compat.zookeeper.dynamic_ensemble import TIMEOUT, Change, DynamicEnsemble, server_line, set_members
+from tests.compat.zookeeper.dynamic_ensemble import Change, DynamicEnsemble, server_line, set_members
 from tests.compat.zookeeper.mixed_ensemble import start, write
 from tests.support.ensembles import OURS, THEIRS, THEIRS_IN_SOAK, Ensemble
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 
 pytestmark = pytest.mark.slow
@@ -31,7 +32,7 @@ def test_member_exits_when_the_retries_of_its_election_port_are_used_up(tmp_path
         member = ensemble.member(1)
         with occupied(member.election_port):
             member.start()
-            wait_until(lambda: not member.process.alive, TIMEOUT, "the member exits")
+            wait_until(lambda: not member.process.alive, TIMEOUT_S, "the member exits")
         assert member.stop() == (14 if kind == THEIRS else 75)
         assert "electionPortBindRetry" in member.process.output()
 
@@ -49,7 +50,7 @@ def test_member_serves_without_its_election_quorum_and_admin_ports(tmp_path: Pat
         with occupied(late.election_port), occupied(late.quorum_port), occupied(admin):
             start(late)
         for port in (late.election_port, *([late.quorum_port, admin] if kind == OURS else [])):
-            wait_until(partial(accepts, port), TIMEOUT, f"port {port} is open")
+            wait_until(partial(accepts, port), TIMEOUT_S, f"port {port} is open")
 
 
 @pytest.mark.parametrize("kind", THEIRS_IN_SOAK)

@@ -7,14 +7,13 @@ from typing import Any
 import pytest
 from tests.support import snippets
 from tests.support.ensembles import OURS, THEIRS_IN_COMPAT, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.client import Client, Reply, Request, WatchedEvent, requests
 from quorate.zookeeper.client.aio import AsyncClient, AuthFailedError, NoServerError
 from quorate.zookeeper.protocol.acl import AclEntry
 from quorate.zookeeper.protocol.constants import ALL, Code, Event, KeeperState
-
-TIMEOUT = 60
 
 
 @pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
@@ -111,7 +110,7 @@ def test_session_moves_between_members(ensemble: Ensemble) -> None:
         await program.expect_states(KeeperState.DISCONNECTED, KeeperState.CLOSED)
 
     try:
-        asyncio.run(asyncio.wait_for(main(), TIMEOUT))
+        asyncio.run(asyncio.wait_for(main(), TIMEOUT_S))
     finally:
         ensemble.start()
 
@@ -123,7 +122,7 @@ def test_client_closes_when_credentials_are_rejected(ensemble: Ensemble) -> None
             *(KeeperState[name] for name in ("SYNC_CONNECTED", "AUTH_FAILED", "DISCONNECTED", "CLOSED"))
         )
 
-    asyncio.run(asyncio.wait_for(main(), TIMEOUT))
+    asyncio.run(asyncio.wait_for(main(), TIMEOUT_S))
 
 
 def test_async_client_sends_waiting_requests_in_order_unless_they_are_cancelled(ensemble: Ensemble) -> None:
@@ -136,7 +135,7 @@ def test_async_client_sends_waiting_requests_in_order_unless_they_are_cancelled(
             assert (await client.send(requests.get_children("/waiting"))).value[0] == ["kept"]
             await client.send_all([requests.delete("/waiting/kept"), requests.delete("/waiting")])
 
-    asyncio.run(asyncio.wait_for(main(), TIMEOUT))
+    asyncio.run(asyncio.wait_for(main(), TIMEOUT_S))
 
 
 def test_async_client_raises_for_each_request_that_cannot_connect(ensemble: Ensemble) -> None:
@@ -148,12 +147,12 @@ def test_async_client_raises_for_each_request_that_cannot_connect(ensemble: Ense
                     with pytest.raises(error):
                         await client.send(requests.exists("/"))
 
-    asyncio.run(asyncio.wait_for(main(), TIMEOUT))
+    asyncio.run(asyncio.wait_for(main(), TIMEOUT_S))
 
 
 def test_the_program_in_the_documentation(ensemble: Ensemble, capsys: pytest.CaptureFixture[str]) -> None:
     main = snippets.run("reference/zookeeper-client.md", "Client(")["main"]
-    asyncio.run(asyncio.wait_for(main(ensemble.addresses), TIMEOUT))
+    asyncio.run(asyncio.wait_for(main(ensemble.addresses), TIMEOUT_S))
     page = (snippets.DOCS / "reference/zookeeper-client.md").read_text(encoding="utf-8")
     shown = page.partition("It prints\n\n")[2].partition("\n\n")[0]
     assert capsys.readouterr().out.splitlines() == [line.strip() for line in shown.splitlines()]

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from tests.support import corruption
 from tests.support.ensembles import OURS, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body
 
@@ -96,7 +97,7 @@ def test_a_snapshot_that_cannot_be_written_loses_nothing(ensemble: Ensemble) -> 
     written: list[str] = []
     with pytest.raises(ServerClosedError):
         written.extend(name for name, _ in create(member, 1000, bytes(50_000)))
-    wait_until(lambda: not member.process.alive, 60, "the member stops")
+    wait_until(lambda: not member.process.alive, TIMEOUT_S, "the member stops")
     assert "tmp.snapshot" in member.process.output()
     ensemble.start()
     assert children(member) >= set(written)

@@ -14,13 +14,13 @@ from kazoo.recipe.barrier import DoubleBarrier
 from kazoo.recipe.cache import TreeCache, TreeEvent
 from kazoo.recipe.lock import CancelledError
 from tests.support.clusters import servers_of
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.zookeeper.protocol.constants import EPHEMERAL, Op
 
 WORKERS = 4
-TIMEOUT = 60.0
 
 
 @pytest.fixture
@@ -60,7 +60,7 @@ class Section:
 
 
 def all_results(futures: list[Any]) -> list[Any]:
-    return [future.result(TIMEOUT) for future in futures]
+    return [future.result(TIMEOUT_S) for future in futures]
 
 
 def sync(clients: list[KazooClient]) -> None:
@@ -90,11 +90,11 @@ def test_lock_times_out_and_can_be_cancelled(clients: list[KazooClient], pool: T
     sync(clients)
     waiting = clients[2].Lock(path, "cancelled")
     future = pool.submit(waiting.acquire)
-    wait_until(lambda: len(holder.contenders()) == 2, TIMEOUT, "the second contender waits")
+    wait_until(lambda: len(holder.contenders()) == 2, TIMEOUT_S, "the second contender waits")
     assert holder.contenders() == ["holder", "cancelled"]
     waiting.cancel()
     with pytest.raises(CancelledError):
-        future.result(TIMEOUT)
+        future.result(TIMEOUT_S)
     holder.release()
 
 
@@ -104,19 +104,19 @@ def test_lock_passes_to_next_waiter_when_holder_stops(
     assert clients[0].Lock(path).acquire()
     waiter = pool.submit(clients[1].Lock(path).acquire)
     clients[0].stop()
-    assert waiter.result(TIMEOUT)
+    assert waiter.result(TIMEOUT_S)
 
 
 def test_read_and_write_locks(clients: list[KazooClient], pool: ThreadPoolExecutor, path: str) -> None:
     readers = [client.ReadLock(path) for client in clients[:2]]
-    assert all(reader.acquire(timeout=TIMEOUT) for reader in readers), "readers share"
+    assert all(reader.acquire(timeout=TIMEOUT_S) for reader in readers), "readers share"
     writer = clients[2].WriteLock(path)
     with pytest.raises(LockTimeout):
         writer.acquire(timeout=0.2)
     future = pool.submit(writer.acquire)
     for reader in readers:
         reader.release()
-    assert future.result(TIMEOUT)
+    assert future.result(TIMEOUT_S)
     with pytest.raises(LockTimeout):
         clients[3].ReadLock(path).acquire(timeout=0.2)
     writer.release()
@@ -155,7 +155,7 @@ def test_party(clients: list[KazooClient], path: str) -> None:
     assert sorted(parties[0]) == [f"member-{i}" for i in range(WORKERS)]
     parties[1].leave()
     clients[2].stop()
-    wait_until(lambda: len(parties[0]) == WORKERS - 2, TIMEOUT, "two members have left")
+    wait_until(lambda: len(parties[0]) == WORKERS - 2, TIMEOUT_S, "two members have left")
     shallow = clients[0].ShallowParty(path + "-shallow", "only")
     shallow.join()
     assert list(shallow) == ["only"]
@@ -166,7 +166,7 @@ def test_barrier(clients: list[KazooClient], pool: ThreadPoolExecutor, path: str
     barrier.create()
     sync(clients)
     assert not clients[1].Barrier(path).wait(0.1)
-    waiting = [pool.submit(client.Barrier(path).wait, TIMEOUT) for client in clients[1:]]
+    waiting = [pool.submit(client.Barrier(path).wait, TIMEOUT_S) for client in clients[1:]]
     assert barrier.remove()
     assert all(all_results(waiting))
 
@@ -239,7 +239,7 @@ def test_set_partitioner(clients: list[KazooClient], path: str) -> None:
                 partitioner.release_set()
         return all(partitioner.acquired for partitioner in partitioners)
 
-    wait_until(settled, TIMEOUT, "every client has its part")
+    wait_until(settled, TIMEOUT_S, "every client has its part")
     parts = [list(partitioner) for partitioner in partitioners]
     assert sorted(chain.from_iterable(parts)) == sorted(items)
     assert all(parts)
@@ -256,16 +256,16 @@ def test_tree_cache(clients: list[KazooClient], path: str) -> None:
     cache.listen(lambda event: ready.set() if event.event_type == TreeEvent.INITIALIZED else None)
     cache.start()
     try:
-        assert ready.wait(TIMEOUT)
+        assert ready.wait(TIMEOUT_S)
         assert cache.get_children(path) == frozenset({"a"})
         clients[0].set(f"{path}/a", b"2")
         clients[0].create(f"{path}/a/b", b"3")
         wait_until(
-            lambda: (node := cache.get_data(f"{path}/a/b")) is not None and node.data == b"3", TIMEOUT, "the new node"
+            lambda: (node := cache.get_data(f"{path}/a/b")) is not None and node.data == b"3", TIMEOUT_S, "the new node"
         )
-        wait_until(lambda: cache.get_data(f"{path}/a").data == b"2", TIMEOUT, "the new data")
+        wait_until(lambda: cache.get_data(f"{path}/a").data == b"2", TIMEOUT_S, "the new data")
         clients[0].delete(path, recursive=True)
-        wait_until(lambda: cache.get_data(f"{path}/a") is None, TIMEOUT, "the deletion")
+        wait_until(lambda: cache.get_data(f"{path}/a") is None, TIMEOUT_S, "the deletion")
     finally:
         cache.close()
 
@@ -278,14 +278,14 @@ def test_children_and_data_watches(clients: list[KazooClient], path: str) -> Non
     clients[1].ChildrenWatch(path, children.append)
     clients[2].DataWatch(f"{path}/n", lambda data, stat: values.append(data))
     clients[0].create(f"{path}/n", b"1")
-    wait_until(lambda: values[-1:] == [b"1"], TIMEOUT, "creation seen")
+    wait_until(lambda: values[-1:] == [b"1"], TIMEOUT_S, "creation seen")
     clients[0].set(f"{path}/n", b"2")
-    wait_until(lambda: values[-1:] == [b"2"], TIMEOUT, "change seen")
+    wait_until(lambda: values[-1:] == [b"2"], TIMEOUT_S, "change seen")
     # A watcher that reads after the deletion would never see the child.
-    wait_until(lambda: children[-1:] == [["n"]], TIMEOUT, "child seen")
+    wait_until(lambda: children[-1:] == [["n"]], TIMEOUT_S, "child seen")
     clients[0].delete(f"{path}/n")
-    wait_until(lambda: values[-1:] == [None], TIMEOUT, "deletion seen")
-    wait_until(lambda: children[-1] == [], TIMEOUT, "no child seen")
+    wait_until(lambda: values[-1:] == [None], TIMEOUT_S, "deletion seen")
+    wait_until(lambda: children[-1] == [], TIMEOUT_S, "no child seen")
     assert values == [None, b"1", b"2", None]
 
 
@@ -324,7 +324,7 @@ def test_version_checks_are_optimistic_locks(clients: list[KazooClient], pool: T
             except BadVersionError:
                 client.sync(path)
                 # lambda default
-                wait_until(lambda v=version: client.get(path)[1].version > v, TIMEOUT, "another client wrote")  # type: ignore[misc]
+                wait_until(lambda v=version: client.get(path)[1].version > v, TIMEOUT_S, "another client wrote")  # type: ignore[misc]
 
     all_results([pool.submit(work, client) for client in clients])
     assert sorted(winners) == list(range(10)), "each version is won once"
@@ -338,7 +338,7 @@ def test_a_session_and_its_watches_survive_a_lost_connection(clients: list[Kazoo
     clients[1].create(f"{path}/mine", ephemeral=True)
     clients[1]._connection._socket.shutdown(2)
     clients[0].set(path, b"changed")
-    wait_until(lambda: seen[-1:] == [b"changed"], TIMEOUT, "the change is seen after reconnecting")
+    wait_until(lambda: seen[-1:] == [b"changed"], TIMEOUT_S, "the change is seen after reconnecting")
     assert clients[1].client_id == session
     assert clients[0].exists(f"{path}/mine") is not None
 
@@ -354,6 +354,6 @@ def test_ephemerals_are_deleted_when_session_expires(
         gone = threading.Event()
         observer.sync(path)
         assert observer.exists(path, watch=lambda event: gone.set()) is not None
-    assert gone.wait(TIMEOUT), "expired by the leader"
+    assert gone.wait(TIMEOUT_S), "expired by the leader"
     with pytest.raises(NoNodeError):
         observer.get(path)

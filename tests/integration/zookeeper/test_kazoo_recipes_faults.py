@@ -16,10 +16,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss, NoNodeError, SessionExpiredError
+from tests.support.limits import TIMEOUT_S
 
 from quorate.testing.zookeeper import ZooKeeperService
 
-TIMEOUT = 60.0
 SESSION_TIMEOUT = 15.0
 """A client leaves a silent server after two thirds of it. The rest is its time to reach another one."""
 RETRY = {"max_tries": -1, "max_delay": 0.3}
@@ -39,7 +39,7 @@ class Scenario:
     def client(self) -> KazooClient:
         client = KazooClient(self._hosts, timeout=SESSION_TIMEOUT, connection_retry=RETRY, command_retry=RETRY)
         self.clients.append(client)
-        client.start(TIMEOUT)
+        client.start(TIMEOUT_S)
         return client
 
     def repeat_across_failover(self, work: Callable[[], None]) -> None:
@@ -105,7 +105,7 @@ def party(scenario: Scenario) -> None:
     for member in members[:2]:
         member.join()
     scenario.ready.release()
-    assert scenario.lost.wait(TIMEOUT)
+    assert scenario.lost.wait(TIMEOUT_S)
     members[2].join()
     members[0].client.retry(members[0].client.sync, "/party")
     assert sorted(members[0]) == ["member-0", "member-1", "member-2"]
@@ -183,7 +183,7 @@ def barrier(scenario: Scenario) -> None:
     keeper, waiting = scenario.client().Barrier("/barrier"), scenario.client().Barrier("/barrier")
     keeper.create()
     scenario.ready.release()
-    assert scenario.lost.wait(TIMEOUT)
+    assert scenario.lost.wait(TIMEOUT_S)
     assert keeper.remove()
     over: list[bool] = []
     while not any(over):
@@ -212,7 +212,7 @@ def test_recipes_outlive_the_leader(how: str, zookeeper: ZooKeeperService, scena
         running = {recipe.__name__: pool.submit(recipe, scenario) for recipe in RECIPES}
         try:
             for _ in range(WORKERS):
-                assert scenario.ready.acquire(timeout=TIMEOUT)
+                assert scenario.ready.acquire(timeout=TIMEOUT_S)
             if how == "killed":
                 leader.kill()
             else:
@@ -220,5 +220,5 @@ def test_recipes_outlive_the_leader(how: str, zookeeper: ZooKeeperService, scena
             assert zookeeper.leader != leader
         finally:
             scenario.lost.set()
-        failures = {name: future.exception(TIMEOUT) for name, future in running.items()}
+        failures = {name: future.exception(TIMEOUT_S) for name, future in running.items()}
     assert not {name: failure for name, failure in failures.items() if failure}

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.support.clusters import running_cluster, zookeeper_spec
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import four_letter_word, wait_until
 from tests.support.zookeeper_wire import RawClient, create_body, path_watch_body, set_body
 
@@ -94,11 +95,11 @@ def served() -> Iterator[Served]:
             work(member)
         leader = ensemble.leader
         # The sessions may expire in different ticks. Each expiry is a write, which changes the metrics.
-        wait_until(lambda: metrics(leader)["ephemerals_count"] == "0", 30, "all abandoned sessions expire")
-        wait_until(lambda: len({report(member, "srvr")["Zxid"] for member in ensemble}) == 1, 60, "equal zxids")
+        wait_until(lambda: metrics(leader)["ephemerals_count"] == "0", TIMEOUT_S, "all abandoned sessions expire")
+        wait_until(lambda: len({report(member, "srvr")["Zxid"] for member in ensemble}) == 1, TIMEOUT_S, "equal zxids")
         wait_until(
             lambda: all(metrics(member)["cnt_jvm_pause_time_ms"] != "0" for member in ensemble.members),
-            30,
+            TIMEOUT_S,
             "each member measured its event loop lag",
         )
         yield Served(ensemble, time.monotonic() - began)

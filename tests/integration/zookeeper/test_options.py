@@ -16,8 +16,9 @@ from kazoo.exceptions import NoAuthError
 from kazoo.security import make_acl, make_digest_acl_credential
 from tests.support.ensembles import OURS, Ensemble, Member
 from tests.support.key_stores import PASSWORD, Holder, pkcs12_trust_store
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import four_letter_word, free_ports, wait_until
-from tests.support.sockets import TIMEOUT_S, is_closed_by_peer, listeners, negotiated, tls_client
+from tests.support.sockets import is_closed_by_peer, listeners, negotiated, tls_client
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body, set_body
 
 from quorate.zookeeper.protocol.constants import Code, Op

@@ -11,6 +11,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss
 from tests.support.clusters import running_cluster, zookeeper_spec
 from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.limits import TIMEOUT_S
 
 ROUNDS = 150
 
@@ -31,7 +32,7 @@ def test_pipelined_syncs_between_writes_complete(kinds: list[str], tmp_path: Pat
                 pending = []
                 for number in range(ROUNDS):
                     pending += [client.set_async(path, b"%d" % number), client.sync_async(path), client.get_async(path)]
-                responses = [one.get(timeout=30) for one in pending]
+                responses = [one.get(timeout=TIMEOUT_S) for one in pending]
                 assert [stat.version for stat in responses[::3]] == list(range(1, ROUNDS + 1))
                 # A read sees the preceding write, and possibly later ones.
                 assert all(int(value) >= number for number, (value, _) in enumerate(responses[2::3]))
@@ -52,9 +53,9 @@ def test_a_sync_over_the_old_connection_of_a_session_that_moved() -> None:
         try:
             moved.create("/moved")
             with suppress(ConnectionLoss):
-                old.sync_async("/").get(timeout=30)
+                old.sync_async("/").get(timeout=TIMEOUT_S)
             for _ in range(3):
-                assert bystander.sync_async("/").get(timeout=30) == "/"
+                assert bystander.sync_async("/").get(timeout=TIMEOUT_S) == "/"
         finally:
             for client in (moved, old, bystander):
                 client.stop()

@@ -8,12 +8,12 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.protocol.states import KazooState
 from tests.support.ensembles import OURS, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient
 
 from quorate.zookeeper.protocol.constants import Op
 
-TIMEOUT = 60.0
 SETTINGS = {"tickTime": "500", "initLimit": "40", "syncLimit": "10"}
 
 Connect = Callable[..., KazooClient]
@@ -41,7 +41,7 @@ def wait_readable(client: KazooClient, path: str) -> None:
     def poll() -> bool:
         return client.connected and client.retry(client.exists, path) is not None
 
-    wait_until(poll, TIMEOUT, f"{path} is read")
+    wait_until(poll, TIMEOUT_S, f"{path} is read")
 
 
 def test_a_session_outlives_its_member(ensemble: Ensemble, connect: Connect) -> None:
@@ -57,14 +57,14 @@ def test_a_session_outlives_its_member(ensemble: Ensemble, connect: Connect) -> 
 
     member = member_of(ensemble, client)
     member.kill()
-    wait_until(lambda: states[-2:] == [KazooState.SUSPENDED, KazooState.CONNECTED], TIMEOUT, "reconnected")
+    wait_until(lambda: states[-2:] == [KazooState.SUSPENDED, KazooState.CONNECTED], TIMEOUT_S, "reconnected")
     wait_readable(client, "/mine")
     assert member_of(ensemble, client) is not member
     assert client.client_id == session
     assert client.exists("/mine").owner_session_id == session[0]
 
     other.retry(other.set, "/watched", b"after")
-    wait_until(lambda: seen[-1:] == [b"after"], TIMEOUT, "the change is seen")
+    wait_until(lambda: seen[-1:] == [b"after"], TIMEOUT_S, "the change is seen")
     assert seen == [b"before", b"after"]
     assert KazooState.LOST not in states
 
@@ -112,7 +112,7 @@ def test_client_is_notified_when_its_session_is_closed(ensemble: Ensemble, conne
     with RawClient(member.host, member.client_port, session=session, password=password) as thief:
         assert thief.handshake.session == session
         thief.call(Op.CLOSE_SESSION)
-    wait_until(lambda: states[-2:] == [KazooState.LOST, KazooState.CONNECTED], TIMEOUT, "lost, then reconnected")
+    wait_until(lambda: states[-2:] == [KazooState.LOST, KazooState.CONNECTED], TIMEOUT_S, "lost, then reconnected")
     assert client.client_id[0] != session
     assert client.exists("/mine") is None
 
@@ -124,7 +124,7 @@ def test_read_after_sync_sees_latest_write(ensemble: Ensemble, connect: Connect)
     readers = [KazooClient(hosts=member.address) for member in ensemble.members]
     try:
         for reader in readers:
-            reader.start(timeout=TIMEOUT)
+            reader.start(timeout=TIMEOUT_S)
         for number in range(30):
             writer.set("/newest", b"%d" % number)
             for reader in readers:

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 from tests.compat.zookeeper.dynamic_ensemble import (
-    TIMEOUT,
     Change,
     DynamicEnsemble,
     absent_server,
@@ -24,6 +23,7 @@ from tests.compat.zookeeper.dynamic_ensemble import (
 )
 from tests.compat.zookeeper.mixed_ensemble import exists, start, write
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.zookeeper.persistence.member_list_file import PATH
@@ -37,7 +37,9 @@ FAST = {"tickTime": "500", "syncLimit": "120", "initLimit": "120", "preAllocSize
 def wait_recorded(member: Member, voters: int) -> None:
     """Wait for the record of the list, which is written in the background."""
     file = member.folder / PATH
-    wait_until(lambda: file.exists() and file.read_bytes().count(b":participant") == voters, TIMEOUT, "it is recorded")
+    wait_until(
+        lambda: file.exists() and file.read_bytes().count(b":participant") == voters, TIMEOUT_S, "it is recorded"
+    )
 
 
 def assert_refused(member: Member, phrase: str) -> None:
@@ -48,7 +50,7 @@ def assert_refused(member: Member, phrase: str) -> None:
 
     before, logged = files(), len(member.process.output())
     member.start()
-    wait_until(lambda: not member.process.alive or bool(member.mode), TIMEOUT, "the member exits or serves")
+    wait_until(lambda: not member.process.alive or bool(member.mode), TIMEOUT_S, "the member exits or serves")
     assert member.stop() == 2
     assert phrase in member.process.output()[logged:]
     assert files() == before
@@ -109,7 +111,7 @@ def test_forcing_replaces_an_unfinished_reconfig(tmp_path: Path) -> None:
             for member in lost:
                 member.pause()
             operator.send(Op.RECONFIG, Change(joining=absent_server(4, "observer")).body)
-            wait_until(lambda: has_logged(survivor, CONFIG_NODE.encode()), TIMEOUT, "the reconfig is logged")
+            wait_until(lambda: has_logged(survivor, CONFIG_NODE.encode()), TIMEOUT_S, "the reconfig is logged")
             for member in (survivor, *lost):
                 member.kill()
         dynamic_file(survivor).write_text(server_line(survivor))
@@ -161,7 +163,7 @@ def test_standalone_server_starts_on_a_copy_of_an_ensembles_snapshot(tmp_path: P
     with Ensemble([OURS] * 2, tmp_path / "ensemble", {**FAST, "snapCount": "2"}) as ensemble:
         member = ensemble.member(1)
         write(member, "/before", 5)
-        wait_until(lambda: snapshot_with_list(member) is not None, TIMEOUT, "a snapshot")
+        wait_until(lambda: snapshot_with_list(member) is not None, TIMEOUT_S, "a snapshot")
     with closing(Ensemble([OURS], tmp_path / "copy", FAST)) as copy:
         server = copy.member(1)
         (server.folder / "version-2").mkdir()
@@ -209,7 +211,7 @@ def test_ensemble_that_apache_has_grown_from_one_member(tmp_path: Path) -> None:
         start(three)
         # Apache's leader keeps the list of its last snapshot, so the member returns as a follower.
         one.stop()
-        wait_until(lambda: "leader" in (two.mode, three.mode), TIMEOUT, "another leader")
+        wait_until(lambda: "leader" in (two.mode, three.mode), TIMEOUT_S, "another leader")
         start(one)
         write(one, "/grown", 9)
         ensemble.close()

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from tests.compat.zookeeper.mixed_ensemble import write
 from tests.support.ensembles import OURS, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 
@@ -37,7 +38,7 @@ def test_it_serves_no_empty_tree_while_the_favourite_is_down(tmp_path: Path) -> 
         write(heavy, "/before", 1)
         ensemble.wait_converged()
         replace_disk(heavy)
-        wait_until(lambda: survivor.mode == favourite.mode == "read-only", 60, "both are in an election")
+        wait_until(lambda: survivor.mode == favourite.mode == "read-only", TIMEOUT_S, "both are in an election")
         favourite.kill()
         logged = len(heavy.process.output())
         heavy.start()
@@ -61,7 +62,7 @@ def test_the_only_voter_needs_a_copy_after_it_has_lost_its_history(tmp_path: Pat
         voter.wipe()
         for attempt in (1, 2):
             voter.start()
-            wait_until(lambda: not voter.process.alive or bool(voter.mode), 60, "the voter exits or serves")
+            wait_until(lambda: not voter.process.alive or bool(voter.mode), TIMEOUT_S, "the voter exits or serves")
             assert voter.process.output().count("is the only voter") == attempt
         replace_disk(voter)
         shutil.copytree(source.folder / "version-2", voter.folder / "version-2")
@@ -77,5 +78,5 @@ def test_the_only_listed_member_does_not_lead_after_it_has_lost_its_history(tmp_
         voter.stop()
         voter.wipe()
         voter.start()
-        wait_until(lambda: not voter.process.alive or bool(voter.mode), 60, "the voter exits or serves")
+        wait_until(lambda: not voter.process.alive or bool(voter.mode), TIMEOUT_S, "the voter exits or serves")
         assert "is the only voter" in voter.process.output()

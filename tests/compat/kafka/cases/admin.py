@@ -2,7 +2,8 @@
 
 from typing import Any
 
-from tests.compat.kafka.cases.harness import NO_ID, TIMEOUT_S, UNKNOWN_ID, Case, Harness, topic
+from tests.compat.kafka.cases.harness import NO_ID, UNKNOWN_ID, Case, Harness, topic
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 TOPIC, BROKER = 2, 4

@@ -15,9 +15,9 @@ from kafka.record.default_records import DefaultRecordBatchBuilder
 from kafka.record.util import calc_crc32c
 from tests.support.kafka import Cluster
 from tests.support.kafka_wire import Fields, Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-TIMEOUT_S = 60
 NOW = int(time.time() * 1000)
 """The timestamp of all records. It is recent enough to survive retention, so recordings hold times relative to it."""
 DAY_MS = 86_400_000

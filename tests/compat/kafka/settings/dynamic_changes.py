@@ -2,8 +2,9 @@
 
 from collections.abc import Mapping
 
-from tests.integration.kafka.raw_requests import TIMEOUT_S, alter_config, send_request
+from tests.integration.kafka.raw_requests import alter_config, send_request
 from tests.support.kafka import Node
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.kafka.config import definitions

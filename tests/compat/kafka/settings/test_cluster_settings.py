@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from tests.compat.kafka.settings.topologies import separate_in_ci
 from tests.integration.kafka.raw_requests import (
-    TIMEOUT_S,
     Topic,
     alter_config,
     configure,
@@ -21,6 +20,7 @@ from tests.integration.kafka.raw_requests import (
 )
 from tests.support.kafka import OURS, Cluster, Node
 from tests.support.kafka_wire import Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 from tests.support.raw_batches import framed, record
 from tests.support.sockets import buffer_sizes, listeners

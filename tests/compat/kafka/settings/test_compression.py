@@ -13,7 +13,6 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from tests.compat.kafka.cases.harness import NOW, relative
 from tests.compat.kafka.settings.topologies import combined_in_ci
 from tests.integration.kafka.raw_requests import (
-    TIMEOUT_S,
     Topic,
     commit,
     configure,
@@ -25,6 +24,7 @@ from tests.integration.kafka.raw_requests import (
 )
 from tests.support.kafka import APACHE, OURS, Cluster, Node, java, why_no_apache
 from tests.support.kafka_logs import all_records, whole_batches
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.raw_batches import framed, record
 from tests.support.recordings import Recording

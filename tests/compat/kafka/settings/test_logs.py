@@ -16,9 +16,10 @@ from typing import Any, NamedTuple
 import pytest
 from tests.compat.kafka.settings.dynamic_changes import alter
 from tests.compat.kafka.settings.topologies import TOPOLOGIES, combined_in_ci, separate_in_ci
-from tests.integration.kafka.raw_requests import HOUR_MS, TIMEOUT_S, Topic, configure, now_ms
+from tests.integration.kafka.raw_requests import HOUR_MS, Topic, configure, now_ms
 from tests.support.kafka import OURS, Cluster, Node
 from tests.support.kafka_wire import Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.kafka.config import definitions

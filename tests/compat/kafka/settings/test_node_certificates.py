@@ -7,10 +7,11 @@ import jwt
 import pytest
 import trustme
 from tests.compat.kafka.settings.topologies import combined_in_ci, separate_in_ci
-from tests.support.kafka import OURS, TIMEOUT_S, Cluster
+from tests.support.kafka import OURS, Cluster
 from tests.support.kafka_tokens import PACKAGE, publish_key
 from tests.support.kafka_wire import Wire
 from tests.support.key_stores import Holder, encrypted_key, replaced
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 
 

@@ -9,7 +9,6 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 from tests.integration.kafka.raw_requests import (
-    TIMEOUT_S,
     Topic,
     alter_config,
     configure,
@@ -23,6 +22,7 @@ from tests.integration.kafka.raw_requests import (
 )
 from tests.support.kafka import APACHE, OURS, Cluster, Node, why_no_apache
 from tests.support.kafka_wire import Fields
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.kafka.metadata.image import BROKER, GROUP

@@ -6,8 +6,9 @@ from pathlib import Path
 import pytest
 from tests.compat.kafka.settings.dynamic_changes import alter
 from tests.compat.kafka.settings.topologies import combined_in_ci
-from tests.integration.kafka.raw_requests import TIMEOUT_S, Topic, configure
+from tests.integration.kafka.raw_requests import Topic, configure
 from tests.support.kafka import OURS, Cluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.kafka.metadata.image import BROKER, TOPIC

@@ -22,10 +22,11 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import pkcs12
 from cryptography.x509 import load_pem_x509_certificates
 from kafka.net.sasl.scram import ScramClient
-from tests.support.kafka import APACHE, OURS, TIMEOUT_S, Cluster, java, why_no_apache
+from tests.support.kafka import APACHE, OURS, Cluster, java, why_no_apache
 from tests.support.kafka_tokens import publish_key
 from tests.support.kafka_wire import Fields, Wire
 from tests.support.key_stores import PASSWORD, Holder, keytool, replaced, trust_store
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import SMALL_JAVA, free_ports, wait_until
 
 setting = pytest.mark.setting

@@ -13,19 +13,9 @@ from pathlib import Path
 
 import redis
 from tests.faults.chaos.sentinel import writer
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
-from tests.support.redis import (
-    MASTER_NAME,
-    OURS,
-    STRICT,
-    TIMEOUT_S,
-    DataServer,
-    Fleet,
-    Node,
-    SentinelNode,
-    knows,
-    pairs,
-)
+from tests.support.redis import MASTER_NAME, OURS, STRICT, DataServer, Fleet, Node, SentinelNode, knows, pairs
 
 DOWN_AFTER_MS = 2000
 """A stall of the whole machine that is this long causes TILT mode, and so no failover."""

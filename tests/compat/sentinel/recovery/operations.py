@@ -13,8 +13,9 @@ from dataclasses import dataclass
 from typing import Literal, get_args, get_type_hints
 
 from tests.compat.sentinel.recovery.deployment import Deployment
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, REDIS, REDIS_8, TIMEOUT_S, VALKEY, DataServer, SentinelNode, client, pairs
+from tests.support.redis import MASTER_NAME, REDIS, REDIS_8, VALKEY, DataServer, SentinelNode, client, pairs
 
 Role = Literal["master", "replica"]
 Signal = Literal["SIGTERM", "SIGKILL"]

@@ -14,9 +14,10 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.kafka.workload import TIMEOUT, JavaLoad, Load
+from tests.faults.chaos.kafka.workload import JavaLoad, Load
 from tests.support import soaking
 from tests.support.kafka import OURS, Cluster, Node, Tools, why_no_apache
+from tests.support.limits import TIMEOUT_S
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import wait_until
 
@@ -67,7 +68,7 @@ def cut(env: Environment) -> None:
     """Partition the leader from the other nodes, which elect a new leader."""
     index = env.load.leader() - 1
     env.network.cut(index, [other for other in range(NODES) if other != index])
-    wait_until(lambda: env.load.leader() != index + 1, TIMEOUT, "another node leads")
+    wait_until(lambda: env.load.leader() != index + 1, TIMEOUT_S, "another node leads")
     env.load.wait_for_write()
     env.network.heal()
     env.load.wait_in_sync()
@@ -174,7 +175,7 @@ def move(env: Environment, folder: Path) -> None:
             tools.admin(*command, "--execute")
             wait_until(
                 lambda: tools.admin(*command, "--verify").count("is completed") == env.load.partitions,
-                TIMEOUT,
+                TIMEOUT_S,
                 "the reassignment is completed",
             )
             env.load.wait_for_write()

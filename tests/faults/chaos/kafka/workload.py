@@ -19,12 +19,12 @@ from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.support.kafka import Cluster, java
 from tests.support.kafka_wire import Wire
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from lab.checkers import kafka as checker
 from lab.checkers.history import History
 
-TIMEOUT = 90
 SEND_INTERVAL = 0.004
 """The seconds between two records of a producer."""
 BATCH = 500
@@ -39,7 +39,7 @@ def make_topic(cluster: Cluster, name: str, partitions: int) -> None:
     """Create a topic with three replicas and ``min.insync.replicas=2``."""
     new = NewTopic(name, partitions, 3, config={"min.insync.replicas": "2"})
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
-    admin.create_topics([new], operation_timeout=TIMEOUT)[name].result(TIMEOUT)
+    admin.create_topics([new], operation_timeout=TIMEOUT_S)[name].result(TIMEOUT_S)
     cluster.wait_for_topic(name)
 
 
@@ -62,11 +62,11 @@ class Client(threading.Thread):
 
     def finish(self) -> None:
         self.ending.set()
-        self.join(TIMEOUT)
+        self.join(TIMEOUT_S)
         if self.is_alive():
             place = traceback.extract_stack(sys._current_frames()[self.ident or 0])[-1]
             where = f"{Path(place.filename).name}:{place.lineno}"
-            self.report_stuck(f"{self.name} is still in `{place.line}` ({where}) after {TIMEOUT} s")
+            self.report_stuck(f"{self.name} is still in `{place.line}` ({where}) after {TIMEOUT_S} s")
         if self._error is not None:
             raise self._error
 
@@ -130,7 +130,7 @@ class Writer(Client):
                         raise
                     fatal = True
                 producer.poll(SEND_INTERVAL)
-            assert producer.flush(TIMEOUT) == 0 or fatal
+            assert producer.flush(TIMEOUT_S) == 0 or fatal
 
     def _send(self, producer: confluent_kafka.Producer, process: str, number: int) -> None:
         partition = number % self._partitions
@@ -179,7 +179,7 @@ class Reader(ConsumerClient):
         operation = self._history.invoke(self.name, "poll", None, "end")
         ends = {}
         for place in self._places:
-            _, end = self._consumer.get_watermark_offsets(place, TIMEOUT)
+            _, end = self._consumer.get_watermark_offsets(place, TIMEOUT_S)
             ends[partition_name(place.topic, place.partition)] = end
         found: dict[str, list[list[Any]]] = {name: [] for name in ends}
 
@@ -187,7 +187,7 @@ class Reader(ConsumerClient):
             self._take(found)
             return all(end == 0 or (found[name] and found[name][-1][0] >= end - 1) for name, end in ends.items())
 
-        wait_until(complete, TIMEOUT, f"{self.name} reads up to {ends}")
+        wait_until(complete, TIMEOUT_S, f"{self.name} reads up to {ends}")
         self._history.end(operation, "ok", found)
         self._consumer.close()
 
@@ -254,11 +254,11 @@ class Load:
         for client in running:
             client.ending.set()
         for client in running:
-            client.join(TIMEOUT)
+            client.join(TIMEOUT_S)
 
     def wait_for_write(self) -> float:
         """Wait until a write that starts after this call succeeds, and return the elapsed seconds."""
-        return self.history.wait_ok_after("send", time.monotonic_ns(), TIMEOUT)
+        return self.history.wait_ok_after("send", time.monotonic_ns(), TIMEOUT_S)
 
     def states(self) -> list[Any]:
         """Return each partition's state with the highest leader epoch. A partitioned node reports a stale state."""
@@ -280,7 +280,7 @@ class Load:
             seen[:] = [state["leader_id"] for state in self.states()[:1]]
             return bool(seen) and seen[0] > 0
 
-        wait_until(led, TIMEOUT, "a leader")
+        wait_until(led, TIMEOUT_S, "a leader")
         return seen[0]
 
     def wait_in_sync(self) -> None:
@@ -290,14 +290,14 @@ class Load:
             states = self.states()
             return len(states) == self.partitions and all(len(state["isr_nodes"]) == 3 for state in states)
 
-        wait_until(in_sync, TIMEOUT, "all replicas are in sync")
+        wait_until(in_sync, TIMEOUT_S, "all replicas are in sync")
 
     def verify(self) -> list[str]:
         """Stop all clients, read the whole topic once more, and return the violations."""
         for writer in self._writers:
             writer.finish()
         acknowledged = {operation.value for operation in self.history.ended("send", "ok")}
-        wait_until(lambda: self._seen >= acknowledged, TIMEOUT, "the group has read what was acknowledged")
+        wait_until(lambda: self._seen >= acknowledged, TIMEOUT_S, "the group has read what was acknowledged")
         for client in self._others:
             client.finish()
         Reader("last", self.cluster.bootstrap, self.topic, self.partitions, self.history).read_to_the_end()
@@ -321,7 +321,7 @@ class JavaLoad:
         )
         with self._out.open("w") as out:
             self._process = subprocess.Popen(command, stdout=out, stderr=subprocess.STDOUT)
-        wait_until(lambda: self.acknowledged() > 0, TIMEOUT, "the Java producer has an acknowledgement")
+        wait_until(lambda: self.acknowledged() > 0, TIMEOUT_S, "the Java producer has an acknowledgement")
 
     def acknowledged(self) -> int:
         return self._out.read_text().count("producer_send_success")
@@ -333,7 +333,7 @@ class JavaLoad:
 
     def verify(self) -> list[str]:
         self._process.send_signal(signal.SIGTERM)
-        self._process.wait(TIMEOUT)
+        self._process.wait(TIMEOUT_S)
         sent = [line for line in _json_lines(self._out.read_text()) if line["name"].startswith("producer_send")]
         ends = [self._end(partition) for partition in range(2)]
         command = java(
@@ -341,7 +341,7 @@ class JavaLoad:
             *("--bootstrap-server", self._load.cluster.bootstrap, "--topic", self._topic, "--group-id", "verifiable"),
             *("--reset-policy", "earliest", "--verbose", "--max-messages", str(sum(ends))),
         )
-        output = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False).stdout
+        output = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False).stdout
         return checker.check(
             self._history(sent, [line for line in _json_lines(output) if line["name"] == "record_data"])
         )
@@ -349,7 +349,7 @@ class JavaLoad:
     def _end(self, partition: int) -> int:
         consumer = confluent_kafka.Consumer({"bootstrap.servers": self._load.cluster.bootstrap, "group.id": "ends"})
         try:
-            end: int = consumer.get_watermark_offsets(TopicPartition(self._topic, partition), TIMEOUT)[1]
+            end: int = consumer.get_watermark_offsets(TopicPartition(self._topic, partition), TIMEOUT_S)[1]
             return end
         finally:
             consumer.close()

@@ -30,6 +30,7 @@ from tests.faults.chaos.kv.workload import (
 from tests.support import soaking
 from tests.support.flaky_proxy import FlakyProxy
 from tests.support.kv_cluster import KvCluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import wait_until
 
@@ -40,7 +41,6 @@ ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "6"))
 ROUND_SECONDS = 5.0
 """The approximate duration of one fault."""
 SEED = soaking.seed("QUORATE_CHAOS_SEED")
-TIMEOUT = 60.0
 MIN_PROGRESS = 200
 """The number of writes to be acknowledged between two faults, and during each fault."""
 SETTINGS = "heartbeat_ms = 30\nelection_timeout_ms = 1500\nhistory = 1000000\nhistory_mib = 1024\nsnapshot_mib = 1\n"
@@ -62,7 +62,7 @@ class Chaos:
 
     def wait_acknowledged(self) -> None:
         enough = self.load.acknowledged + MIN_PROGRESS
-        wait_until(lambda: self.load.acknowledged >= enough, TIMEOUT, "clients write")
+        wait_until(lambda: self.load.acknowledged >= enough, TIMEOUT_S, "clients write")
 
     def run(self, failure: Callable[["Chaos", int, int], None]) -> float:
         """Inject and heal one fault. Return the seconds from its start to the end of the first write after it."""
@@ -75,7 +75,7 @@ class Chaos:
         began = time.monotonic_ns()
         failure(self, leader, follower)
         injected = time.monotonic_ns()
-        wait_until(lambda: self.load.last > injected, TIMEOUT, "a write succeeds")
+        wait_until(lambda: self.load.last > injected, TIMEOUT_S, "a write succeeds")
         seconds = (injected - began) / 1e9 + self.load.first_after(injected)
         self.wait_acknowledged()
         if failure in LEADER_PRESERVING:
@@ -147,7 +147,7 @@ def replace_follower(chaos: Chaos, leader: int, follower: int) -> None:
 
 def member(chaos: Chaos, *arguments: str) -> None:
     command = [sys.executable, "-m", "quorate", "member", *arguments, "--data-dir", str(chaos.cluster.folder)]
-    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=TIMEOUT)
+    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=TIMEOUT_S)
     assert ended.returncode == 0, ended.stderr
 
 
@@ -234,7 +234,9 @@ async def counters(load: Load) -> list[str]:
 
 def assert_same_contents(cluster: KvCluster) -> None:
     """Assert that all members return the same contents from their local state."""
-    wait_until(lambda: len({applied(cluster, sid) for sid in cluster.processes}) == 1, TIMEOUT, "equal applied indexes")
+    wait_until(
+        lambda: len({applied(cluster, sid) for sid in cluster.processes}) == 1, TIMEOUT_S, "equal applied indexes"
+    )
     found = [contents(cluster, sid) for sid in cluster.processes]
     assert len(found) == 3
     assert found[0] == found[1] == found[2]
@@ -303,7 +305,7 @@ def test_lost_response_never_duplicates_increment(tmp_path: Path, report: list[s
         try:
             for _ in range(3):
                 enough = sum(load.increments.counted.values()) + 300
-                wait_until(lambda: sum(load.increments.counted.values()) >= enough, TIMEOUT, "increments")  # noqa: B023
+                wait_until(lambda: sum(load.increments.counted.values()) >= enough, TIMEOUT_S, "increments")  # noqa: B023
                 leader = cluster.steady()
                 cluster.kill(leader)
                 cluster.start(leader)

@@ -27,13 +27,13 @@ from tests.support import soaking
 from tests.support.databases import Postgres, XaServer, why_no_mariadb, why_no_postgres, xa_server
 from tests.support.kafka import APACHE, OURS, Cluster, Node, why_no_apache
 from tests.support.kafka_observer import Observer
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, wait_until
 
 from quorate import outbox
 from quorate.common.time_units import SECOND
 from quorate.outbox.core.timings import LEASE
 
-TIMEOUT_S = 180.0
 PARTITIONS = 3
 BROKER_SETTINGS = {
     "group.min.session.timeout.ms": str(programs.SESSION_TIMEOUT_MS),

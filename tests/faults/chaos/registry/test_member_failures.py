@@ -10,6 +10,7 @@ from types import TracebackType
 
 import pytest
 from tests.faults.chaos.registry.helpers import TTL, passing, register_lease
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
@@ -100,7 +101,7 @@ def wait_for_exactly(node: RegistryNode, ids: set[str], what: str) -> None:
             return passing(node) == ids
         return False
 
-    wait_until(matches, 60, what)
+    wait_until(matches, TIMEOUT_S, what)
 
 
 @pytest.mark.soak

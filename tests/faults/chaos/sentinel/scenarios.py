@@ -13,9 +13,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from tests.support.limits import TIMEOUT_S
 from tests.support.namespaces import Network
 from tests.support.processes import ServerProcess, wait_until
-from tests.support.redis import MASTER_NAME, OURS, REDIS, STRICT, TIMEOUT_S, VALKEY, DataServer, Fleet, client
+from tests.support.redis import MASTER_NAME, OURS, REDIS, STRICT, VALKEY, DataServer, Fleet, client
 
 KINDS = (STRICT, OURS, REDIS, VALKEY)
 SERVERS, SENTINELS = 3, 3

@@ -5,8 +5,9 @@ import sys
 from pathlib import Path
 
 import redis
-from tests.integration.sentinel.test_health import TIMEOUT_S, check_quorum, until_shown
+from tests.integration.sentinel.test_health import check_quorum, until_shown
 from tests.support.console import get
+from tests.support.limits import TIMEOUT_S
 from tests.support.namespaces import network_or_skip
 from tests.support.processes import wait_until
 from tests.support.redis import STRICT, VALKEY, Fleet

@@ -17,7 +17,7 @@ import pymysql
 from confluent_kafka import Consumer, TopicPartition
 from tests.faults.chaos.transactions.transfer_worker import AMOUNT, warm_up
 from tests.support.bank import until
-from tests.support.kafka import TIMEOUT_S
+from tests.support.limits import TIMEOUT_S
 
 from quorate import transactions
 from quorate.errors import QuorateError

@@ -17,6 +17,7 @@ from tests.support.clusters import running_cluster, steady_leader
 from tests.support.databases import Postgres, why_no_mariadb, why_no_postgres, xa_server
 from tests.support.decisions import drop_database_logs
 from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.limits import TIMEOUT_S
 
 from quorate.errors import QuorateError
 from quorate.testing import KvService
@@ -104,7 +105,7 @@ class Setup:
             return not found.in_doubt and not found.unreachable and not found.unknown
 
         try:
-            until(swept, "recovery", 60.0)
+            until(swept, "recovery", TIMEOUT_S)
         finally:
             coordinator.close()
         whole = SweepReport()
@@ -192,9 +193,9 @@ class BlockedTransfers:
         for number, thread in enumerate(self._threads):
             thread.start()
             if number >= AT_ONCE:
-                self.arrived[number - AT_ONCE].wait(60)
+                self.arrived[number - AT_ONCE].wait(TIMEOUT_S)
         for number, event in enumerate(self.arrived):
-            assert event.wait(60), f"{points[number]} was not reached"
+            assert event.wait(TIMEOUT_S), f"{points[number]} was not reached"
 
     def _one(self, stage: Setup, number: int, point: Point) -> None:
         armed = False
@@ -217,7 +218,7 @@ class BlockedTransfers:
     def end(self) -> None:
         self.go.set()
         for thread in self._threads:
-            thread.join(60)
+            thread.join(TIMEOUT_S)
             assert not thread.is_alive()
 
 

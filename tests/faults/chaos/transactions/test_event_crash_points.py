@@ -27,9 +27,10 @@ from tests.faults.chaos.transactions.event_worker import EVENTS, INPUT, INPUT_RE
 from tests.faults.chaos.transactions.transfer_worker import AMOUNT
 from tests.support.bank import START, Bank, until
 from tests.support.databases import MySQL, Postgres, why_no_mysql, why_no_postgres
-from tests.support.kafka import APACHE, OURS, TIMEOUT_S
+from tests.support.kafka import APACHE, OURS
 from tests.support.kafka_observer import Observer, SharedCluster
 from tests.support.kv_cluster import KvCluster
+from tests.support.limits import TIMEOUT_S
 
 from quorate.common.time_units import SECOND
 from quorate.transactions.protocol.timings import GRACE

@@ -16,6 +16,7 @@ from tests.support.bank import START, until
 from tests.support.clusters import running_ensemble
 from tests.support.databases import Postgres, why_no_postgres
 from tests.support.ensembles import OURS, THEIRS
+from tests.support.limits import TIMEOUT_S
 
 ACCOUNTS = 64
 TIMEOUT = 0.5
@@ -99,7 +100,7 @@ def test_coordinator_crash_at_every_point_of_znode_transfer(
             heuristic.extend(report.heuristic)
             return not report.in_doubt and not report.unreachable and not report.unknown
 
-        until(swept, "recovery", 60.0)
+        until(swept, "recovery", TIMEOUT_S)
         assert heuristic == []
     assert run(postgres, "select gid from pg_prepared_xacts") == []
     balances = {int(account): int(balance) for account, balance in run(postgres, "select id, balance from accounts")}

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from tests.faults.chaos.zookeeper.kinds import KIND, KINDS
 from tests.support.ensembles import Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.namespaces import network_or_skip
 from tests.support.processes import WaitTimeoutError, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
@@ -24,7 +25,6 @@ from quorate.zookeeper.protocol.constants import Code, Op
 
 KILLS = int(os.environ.get("QUORATE_FAILOVER_KILLS", "5"))
 CUTS = int(os.environ.get("QUORATE_FAILOVER_CUTS", "3"))
-TIMEOUT = 60.0
 SESSION_MS = 20_000
 EPHEMERAL = "/mine"
 
@@ -46,7 +46,7 @@ class Probe:
             timeout_ms=SESSION_MS,
             session=self._id,
             password=self._password,
-            timeout=TIMEOUT,
+            timeout=TIMEOUT_S,
         )
         shake = client.handshake
         if self._id and shake.session != self._id:
@@ -70,7 +70,7 @@ class Probe:
 
     def write_at_one_of(self, members: Sequence[Member]) -> None:
         """Write until a write is acknowledged, and reconnect immediately whenever a member closes the connection."""
-        deadline = time.monotonic() + TIMEOUT
+        deadline = time.monotonic() + TIMEOUT_S
         others = cycle(members)
         while True:
             try:
@@ -78,14 +78,14 @@ class Probe:
                 return
             except ServerClosedError as error:
                 if time.monotonic() > deadline:
-                    raise WaitTimeoutError(f"no write for {TIMEOUT:g} s: {error}") from None
+                    raise WaitTimeoutError(f"no write for {TIMEOUT_S:g} s: {error}") from None
             while True:
                 try:
                     self.move(next(others))
                     break
                 except (ServerClosedError, OSError) as error:
                     if time.monotonic() > deadline:
-                        raise WaitTimeoutError(f"no member takes the session for {TIMEOUT:g} s: {error}") from None
+                        raise WaitTimeoutError(f"no member takes the session for {TIMEOUT_S:g} s: {error}") from None
 
     def close(self) -> None:
         assert self._client.call(Op.CLOSE_SESSION)[-1].err == 0
@@ -96,7 +96,7 @@ def steady(ensemble: Ensemble) -> Member:
     """Wait until one member leads and both others follow, and return the leader."""
     wait_until(
         lambda: sorted(member.mode for member in ensemble.members) == ["follower", "follower", "leader"],
-        TIMEOUT,
+        TIMEOUT_S,
         "one leader and two followers",
     )
     return ensemble.leader()

@@ -17,6 +17,7 @@ from tests.faults.chaos.zookeeper.workers import (
     Swapper,
 )
 from tests.support.ensembles import OURS, Ensemble
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import Tree, assert_equal_trees
 from tests.support.zookeeper_wire import RawClient, create_body
@@ -42,7 +43,7 @@ def recording(tmp_path_factory: pytest.TempPathFactory) -> Recording:
         workers = [kind(kind.__name__, ensemble.members, index, record) for index, kind in enumerate(kinds)]
         for worker in workers:
             worker.start()
-        wait_until(lambda: record.acknowledged >= 150, 30, "clients write")
+        wait_until(lambda: record.acknowledged >= 150, TIMEOUT_S, "clients write")
         for worker in workers:
             worker.end()
         assert [violation for worker in workers for violation in worker.violations] == []

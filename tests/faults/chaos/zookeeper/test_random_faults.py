@@ -37,6 +37,7 @@ from tests.faults.chaos.zookeeper.workers import (
 )
 from tests.support import soaking
 from tests.support.ensembles import OURS, Ensemble, Member
+from tests.support.limits import TIMEOUT_S
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import assert_equal_trees, metrics
@@ -51,7 +52,6 @@ ROUND_SECONDS = 5.0
 
 SEED = soaking.seed("QUORATE_CHAOS_SEED")
 SETTINGS = {"tickTime": "200", "initLimit": "50", "syncLimit": "5"}
-TIMEOUT = 60.0
 NEVER_LOGGED = ("Traceback (most recent call last)", "internal error; stopping this member", "Digests are not matching")
 MIN_PROGRESS = 100
 """The number of writes to be acknowledged between two faults, and during each fault."""
@@ -83,12 +83,12 @@ class Chaos:
             modes = sorted(member.mode for member in self.ensemble.members)
             return modes == ["follower", "follower", "leader"]
 
-        wait_until(has_leader, TIMEOUT, "one leader and two followers")
+        wait_until(has_leader, TIMEOUT_S, "one leader and two followers")
         return self.ensemble.leader()
 
     def wait_acknowledged(self) -> None:
         enough = self.record.acknowledged + MIN_PROGRESS
-        wait_until(lambda: self.record.acknowledged >= enough, TIMEOUT, "clients write")
+        wait_until(lambda: self.record.acknowledged >= enough, TIMEOUT_S, "clients write")
 
     def run(self, failure: Callable[["Chaos", Member, Member], None]) -> float:
         """Inject and heal one fault. Return the seconds from its start to the end of the first write after it."""
@@ -98,10 +98,12 @@ class Chaos:
         began = time.monotonic_ns()
         failure(self, leader, follower)
         injected = time.monotonic_ns()
-        wait_until(lambda: self.record.last > injected, TIMEOUT, "a write succeeds")
+        wait_until(lambda: self.record.last > injected, TIMEOUT_S, "a write succeeds")
         seconds = (injected - began) / 1e9 + self.record.first_after(injected)
         if failure in (pause_follower, cut_follower, cut_pair):
-            wait_until(lambda: metrics(leader).get("synced_followers") == "1", TIMEOUT, "the leader misses a follower")
+            wait_until(
+                lambda: metrics(leader).get("synced_followers") == "1", TIMEOUT_S, "the leader misses a follower"
+            )
         self.wait_acknowledged()
         if self.network is not None:
             self.network.heal()
@@ -230,7 +232,7 @@ def run_faults(
     violations = [violation for worker in workers for violation in worker.violations]
     assert not violations, "\n".join(violations[:20])
 
-    wait_until(lambda: not ephemerals(first), TIMEOUT, "the last sessions expire")
+    wait_until(lambda: not ephemerals(first), TIMEOUT_S, "the last sessions expire")
     tree = assert_equal_trees(ensemble)
     log = committed_log(ensemble)
     record.checked_against = "the client history alone" if log is None else f"a log of {len(log)} transactions"

@@ -8,12 +8,12 @@ import threading
 from collections.abc import Sequence
 from pathlib import Path
 
+from tests.support.limits import TIMEOUT_S
+
 from quorate.transactions import Branch, Outcome, Participant, Prepared, Vote
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.engine import APPLYING_MAX
 from quorate.transactions.sync import Coordinator
-
-TIMEOUT_S = 30.0
 
 
 class Base(Participant):

@@ -4,12 +4,11 @@ import asyncio
 from typing import Any
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import in_a_child
 from tests.unit.transactions.coordinators import Async, Sync
 
 from quorate.errors import UsageError
-
-TIMEOUT_S = 30.0
 
 
 def test_forked_child_cannot_use_parent_transaction() -> None:

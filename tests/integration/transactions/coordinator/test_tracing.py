@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.support.limits import TIMEOUT_S
+
 WITHOUT_TRACING = """
 import sys
 from pathlib import Path
@@ -26,7 +28,7 @@ def test_telemetry_packages_are_not_imported_unless_used(tmp_path: Path) -> None
         cwd=root,
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=TIMEOUT_S,
     )
     assert (done.returncode, done.stdout) == (0, "[]\n"), done.stderr
 
@@ -41,4 +43,4 @@ assert tracing.trace_of("x") is None
 
 
 def test_no_spans_without_provider() -> None:
-    subprocess.run([sys.executable, "-c", WITHOUT_PROVIDER], check=True, timeout=60)
+    subprocess.run([sys.executable, "-c", WITHOUT_PROVIDER], check=True, timeout=TIMEOUT_S)

@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.unit.transactions.local_logs import decisions, entries, gtid, record
 
 from quorate.transactions.logs import local
@@ -41,7 +42,7 @@ def test_processes_decide_each_transaction_once(path: Path) -> None:
         )
         for name in ("one", "two")
     ]
-    won = [int(child.communicate(timeout=120)[0]) for child in children]
+    won = [int(child.communicate(timeout=TIMEOUT_S)[0]) for child in children]
     assert sum(won) == 200
     assert len(LocalLog(path).records()) == 200
 

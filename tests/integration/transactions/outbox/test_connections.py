@@ -28,7 +28,7 @@ from fastapi.testclient import TestClient
 from opentelemetry import trace
 from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as sqlalchemy_asyncio
-from tests.support.commands import TIMEOUT_S
+from tests.support.limits import TIMEOUT_S
 from tests.support.outboxes import Database
 
 from quorate import outbox, transactions

@@ -24,10 +24,10 @@ from sqlalchemy import orm
 from tests.support import kafka as kafkas
 from tests.support import snippets
 from tests.support.clusters import running_cluster
-from tests.support.commands import TIMEOUT_S
 from tests.support.consumers import FAST, MYSQL_KINDS, POSTGRES_KINDS, Handler, consuming, execute
 from tests.support.databases import XaServer
 from tests.support.dropping_proxy import DroppingProxy
+from tests.support.limits import TIMEOUT_S
 from tests.support.outboxes import Database
 from tests.support.processes import wait_until
 

@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 from tests.support.bank import until
 from tests.support.clusters import running_cluster
-from tests.support.commands import TIMEOUT_S
+from tests.support.limits import TIMEOUT_S
 from tests.support.upstream import original, proxied_kafka
 
 from quorate.outbox.core.messages import Route, Row, Series, SeriesOutcome

@@ -21,8 +21,9 @@ import pytest
 from kafka import KafkaConsumer, TopicPartition
 from tests.support.bank import until
 from tests.support.clusters import running_cluster
-from tests.support.commands import TIMEOUT_S, Commands
+from tests.support.commands import Commands
 from tests.support.flaky_proxy import FlakyProxy
+from tests.support.limits import TIMEOUT_S
 from tests.support.outboxes import Database
 from tests.support.processes import ServerProcess, free_ports
 
