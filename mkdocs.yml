@@ -151,7 +151,6 @@ nav:
           - internals/benchmarks/kv.md
           - internals/benchmarks/transactions.md
           - internals/benchmarks/growth.md
-          - internals/benchmarks/cliffs.md
           - internals/benchmarks/optimistic.md
           - internals/benchmarks/tls.md
           - internals/benchmarks/up.md

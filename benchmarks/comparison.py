@@ -1,7 +1,6 @@
 """Compares both builds of Quorate with an original in one run: the options, the order of measurement, and the tables.
 
-A benchmark consists of parts. Each part yields samples, and has one section in the documentation. A benchmark without
-an original compares the default build with that of another checkout.
+A benchmark consists of parts. Each part yields samples, and has one section in the documentation.
 """
 
 import argparse
@@ -60,20 +59,16 @@ Parts = Mapping[str, tuple[Callable[[_Context], Iterable[Sample]], Part]]
 """The function and the presentation of each part, by name."""
 
 
-def options(
-    name: str, description: str | None, parts: Iterable[str], seconds: float, *, original: bool = True
-) -> argparse.ArgumentParser:
-    """Return a parser with the options that all comparisons have. With ``seconds=0``, no load has a duration."""
+def options(name: str, description: str | None, parts: Iterable[str], seconds: float) -> argparse.ArgumentParser:
+    """Return a parser with the options that all comparisons have."""
     parser = argparse.ArgumentParser(prog=f"python -m benchmarks.{name}", description=description)
-    kinds = [*BUILDS, ORIGINAL] if original else [DEFAULT]
+    kinds = [*BUILDS, ORIGINAL]
     parser.set_defaults(kinds=kinds, seconds=seconds)
     parser.add_argument("--parts", nargs="+", choices=list(parts), default=list(parts), help="default: all")
-    if original:
-        parser.add_argument("--kinds", nargs="+", choices=kinds, help="the servers (default: all)")
+    parser.add_argument("--kinds", nargs="+", choices=kinds, help="the servers (default: all)")
     parser.add_argument("--baseline", type=Path, metavar="DIR", help="also measure another checkout")
     parser.add_argument("--rounds", type=int, default=3, help="rounds per server and load (default: %(default)s)")
-    if seconds:
-        parser.add_argument("--seconds", type=float, help="duration of a load (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, help="duration of a load (default: %(default)s)")
     parser.add_argument("--quick", action="store_true", help="only check that the benchmark works")
     return parser
 
@@ -82,15 +77,12 @@ class Comparison:
     """One run of a benchmark. The constructor parses the command line, and checks that the builds are current."""
 
     def __init__(self, parser: argparse.ArgumentParser) -> None:
-        self._has_original = ORIGINAL in parser.get_default("kinds")
-        self.arguments = arguments = report.parse(parser, plots=self._has_original)
+        self.arguments = arguments = report.parse(parser)
         self.quick: bool = arguments.quick
         self.rounds: int = 1 if self.quick else arguments.rounds
         self.seconds: float = 0.3 if self.quick else arguments.seconds
         self.kinds: list[str] = [*arguments.kinds, *[BASELINE] * bool(arguments.baseline)]
         self.ours = [kind for kind in self.kinds if kind != ORIGINAL]
-        if arguments.write and not self._has_original and not arguments.baseline:
-            parser.error("--write needs --baseline: the page compares this checkout with an earlier one")
         if arguments.write and set(parser.get_default("kinds")) - set(self.kinds):
             parser.error("--write cannot be combined with --kinds: a page shows both builds and the original")
         for kind in self.ours:
@@ -152,8 +144,7 @@ class Comparison:
         Returns:
             The exit status.
         """
-        duration = f", {self.seconds:g} s per load" if self.arguments.seconds else ""
-        machine = f"{report.machine()}; medians of up to {self.rounds} rounds{duration}."
+        machine = f"{report.machine()}; medians of up to {self.rounds} rounds, {self.seconds:g} s per load."
         failed = []
         for name, (measure, part) in parts.items():
             if name not in self.arguments.parts:
@@ -176,10 +167,9 @@ class Comparison:
         return f"commit {commit}" if commit else BASELINE
 
     def _report(self, section: str, part: Part, samples: Sequence[Sample], footer: str) -> None:
-        reference = (ORIGINAL, part.original) if self._has_original else (BASELINE, self._baseline_name())
-        text = f"{tables(samples, *reference)}\n\n{footer}"
+        text = f"{tables(samples, ORIGINAL, part.original)}\n\n{footer}"
         print(f"## {section}\n\n{text}\n", flush=True)
-        if self._has_original and BASELINE in self.kinds:
+        if BASELINE in self.kinds:
             print(f"{tables(samples, BASELINE, self._baseline_name())}\n", flush=True)
         if self.arguments.write:
             lines = {DEFAULT: "default build", FULL: "full build", ORIGINAL: part.original}

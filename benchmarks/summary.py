@@ -99,6 +99,16 @@ def transactions(table: str, column: int, ratio_column: int) -> Result:
     return Result([ours[column]], manual[column], [float(ours[ratio_column])])
 
 
+def outbox(table: str, column: int) -> Result:
+    rows = ("**outbox, Quorate's relay**", "outbox, Debezium tuned")
+    return _quotient(*(cells("transactions outbox", row, table)[column] for row in rows))
+
+
+def outbox_backlog(column: int) -> Result:
+    rows = ("**Quorate's relay**", "Debezium, tuned for throughput")
+    return _quotient(*(cells("transactions outbox", row, "**Draining")[column] for row in rows))
+
+
 Source = tuple[Callable[..., Result], *tuple[str | int, ...]]
 """The function that reads a result, and its arguments."""
 
@@ -206,6 +216,13 @@ SERVICES: dict[tuple[str, str], dict[str, Source]] = {
             0,
             2,
         ),
+    },
+    ("Outbox relay vs. tuned Debezium", "transactions"): {
+        "events/s, 8 workers": (outbox, "**8 workers without pauses**", 5),
+        "median latency at low load, ms": (outbox, "**1 worker that pauses 500 ms", 0),
+        "events/s from a backlog": (outbox_backlog, 0),
+        "events/s from a backlog with one key": (outbox_backlog, 1),
+        "memory, MiB": (outbox, "**Memory after the load", 0),
     },
 }
 """The rows of the summary, by the service's title and page."""
