@@ -1,6 +1,7 @@
 # make up          start three nodes of each service, and a console that injects faults (ARGS="--nodes 1 --port-base 2181")
 # make compile     compile all hot modules, which takes minutes; `make up` and .venv/bin/quorate then run this full build
 # make demo        watch the seven mechanisms work and survive faults (ARGS="paxos --step --lang zh")
+# make shop        let the search find two bugs in the README's shop, and none once they are fixed
 # make test-unit   run the unit tests
 # make test        run the unit, simulation and integration tests (ARGS="tests/unit/kafka -k isr" selects others)
 # make test-all    run every tier but soak: also test-slow, test-simulation, test-compiled, test-compat,
@@ -52,7 +53,7 @@ TRANSACTION_MATRICES := tests/compat/transactions \
 # pytest caches its rewritten assertions, even if the environment tells Python not to write bytecode.
 $(TIERS) soak coverage mutants: export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: up compile demo simulate $(TIERS) test-all soak coverage mutants bytecode lint docs diagrams wheel bench bench-deps clean
+.PHONY: up compile demo shop simulate $(TIERS) test-all soak coverage mutants bytecode lint docs diagrams wheel bench bench-deps clean
 .NOTPARALLEL:
 
 up: bytecode
@@ -61,6 +62,13 @@ up: bytecode
 demo: bytecode $(VENV)/demo.stamp
 	@$(if $(filter paxos zab kafka sentinel registry,$(ARGS)),,scripts/deps/install demo)
 	@PATH="$$PATH:$$PWD/.deps/databases/postgresql/bin" exec $(BIN)/quorate demo $(ARGS)
+
+shop: export PATH := $(CURDIR)/$(BIN):$(PATH):$(CURDIR)/.deps/databases/postgresql/bin
+shop: bytecode $(VENV)/demo.stamp
+	@scripts/deps/install demo
+	@mkdir -p build
+	FIXED=0 quorate explore examples/shop/shop.toml --html build/shop.html $(ARGS); test $$? = 1
+	FIXED=1 quorate explore examples/shop/shop.toml $(ARGS)
 
 simulate: bytecode
 	@exec $(BIN)/python -m lab simulate $(or $(ARGS),--help)

@@ -13,7 +13,7 @@ from kazoo.exceptions import KazooException
 logging.getLogger("kazoo").setLevel(logging.ERROR)  # kazoo would warn of each attempt to reconnect.
 zk = KazooClient(sys.argv[1], connection_retry={"max_tries": -1, "delay": 0.01, "max_delay": 0.1})
 zk.start()
-zk.ensure_path("/account")
+zk.ensure_path("/failover")
 # If the connection breaks between two writes, the second one just waits. Only a listener notices that.
 states: list[str] = []
 zk.add_listener(states.append)
@@ -21,7 +21,7 @@ print("writing", flush=True)
 written = time.monotonic()
 while True:
     try:
-        zk.set("/account", b"100")
+        zk.set("/failover", b"alive")
     except KazooException:
         continue
     now = time.monotonic()

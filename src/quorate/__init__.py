@@ -1,7 +1,7 @@
 """Quorate: coordination services for distributed systems, in one Python package.
 
 It replaces ZooKeeper, Kafka, Redis Sentinel, Consul and Eureka, with their wire protocols and configuration files. It
-adds a Multi-Paxos key-value store and two-phase commit.
+adds a Multi-Paxos key-value store, two-phase commit, optimistic locking, an outbox, and a search for consistency bugs.
 
 The protocol code does no I/O. It gets time, connections and files through ``common.environment`` and ``common.disk``,
 which ``runtime`` implements for production and the repository's ``lab`` for deterministic tests.
@@ -10,11 +10,16 @@ A package imports only the packages listed below it (see docs/internals/architec
 
     cli                     argument parsing and output
     demos, fixtures         ``quorate demo``; pytest fixtures
+    explore                 ``quorate explore``: the search for consistency bugs in applications
     testing                 real clusters for the tests of applications
+    ensembles, compose      the members of a cluster, from sizes or from a compose file
     node                    one package for each kind of server process
     console                 the web console
+    inspection              clients that read and change the data of each service
     cluster                 ``quorate up``: the supervisor and status probes
-    transactions            two-phase commit across databases
+    faults                  fault rules, and the interceptor that applies them to requests
+    transactions, outbox    two-phase commit across databases; the outbox, its relay and the inbox
+    alembic_plugin          keeps their tables out of Alembic's migrations
     eureka, optimistic      Eureka's API; optimistic concurrency control
     consul                  Consul's HTTP and DNS APIs
     registry                the service catalog and health checks

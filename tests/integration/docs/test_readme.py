@@ -17,6 +17,7 @@ from quorate.demos import MECHANISMS
 from quorate.testing import Cluster
 
 README, CHINESE = (ROOT / name for name in ("README.md", "README.zh-CN.md"))
+SHOP = ROOT / "examples/shop"
 GETTING_STARTED = ROOT / "docs/tutorial.md"
 CONSISTENCY = [ROOT / "docs" / name for name in ("consistency.md", "consistency.zh-CN.md")]
 TIMEOUT_S = 60
@@ -110,21 +111,7 @@ def test_failover_transcript_matches_real_run(up: Up) -> None:
     assert re.sub(r"\d+", "N", line) == re.sub(r"\d+", "N", lines[1]) + "\n"
 
 
-@pytest.mark.slow
-def test_the_pytest_example_passes_twice(tmp_path: Path) -> None:
-    (tmp_path / "test_orders.py").write_text(snippets.snippet("../README.md", "# test_orders.py"))
-    for _ in range(2):
-        done = subprocess.run(
-            [sys.executable, "-m", "pytest", "test_orders.py"],
-            cwd=tmp_path,
-            capture_output=True,
-            text=True,
-            timeout=4 * TIMEOUT_S,
-        )
-        assert done.returncode == 0, done.stdout + done.stderr
-
-
-def run_transcript(mark: str, folder: Path, page: str = "../README.md") -> tuple[str, list[str]]:
+def run_transcript(mark: str, folder: Path, page: str) -> tuple[str, list[str]]:
     """Run the last command of a transcript. Return its output, and the lines that the page shows."""
     command, *shown = snippets.snippet(page, mark, "text").rpartition("$ ")[2].splitlines()
     environment = {**os.environ, "PATH": os.pathsep.join((os.path.dirname(sys.executable), os.environ["PATH"]))}
@@ -134,18 +121,20 @@ def run_transcript(mark: str, folder: Path, page: str = "../README.md") -> tuple
     return done.stdout, shown
 
 
-@pytest.mark.slow
-def test_the_transaction_of_the_readme(tmp_path: Path) -> None:
-    program = snippets.snippet("../README.md", "# order.py").replace("transaction()", f"transaction({TIMEOUT_S})")
-    (tmp_path / "order.py").write_text(program)
-    output, shown = run_transcript("python order.py", tmp_path)
-    assert output.splitlines() == shown
+def test_the_readme_quotes_the_shop_as_it_is() -> None:
+    for mark in ("def sell(", "def sell_fixed("):
+        assert snippets.snippet("../README.md", mark) in (SHOP / "shop.py").read_text()
+    assert (SHOP / "shop.toml").read_text() in README.read_text()
 
 
 @pytest.mark.soak
-def test_the_search_of_the_readme() -> None:
-    output, shown = run_transcript("--quorate-explore", ROOT)
-    assert {line.partition(" (")[0] for line in shown} <= {line.partition(" (")[0] for line in output.splitlines()}
+def test_the_search_finds_both_bugs_of_the_shop_and_none_in_the_cure() -> None:
+    _, *shown = snippets.snippet("../README.md", "make shop", "text").splitlines()
+    done = subprocess.run(["make", "shop"], cwd=ROOT, stdout=subprocess.PIPE, text=True)
+    assert done.returncode == 0, done.stdout
+    assert re.findall(r": (\d+) findings from", done.stdout) == ["2", "0"]
+    for line in shown:  # The jobs confirm the findings in any order.
+        assert line.partition(":")[2] in done.stdout
 
 
 @pytest.mark.soak
@@ -157,9 +146,8 @@ def test_the_search_of_the_tutorial() -> None:
 def test_the_readme_quotes_the_demos_as_they_are() -> None:
     templates = tomllib.loads((ROOT / "src/quorate/demos/zh.toml").read_text())
     patterns = [re.sub(r"\\\{.*?\\\}", ".+", re.escape(text)) for text in templates]
-    for mark in ("make demo", "quorate demo"):
-        for line in snippets.snippet("../README.md", mark, "text").splitlines()[1:]:
-            assert re.fullmatch(rf"(?:\d\. |   [✓✗] )(?:{'|'.join(patterns)})", line), line
+    for line in snippets.snippet("../README.md", "make demo", "text").splitlines()[1:]:
+        assert re.fullmatch(rf"(?:\d\. |   [✓✗] )(?:{'|'.join(patterns)})", line), line
 
 
 @pytest.mark.slow
