@@ -104,6 +104,11 @@ def sqlstate(error: BaseException) -> str:
     return str(getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or "")
 
 
+def is_missing_savepoint(error: BaseException) -> bool:
+    """Return whether the error says that a savepoint does not exist, in MariaDB or MySQL."""
+    return _mysql_code(error) == _NO_SUCH_SAVEPOINT
+
+
 def _mysql_code(error: BaseException) -> object:
     if type(error).__module__.partition(".")[0] not in _CODED_MODULES:
         return None
@@ -117,7 +122,7 @@ def causes(error: BaseException, depth: int = _DEPTH) -> Iterator[BaseException]
     if depth == 0:
         return
     inner: list[object] = [getattr(error, "orig", None), error.__cause__]
-    if _mysql_code(error) == _NO_SUCH_SAVEPOINT:
+    if is_missing_savepoint(error):
         # A deadlock discards the savepoints, so the rollback to one fails, and hides the deadlock.
         inner.append(error.__context__)
     for found in inner:

@@ -9,11 +9,9 @@ from contextlib import ExitStack
 from typing import Any
 
 from quorate.errors import UsageError
-from quorate.optimistic.core import Apply, Resource, Steps, Versioned, run
+from quorate.optimistic.core import Apply, Resource, Steps, Value, Versioned, run
 from quorate.optimistic.errors import ConflictError, MissingValueError
 from quorate.optimistic.transactions import Transaction, version_text
-
-_PQTRANS_INERROR = 3
 
 
 class DjangoRow(Resource[Any]):
@@ -54,7 +52,8 @@ class DjangoRow(Resource[Any]):
         return self._versioned(instance)
 
     def attempt(self, apply: Apply[Any]) -> Steps[Versioned[Any]]:
-        return _Atomic(self._database()).writing(self, self._update(apply))
+        atomic = _Atomic(self._database())
+        return atomic.writing(self, atomic.unbroken(self, self._update(apply)))
 
     async def run_async(self, steps: Steps[Versioned[Any]]) -> Versioned[Any]:
         from asgiref.sync import async_to_sync, sync_to_async
@@ -107,6 +106,7 @@ class _Atomic(Transaction):
         from django.db import connections, transaction
 
         connection = connections[self._database]
+        self.dialect = connection.vendor
         if not connection.get_autocommit() and not connection.in_atomic_block:
             return False
         try:
@@ -116,15 +116,30 @@ class _Atomic(Transaction):
             return False
         return True
 
-    def commit(self) -> Steps[None]:
+    def unbroken(self, resource: object, steps: Steps[Value]) -> Steps[Value]:
+        """Also refuse other databases. A replica may be older than the version, and a write would be repeated."""
         from django.db import connections
 
-        # If a signal's receiver has swallowed a database error, the block would roll back silently.
-        connection = connections[self._database]
-        is_postgresql = connection.vendor == "postgresql"
-        is_aborted = is_postgresql and connection.connection.info.transaction_status == _PQTRANS_INERROR
-        if connection.needs_rollback or is_aborted:
-            raise UsageError("a database error was caught during save, so nothing is committed; expected a savepoint")
+        def refuse(_execute: object, _sql: str, _parameters: object, _many: bool, context: dict[str, Any]) -> None:
+            raise UsageError(
+                f"the update of {resource} uses the database {context['connection'].alias!r}, expected only "
+                f"{self._database!r}; add .using({self._database!r}) to the query, or run it outside the update"
+            )
+
+        with ExitStack() as wrappers:
+            for alias in connections:
+                if alias != self._database:
+                    wrappers.enter_context(connections[alias].execute_wrapper(refuse))
+            return (yield from super().unbroken(resource, steps))
+
+    def execute(self, sql: str) -> Steps[None]:
+        from django.db import connections
+
+        # Django refuses the statement if the block is marked for a rollback.
+        with connections[self._database].cursor() as cursor:
+            yield cursor.execute(sql)
+
+    def commit(self) -> Steps[None]:
         self._block.close()
         yield
 

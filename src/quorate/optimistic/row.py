@@ -9,10 +9,13 @@ from quorate.errors import UsageError
 from quorate.optimistic.core import Apply, Resource, Steps, Versioned
 from quorate.optimistic.drivers import Driver, driver_of, run_in_greenlet
 from quorate.optimistic.errors import ConflictError, MissingValueError
-from quorate.optimistic.transactions import version_text
+from quorate.optimistic.transactions import ended_early, version_text
 from quorate.runtime.sql_drivers import kind_of
 
 Columns: TypeAlias = dict[str, Any]
+
+_BEGAN = "cast(date_part('epoch', transaction_timestamp()) * 1000000 as bigint)"
+"""Identifies a transaction on a connection to PostgreSQL."""
 
 _threads: dict[int, int] = {}
 """The thread that is using each connection, by the connection's ``id``."""
@@ -63,8 +66,9 @@ class Row(Resource[Columns]):
     def _connect(self) -> AbstractContextManager[Any]:
         return self._connection.connect() if self._is_engine else _in_one_thread(self._connection)
 
-    def _select(self, driver: Driver) -> Steps[Versioned[Columns]]:
-        sql = f"select * from {self._quoted_table(driver)} where {_equations(driver, self._key, ' and ')} limit 2"
+    def _select(self, driver: Driver, columns: str = "*") -> Steps[Versioned[Columns]]:
+        where = _equations(driver, self._key, " and ")
+        sql = f"select {columns} from {self._quoted_table(driver)} where {where} limit 2"
         found = yield from driver.execute(sql, list(self._key.values()))
         if not found.rows:
             raise MissingValueError(f"{self} does not exist")
@@ -81,8 +85,15 @@ class Row(Resource[Columns]):
         return Versioned(row, version_text(self, version))
 
     def _update(self, driver: Driver, apply: Apply[Columns]) -> Steps[Versioned[Columns]]:
-        row, version = yield from self._select(driver)
-        changes = yield apply(Versioned(dict(row), version))
+        if driver.dialect == "postgresql":
+            # The write itself compares the transaction, which saves the two round trips of ``unbroken``.
+            row, version = yield from self._select(driver, f"*, {_BEGAN} as quorate_began")
+            began = row.pop("quorate_began")
+            changes = yield from _applied(apply, row, version)
+        else:
+            row, version = yield from self._select(driver)
+            began = None
+            changes = yield from driver.unbroken(self, _applied(apply, row, version))
         if not isinstance(changes, Mapping):
             raise UsageError(f"change returned {type(changes).__name__} for {self}, expected a dict of columns to set")
         # The whole row may come back, and PostgreSQL refuses to set an identity column even to its own value.
@@ -91,8 +102,14 @@ class Row(Resource[Columns]):
         condition = {**self._key, self._version_column: row[self._version_column]}
         assignments, where = _equations(driver, columns, ", "), _equations(driver, condition, " and ")
         sql = f"update {self._quoted_table(driver)} set {assignments} where {where}"
-        written = yield from driver.execute(sql, [*columns.values(), *condition.values()])
+        parameters = [*columns.values(), *condition.values()]
+        if began is not None:
+            sql += f" and {_BEGAN} = %s"
+            parameters.append(began)
+        written = yield from driver.execute(sql, parameters)
         if not written.matched:
+            if began is not None and (yield from driver.execute(f"select 1 where {_BEGAN} <> %s", [began])).matched:
+                raise ended_early(self)
             raise ConflictError(f"{self} no longer has the version {version}")
         self._refuse_several(written.matched)
         return Versioned(row | columns, str(new_version))
@@ -103,6 +120,10 @@ class Row(Resource[Columns]):
     def _refuse_several(self, rows: int) -> None:
         if rows > 1:
             raise UsageError(f"{self._key} matches several rows of {self._table}, expected a unique key")
+
+
+def _applied(apply: Apply[Columns], row: Columns, version: str) -> Steps[object]:
+    return (yield apply(Versioned(dict(row), version)))
 
 
 def _equations(driver: Driver, columns: Columns, separator: str) -> str:

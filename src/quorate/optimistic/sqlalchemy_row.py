@@ -9,7 +9,7 @@ from quorate.errors import UsageError
 from quorate.optimistic.core import Apply, Resource, Steps, Value, Versioned
 from quorate.optimistic.drivers import refuse_autocommit, run_in_greenlet
 from quorate.optimistic.errors import ConflictError, MissingValueError
-from quorate.optimistic.transactions import Transaction, version_text
+from quorate.optimistic.transactions import Transaction, ended_early, version_text
 
 
 class SqlAlchemyRow(Resource[Value]):
@@ -44,7 +44,8 @@ class SqlAlchemyRow(Resource[Value]):
 
     def attempt(self, apply: Apply[Value]) -> Steps[Versioned[Value]]:
         with self._session() as session:
-            return (yield from _SessionTransaction(session, self._mapper).writing(self, self._update(session, apply)))
+            transaction = _SessionTransaction(session, self._mapper)
+            return (yield from transaction.writing(self, transaction.unbroken(self, self._update(session, apply))))
 
     async def run_async(self, steps: Steps[Versioned[Value]]) -> Versioned[Value]:
         return await run_in_greenlet(steps)
@@ -72,21 +73,14 @@ class SqlAlchemyRow(Resource[Value]):
     def _update(self, session: Any, apply: Apply[Value]) -> Steps[Versioned[Value]]:
         from sqlalchemy.orm.attributes import flag_modified
 
-        connection, transaction = session.connection(bind_arguments={"mapper": self._mapper}), session.get_transaction()
-        refuse_autocommit(connection)
         session.expire_all()  # Our commits expire nothing, and ``change`` may look at other instances.
         current = yield from self._get(session)
         instance, old_version = current.value, getattr(current.value, self._attribute)
         old_containers = deepcopy(self._containers(instance))
         with _VersionGuard(self, instance, self._attribute).watching(session):
             returned = yield apply(current)
-            if session.get_transaction() is not transaction:
-                raise UsageError(f"change has committed or rolled back the update of {self}, expected it to do neither")
         if isinstance(returned, dict):
             raise UsageError(f"change returned a dict for {self}, expected it to modify the instance")
-        if getattr(instance, self._attribute) != old_version:
-            # ``change`` has flushed. If it then caught an error, PostgreSQL would silently turn COMMIT into ROLLBACK.
-            connection.exec_driver_sql("select 1").close()
         for name, value in self._containers(instance).items():
             if value != old_containers.get(name, value):
                 flag_modified(instance, name)
@@ -172,8 +166,34 @@ class _SessionTransaction(Transaction):
         joins = hasattr(bind, "in_transaction") and bind.in_transaction()
         if joins and self._session.join_transaction_mode != "create_savepoint":
             return False
+        self.dialect = bind.dialect.name
         yield self._session.begin()
         return True
+
+    def unbroken(self, resource: object, steps: Steps[Value]) -> Steps[Value]:
+        """Also keep the session on one connection. Of two commits, one could fail, and the other be repeated."""
+        from sqlalchemy import event
+
+        own_connection, own_transaction = self._connection(), self._session.get_transaction()
+        refuse_autocommit(own_connection)
+
+        def refuse_another(session: Any, _transaction: object, connection: object) -> None:
+            if session.get_transaction() is not own_transaction:
+                raise ended_early(resource)
+            if connection is not own_connection:
+                raise UsageError(f"the update of {resource} uses a second connection, expected one bind for everything")
+
+        event.listen(self._session, "after_begin", refuse_another)
+        try:
+            return (yield from super().unbroken(resource, steps))
+        finally:
+            event.remove(self._session, "after_begin", refuse_another)
+
+    def execute(self, sql: str) -> Steps[None]:
+        yield self._connection().exec_driver_sql(sql).close()
+
+    def _connection(self) -> Any:
+        return self._session.connection(bind_arguments={"mapper": self._mapper})
 
     def commit(self) -> Steps[None]:
         yield self._session.commit()

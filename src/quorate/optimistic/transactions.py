@@ -8,16 +8,20 @@ from contextlib import suppress
 from urllib.parse import quote
 
 from quorate.errors import QuorateError, UsageError
-from quorate.optimistic.conflicts import causes, is_after_commit, is_conflict, sqlstate
+from quorate.optimistic.conflicts import causes, is_after_commit, is_conflict, is_missing_savepoint, sqlstate
 from quorate.optimistic.core import Steps, Value
 from quorate.optimistic.errors import ConflictError, OutcomeUnknownError
 
 _CONSTRAINT_ERRORS = ("22", "23", "P0")
 """The classes of SQLSTATE with which a deferred constraint or trigger refuses a commit."""
+_ENDED = ("25P01", "25P02", "3B001")
+"""PostgreSQL's errors for no transaction, a failed one, and a missing savepoint."""
 
 
 class Transaction(ABC):
     """Begins and ends a transaction in the way of one library."""
+
+    dialect: str
 
     @abstractmethod
     def begin(self) -> Steps[bool]:
@@ -28,6 +32,28 @@ class Transaction(ABC):
 
     @abstractmethod
     def rollback(self) -> Steps[None]: ...
+
+    @abstractmethod
+    def execute(self, sql: str) -> Steps[object]: ...
+
+    def unbroken(self, resource: object, steps: Steps[Value]) -> Steps[Value]:
+        """Run steps that call the application, and raise UsageError unless they leave this transaction usable.
+
+        After a deadlock, MySQL silently goes on in a new transaction. After any error, PostgreSQL turns COMMIT into
+        ROLLBACK. A savepoint can be released only if neither has happened, and nobody has committed or rolled back.
+        """
+        if self.dialect == "sqlite":
+            # Under SQLAlchemy, sqlite3 has not begun yet, so releasing the outermost savepoint would commit.
+            yield from self.execute("savepoint quorate_outermost")
+        yield from self.execute("savepoint quorate_attempt")
+        value = yield from steps
+        try:
+            yield from self.execute("release savepoint quorate_attempt")
+        except Exception as error:
+            if any(map(_has_ended, causes(error))):
+                raise ended_early(resource) from None
+            raise
+        return value
 
     def reading(self, steps: Steps[Value]) -> Steps[Value]:
         """Run the steps in the caller's transaction, or else leave none open."""
@@ -70,6 +96,18 @@ class Transaction(ABC):
             if is_after_commit(error) or is_conflict(error) or any(map(_is_definite_failure, causes(error))):
                 raise
             raise OutcomeUnknownError(f"the commit of {resource} was not confirmed, and may have succeeded") from error
+
+
+def ended_early(resource: object) -> UsageError:
+    """Return the error for a broken attempt. It is not retried, because a part may have been committed."""
+    return UsageError(
+        f"the transaction of {resource} ended early, expected change and the model's hooks not to commit, "
+        "roll back, or catch an error that aborts the transaction, such as a deadlock"
+    )
+
+
+def _has_ended(error: BaseException) -> bool:
+    return sqlstate(error) in _ENDED or is_missing_savepoint(error) or _sqlite_code(error) == "SQLITE_ERROR"
 
 
 def _is_definite_failure(error: BaseException) -> bool:

@@ -23,6 +23,7 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, declarative_base, mapped_column
 from sqlalchemy.orm.exc import StaleDataError
+from tests.integration.optimistic.deadlock import swallow_a_deadlock
 from tests.support import databases
 
 from quorate import optimistic, outbox
@@ -373,8 +374,71 @@ def test_a_swallowed_error_is_no_success(shop: Shop, rolls_back: bool) -> None:
         if rolls_back:
             shop.connection.rollback()
 
-    with pytest.raises(UsageError if rolls_back else DBAPIError):
+    with pytest.raises(UsageError, match="ended early"):
         optimistic.update(shop.row, change)
+    assert shop.state() == UNCHANGED
+
+
+@clients("mysql-pymysql", "mysql-pymysql-auto", "mysql-core", "mysql-orm")
+def test_a_swallowed_deadlock_is_no_success(shop: Shop) -> None:
+    def execute(sql: str) -> None:
+        if "pymysql" in shop.client:
+            shop.connection.query(sql)
+        else:
+            shop.connection.execute(text(sql))
+
+    def change(value: Any) -> Any:
+        outbox.add(shop.connection, "stock", 1, "sold", {})
+        swallow_a_deadlock(shop.rival, execute)
+        return sell(value)
+
+    with pytest.raises(UsageError, match="ended early"):
+        optimistic.update(shop.row, change)
+    assert shop.state() == UNCHANGED
+
+
+@clients(*(name for name in ALL if not any(part in name for part in ("aio", "asyncpg", "psycopg2-auto"))))
+@pytest.mark.parametrize("ending", ["commit", "rollback"])
+def test_a_change_that_ends_the_transaction_is_not_repeated(shop: Shop, ending: str) -> None:
+    def change(value: Any) -> Any:
+        outbox.add(shop.connection, "stock", 1, "sold", {})
+        getattr(shop.connection, ending)()
+        return shop.sell_after_rival(value) if ending == "commit" else sell(value)
+
+    with pytest.raises(UsageError, match="ended early"):
+        optimistic.update(shop.row, change)
+    assert shop.state() == ((5, 2, 1) if ending == "commit" else UNCHANGED)
+
+
+@clients("sqlite-core", "sqlite-orm")
+def test_a_savepoint_of_change_commits_nothing(shop: Shop) -> None:
+    def change(value: Any) -> Any:
+        shop.sql("update stock set units = 5, version = 2 where version = 1")
+        with shop.connection.begin_nested():
+            outbox.add(shop.connection, "stock", 1, "sold", {})
+        return sell(value)
+
+    optimistic.update(shop.row, change)
+    assert shop.state() == (4, 3, 1)
+
+
+@clients("postgresql-orm")
+def test_an_error_that_a_listener_swallows_is_no_success(shop: Shop) -> None:
+    @event.listens_for(shop.connection, "after_flush")
+    def audit(session: Session, _context: object) -> None:
+        with suppress(DBAPIError):
+            session.execute(text("select 1 / 0"))
+
+    with pytest.raises(UsageError, match="ended early"):
+        optimistic.update(shop.row, sell)
+    assert shop.state() == UNCHANGED
+
+
+@clients("postgresql-orm")
+def test_a_session_cannot_use_a_second_database(shop: Shop, sqlite: Engine) -> None:
+    """The commits would be separate, so a conflict in the second would repeat the first."""
+    with Session(binds={Stock: shop.engine, Cart: sqlite}) as session, pytest.raises(UsageError, match="second conn"):
+        optimistic.update(optimistic.SqlAlchemyRow(session, Stock, 1), lambda _: session.add(Cart(id=9, content=[])))
     assert shop.state() == UNCHANGED
 
 
@@ -411,7 +475,8 @@ def test_a_deadlock_in_a_savepoint_is_retried(shop: Shop) -> None:
 @clients("postgresql-core", "mysql-core")
 def test_django(shop: Shop) -> None:
     url = shop.rival.url.render_as_string(hide_password=False)
-    subprocess.run([sys.executable, Path(__file__).with_name("django_rows.py"), url], check=True, timeout=120)
+    command = [sys.executable, "-m", "tests.integration.optimistic.django_rows", url]
+    subprocess.run(command, cwd=Path(__file__).parents[3], check=True, timeout=120)
     assert shop.state() == (3, 5, 2)
 
 
