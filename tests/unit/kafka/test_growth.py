@@ -18,8 +18,9 @@ from quorate.kafka.coordinator.group import shard
 from quorate.kafka.coordinator.group.consumer.topics import TopicResolver
 from quorate.kafka.coordinator.turn_queue import TurnQueue
 from quorate.kafka.log import directory
-from quorate.kafka.log.checkpoints import pack_offsets
+from quorate.kafka.log.checkpoints import pack_offsets, unpack_offsets
 from quorate.kafka.log.cleaner import cleaner
+from quorate.kafka.log.file_names import HIGH_WATERMARKS, RECOVERY_POINTS, START_OFFSETS, TOPIC_IDS
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage, TopicImage
 from quorate.kafka.protocol import Api
@@ -74,6 +75,44 @@ def test_deletions_in_successive_turns_share_their_checkpoints(spy: Spy, monkeyp
     bench.settle(1000)
     assert len(barriers) <= 2
     assert sum(name.endswith("-delete") for name in bench.files.list("")) == LOGS
+
+
+def test_a_deletion_cuts_its_entries_out_of_the_checkpoints(spy: Spy) -> None:
+    bench = LogBench()
+    # The entries of these two contain the text "t 1".
+    bench.log("at", 1)
+    bench.log("t", 10)
+    logs = fill(bench, batch)
+    bench.directory.delete(logs[0])
+    bench.settle(6000)
+    packed = spy(directory, "pack_offsets")
+    for log in (logs[1], logs[-1], bench.log("unlisted")):
+        bench.directory.delete(log)
+    bench.settle(500)
+    assert not packed
+    expected = set(bench.directory.logs)
+    bench.crash(power_lost=True)
+    restarted = bench.start()
+    assert set(restarted.logs) == expected
+    assert not restarted.missing
+    for name in (HIGH_WATERMARKS, RECOVERY_POINTS, START_OFFSETS, TOPIC_IDS):
+        assert set(unpack_offsets(bench.disk.read(name)) or ()) == expected, name
+
+
+def test_a_log_that_is_set_aside_is_in_the_checkpoint_until_it_is_forgotten() -> None:
+    bench = LogBench()
+    logs = fill(bench, batch)
+
+    def stored_after_deleting(log: PartitionLog) -> int | None:
+        bench.directory.delete(log)
+        bench.settle(500)
+        return (unpack_offsets(bench.disk.read(HIGH_WATERMARKS)) or {}).get(("t", 0))
+
+    assert stored_after_deleting(logs[1]) == 3
+    bench.directory.set_aside(logs[0], "a test")
+    assert stored_after_deleting(logs[2]) == 3
+    bench.directory.forget_missing(("t", 0))
+    assert stored_after_deleting(logs[3]) is None
 
 
 def test_periodic_checkpoints_take_separate_turns(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,6 +29,11 @@ class CheckpointFile:
         self._writing = False
         self._superseded = False
 
+    @property
+    def newest(self) -> bytes | None:
+        """The content that the file has once all writes are done, or None if that is unknown."""
+        return self._newest
+
     def save(self, content: bytes) -> None:
         """Write ``content`` in the background, unless it equals the last saved content."""
         if content == self._newest:
@@ -108,6 +113,21 @@ def replace(volume: Volume, path: str, content: bytes, superseded: Callable[[], 
 def pack_offsets(offsets: Mapping[tuple[str, int], int]) -> bytes:
     """Encode a checkpoint of offsets by topic and partition."""
     return _pack([f"{topic} {partition} {offset}" for (topic, partition), offset in offsets.items()])
+
+
+def without_partitions(content: bytes, partitions: Iterable[tuple[str, int]]) -> bytes:
+    """Cut the entries of these partitions out of a result of ``pack_offsets``, without decoding the others."""
+    count_start = content.index(b"\n") + 1
+    count_end = content.index(b"\n", count_start)
+    count = int(content[count_start:count_end])
+    entries = content[count_end:]  # Each entry is between two line breaks.
+    for topic, partition in partitions:
+        start = entries.find(f"\n{topic} {partition} ".encode())
+        if start >= 0:
+            end = entries.index(b"\n", start + 1)
+            entries = entries[:start] + entries[end:]
+            count -= 1
+    return content[:count_start] + str(count).encode() + entries
 
 
 def unpack_offsets(content: bytes) -> dict[tuple[str, int], int] | None:

@@ -15,6 +15,7 @@ from quorate.kafka.log.checkpoints import (
     pack_offsets,
     replace,
     unpack_offsets,
+    without_partitions,
     write_barrier,
 )
 from quorate.kafka.log.cleaner.cleaner import clean_if_dirty, dirty_ratio
@@ -72,6 +73,8 @@ PRODUCERS_PER_TURN: Final = 5000
 """The expiration check yields to the event loop after this many producers."""
 _LOGS_PER_MS: Final = 100
 """A checkpoint lists all logs, so changes wait 1 ms per this many logs, for other changes that can share it."""
+_CUT_MAX: Final = 32
+"""For more deleted logs than this, encoding the checkpoints anew is cheaper than searching them for each log."""
 _FULL_RETENTION: Final = 1 * SECOND
 """The longest pause between two passes of retention while the disk is full."""
 _RECENT_TIME: Final = 5 * SECOND
@@ -445,7 +448,13 @@ class LogDirectory:
         outdated, self._outdated = self._outdated, False
         if volume.error is not None or not (deleted or outdated):
             return
-        operations = self._checkpoint_barrier()
+        keys = [(partition.topic, partition.partition) for partition, _ in deleted]
+        # A missing log must keep its entry, with its last high watermark.
+        missing_changed = outdated or any(key in self.missing for key in keys)
+        if missing_changed or len(keys) > _CUT_MAX:
+            operations = self._checkpoint_barrier()
+        else:
+            operations = self._checkpoint_barrier(cut=keys)
         for partition, name in deleted:
             operations.append(Rename(partition.folder, name))
             if name.endswith(DELETE):
@@ -536,21 +545,28 @@ class LogDirectory:
     def _save_cleaned_offsets(self) -> None:
         self._cleaned_offsets.save(self._pack_cleaned())
 
-    def _checkpoint_barrier(self) -> list[Operation]:
-        """Return a write barrier with the current checkpoints of all logs, which the caller must submit at once."""
-        self._release()  # If this barrier were held, it would overwrite the newer one that goes ahead of it.
-        return self._pack_barrier()
+    def _checkpoint_barrier(self, cut: Collection[tuple[str, int]] = ()) -> list[Operation]:
+        """Return a write barrier with the current checkpoints of all logs, which the caller must submit at once.
 
-    def _pack_barrier(self) -> list[Operation]:
-        return write_barrier(
-            [
-                self._topic_ids_file.supersede(self._pack_topic_ids()),
-                self._high_watermarks.supersede(self._pack_high_watermarks()),
-                self._recovery_points.supersede(self._pack_recovery_points()),
-                self._start_offsets.supersede(self._pack_start_offsets()),
-                self._cleaned_offsets.supersede(self._pack_cleaned()),
-            ]
-        )
+        With ``cut``, the files only lose the entries of these partitions. The other logs are not visited, and keep the
+        entries that they would have had without this barrier.
+        """
+        self._release()  # If this barrier were held, it would overwrite the newer one that goes ahead of it.
+        return self._pack_barrier(cut)
+
+    def _pack_barrier(self, cut: Collection[tuple[str, int]] = ()) -> list[Operation]:
+        contents: list[tuple[str, bytes]] = []
+        for file, pack in (
+            (self._topic_ids_file, self._pack_topic_ids),
+            (self._high_watermarks, self._pack_high_watermarks),
+            (self._recovery_points, self._pack_recovery_points),
+            (self._start_offsets, self._pack_start_offsets),
+            (self._cleaned_offsets, self._pack_cleaned),
+        ):
+            saved = file.newest
+            content = without_partitions(saved, cut) if cut and saved is not None else pack()
+            contents.append(file.supersede(content))
+        return write_barrier(contents)
 
     # ---- background jobs
 

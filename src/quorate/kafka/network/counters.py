@@ -5,7 +5,7 @@ topic.
 """
 
 from collections import deque
-from collections.abc import Container
+from collections.abc import Iterable
 from typing import Final
 
 from quorate.kafka.protocol import ErrorCode
@@ -79,10 +79,11 @@ class BrokerTopicStats:
             found = self.topics[topic] = BrokerTopicMetrics()
         return found
 
-    def retain(self, topics: Container[str]) -> None:
-        """Drop the counters of all other topics, but keep their counts in the total."""
-        for name in [name for name in self.topics if name not in topics]:
-            self._deleted.add(self.topics.pop(name))
+    def drop(self, topics: Iterable[str]) -> None:
+        """Drop the counters of these topics, but keep their counts in the total."""
+        for name in topics:
+            if name in self.topics:
+                self._deleted.add(self.topics.pop(name))
 
     def sum(self) -> BrokerTopicMetrics:
         total = BrokerTopicMetrics()

@@ -145,8 +145,7 @@ class ReplicaManager:
             self._replace(image)
             return
         due = self._due
-        if delta.deleted:
-            self.traffic.retain(image.topics)
+        self.traffic.drop([gone.name for gone in delta.deleted.values() if gone.name not in image.topics])
         for gone in delta.deleted.values():
             due.update(dict.fromkeys((gone.name, number) for number in range(len(gone.partitions))))
         for name, numbers in delta.topics.items():
@@ -185,7 +184,7 @@ class ReplicaManager:
 
     def _replace(self, image: MetadataImage) -> None:
         """Check every partition, because the whole image is new."""
-        self.traffic.retain(image.topics)
+        self.traffic.drop([name for name in self.traffic.topics if name not in image.topics])
         for directory in self.log_dirs.all:
             self._due.update(dict.fromkeys((*directory.logs, *directory.missing)))
         for topic in image.topics.values():

@@ -72,7 +72,7 @@ def test_stats_of_deleted_topics_are_dropped() -> None:
     traffic = BrokerTopicStats()
     for number in range(3):
         traffic.of(str(number)).bytes_in += 5
-        traffic.retain(())
+        traffic.drop([str(number), "unused"])
     assert traffic.topics == {}
     assert traffic.sum().bytes_in == 15
 
