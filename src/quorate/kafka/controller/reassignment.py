@@ -91,7 +91,10 @@ def list_(builder: ResultBuilder, request: Message) -> Message:
     image = builder.image
     topic_rows = request["topics"]
     if topic_rows is None:
-        topic_partitions = [(topic, range(len(topic.partitions))) for topic in image.topics.values()]
+        by_topic: dict[str, list[int]] = {}
+        for name, number in sorted(image.reassigning):
+            by_topic.setdefault(name, []).append(number)
+        topic_partitions = [(image.topics[name], numbers) for name, numbers in by_topic.items()]
     else:
         topic_partitions = [
             (image.topics[topic["name"]], topic["partition_indexes"])

@@ -104,6 +104,8 @@ class MetadataImage:
         self.topic_ids: dict[bytes, TopicImage] = {}
         self.similar_names: dict[str, tuple[str, ...]] = {}
         """The topic names by ``folded_name``."""
+        self.reassigning: set[tuple[str, int]] = set()
+        """The partitions with a reassignment in progress, by topic name and number."""
         self.configs: dict[tuple[int, str], dict[str, str]] = {}
         """The dynamic settings, by resource type (``TOPIC``, ``BROKER``, …) and name.
 
@@ -136,6 +138,7 @@ class MetadataImage:
         clone.topics = {name: TopicImage(name, topic.id, list(topic.partitions)) for name, topic in self.topics.items()}
         clone.topic_ids = {topic.id: topic for topic in clone.topics.values()}
         clone.similar_names = dict(self.similar_names)
+        clone.reassigning = set(self.reassigning)
         clone.configs = dict(self.configs)
         clone.features = dict(self.features)
         clone.features_epoch = self.features_epoch

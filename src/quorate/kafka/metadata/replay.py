@@ -119,6 +119,7 @@ def _topic(image: MetadataImage, message: Message, delta: MetadataDelta) -> None
 def _remove_topic(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     topic = image.topic_ids.pop(message["topic_id"])
     del image.topics[topic.name]
+    image.reassigning -= {(topic.name, number) for number in range(len(topic.partitions))}
     key = folded_name(topic.name)
     if others := tuple(name for name in image.similar_names.pop(key) if name != topic.name):
         image.similar_names[key] = others
@@ -155,7 +156,7 @@ def _partition(image: MetadataImage, message: Message, delta: MetadataDelta) -> 
         raise RemoteProtocolError(
             f"metadata has partition {number} of {topic.name!r} before partition {len(topic.partitions)}"
         )
-    delta.topics.setdefault(topic.name, set()).add(number)
+    _partition_changed(image, topic, number, delta)
 
 
 def _change_partition(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
@@ -189,6 +190,15 @@ def _change_partition(image: MetadataImage, message: Message, delta: MetadataDel
         last_known_elr=ids("last_known_elr", old.last_known_elr),
         directories=tuple(directories),
     )
+    _partition_changed(image, topic, number, delta)
+
+
+def _partition_changed(image: MetadataImage, topic: TopicImage, number: int, delta: MetadataDelta) -> None:
+    state = topic.partitions[number]
+    if state.adding or state.removing:
+        image.reassigning.add((topic.name, number))
+    else:
+        image.reassigning.discard((topic.name, number))
     delta.topics.setdefault(topic.name, set()).add(number)
 
 

@@ -5,11 +5,13 @@ The error codes and messages are those of Kafka 4.4 (shared reference kafka-4.4,
 
 from collections import Counter
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from tests.unit.kafka.controller.metadata_bench import Metadata, alter_isr
 
 from quorate.kafka.controller import reassignment, topics
+from quorate.kafka.metadata.snapshot import restore, snapshot
 from quorate.kafka.protocol import ErrorCode, Message
 
 
@@ -182,3 +184,27 @@ def test_reassignment_can_forbid_a_replication_factor_change() -> None:
         ErrorCode.INVALID_REPLICATION_FACTOR,
         "The replication factor is changed from 1 to 2",
     )
+
+
+def test_list_of_all_reassignments_equals_a_scan_and_reads_no_other_partition() -> None:
+    metadata = Metadata(4)
+    every_partition = [{"name": name, "partition_indexes": [0, 1]} for name in ("t", "u")]
+    for name in ("t", "u"):
+        metadata.create(name, [1, 2], [1, 2])
+
+    def check(count: int) -> None:
+        scanned = metadata.execute(reassignment.list_, {"topics": every_partition})
+        image = metadata.image
+        for each in (image.copy(), restore(b"".join(snapshot(image)), image.cluster_id), image):
+            metadata.image = each
+            with patch.object(each, "partition", wraps=each.partition) as read:
+                assert metadata.execute(reassignment.list_, {"topics": None}) == scanned
+            assert read.call_count == len(scanned["topics"]) == count
+
+    before = metadata.image.copy()
+    for replicas in ([3, 4], None, [1, 2, 3]):
+        reassign(metadata, replicas)
+        check(1 if replicas else 0)
+    assert not before.reassigning
+    metadata.execute(topics.delete, {"topic_names": ["t"], "topics": []})
+    check(0)

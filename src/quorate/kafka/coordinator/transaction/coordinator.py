@@ -20,6 +20,7 @@ from quorate.kafka.coordinator.transaction.marker_channel import TransactionMark
 from quorate.kafka.coordinator.transaction.metadata import (
     NONE,
     ONGOING,
+    OPEN,
     STATE_NAMES,
     TopicPartition,
     TransactionMetadata,
@@ -386,6 +387,8 @@ class TransactionCoordinator:
             set(message["producer_id_filters"]),
             message["duration_filter"],
         )
+        statuses = {status for status, name in enumerate(STATE_NAMES) if not state_filters or name in state_filters}
+        only_open = statuses.issubset(OPEN)
         now = self._env.wall_ms()
         rows = [
             {
@@ -394,8 +397,8 @@ class TransactionCoordinator:
                 "transaction_state": STATE_NAMES[transaction.state.status],
             }
             for shard in shards
-            for transaction in shard.transactions.values()
-            if (not state_filters or STATE_NAMES[transaction.state.status] in state_filters)
+            for transaction in (shard.open if only_open else shard.transactions).values()
+            if transaction.state.status in statuses
             and (not producers or transaction.state.producer_id in producers)
             and (duration < 0 or now - transaction.state.started > duration)
             and (matches is None or matches(transaction.id))

@@ -15,6 +15,8 @@ COMPLETE_COMMIT = 4
 COMPLETE_ABORT = 5
 STATE_NAMES = ("Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort")
 """Kafka's names of the states, indexed by status."""
+OPEN = (ONGOING, PREPARE_COMMIT, PREPARE_ABORT)
+"""The states of a transaction that has begun and is not complete."""
 
 NONE = -1
 """The value of a missing producer id, producer epoch or timestamp."""

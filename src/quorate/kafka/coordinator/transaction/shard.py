@@ -24,6 +24,7 @@ from quorate.kafka.coordinator.transaction.marker_channel import PendingComplete
 from quorate.kafka.coordinator.transaction.metadata import (
     COMPLETE_ABORT,
     COMPLETE_COMMIT,
+    OPEN,
     PREPARE_COMMIT,
     TransactionMetadata,
     transaction_key,
@@ -104,6 +105,8 @@ class TransactionShard:
         self.leader_epoch = replica.partition.leader_epoch
         self.loaded = False
         self.transactions: dict[str, TransactionEntry] = {}
+        self.open: dict[str, TransactionEntry] = {}
+        """Those of ``transactions`` whose state is in ``OPEN``. Such an id never expires."""
         self._env = env
         self._turns = turns
         self._settings = settings
@@ -147,7 +150,8 @@ class TransactionShard:
 
     def _load(self) -> None:
         self.loaded = True
-        for transaction in list(self.transactions.values()):
+        self.open = {name: each for name, each in self.transactions.items() if each.state.status in OPEN}
+        for transaction in list(self.open.values()):
             if transaction.state.status in transitions.ENDING:
                 transaction.ending, transaction.changed_at = True, self._env.now()
                 self._send_markers(transaction)
@@ -214,7 +218,7 @@ class TransactionShard:
 
         def committed(first: int) -> None:
             transaction.busy = False
-            transaction.state = state
+            self._set_state(transaction, state)
             if transaction.ending:
                 self._send_markers(transaction)
             elif transaction.held:
@@ -222,6 +226,13 @@ class TransactionShard:
 
         record = (transaction_key(transaction.id), state.pack())
         self._writer.write([record], committed, callback, partial(self._dropped, transaction))
+
+    def _set_state(self, transaction: TransactionEntry, state: TransactionMetadata) -> None:
+        transaction.state = state
+        if state.status in OPEN:
+            self.open[transaction.id] = transaction
+        else:
+            self.open.pop(transaction.id, None)
 
     def _dropped(self, transaction: TransactionEntry) -> None:
         """Continue with the current state, because the next one could not be written."""
@@ -251,7 +262,8 @@ class TransactionShard:
 
     def _complete(self, transaction: TransactionEntry) -> None:
         if self.loaded:
-            transaction.state = state = transitions.complete(transaction.state, self._env.wall_ms())
+            state = transitions.complete(transaction.state, self._env.wall_ms())
+            self._set_state(transaction, state)
             transaction.ending = False
             transaction.resume_held()
             self._write_later(transaction, state)

@@ -5,7 +5,14 @@ from typing import Any
 
 import pytest
 from tests.unit.kafka.coordinator.coordinator_bench import error
-from tests.unit.kafka.coordinator.transaction.transaction_bench import TransactionBench, add, describe, end, init
+from tests.unit.kafka.coordinator.transaction.transaction_bench import (
+    TransactionBench,
+    add,
+    describe,
+    end,
+    init,
+    list_all,
+)
 
 from quorate.kafka.coordinator.internal_topics import STATE_TOPIC
 from quorate.kafka.coordinator.transaction.metadata import (
@@ -15,6 +22,8 @@ from quorate.kafka.coordinator.transaction.metadata import (
     ONGOING,
     PREPARE_ABORT,
     PREPARE_COMMIT,
+    STATE_NAMES,
+    TransactionMetadata,
     transaction_key,
 )
 from quorate.kafka.coordinator.transaction.operation import OperationContext, TransactionOperation
@@ -285,3 +294,36 @@ def test_each_request_that_has_waited_runs_even_if_the_write_before_it_is_refuse
         bench.configure(STATE_TOPIC, "max.message.bytes", 20)
         replies = [bench.begin(add(number)) for number in (0, 1)]
     assert [error(reply()) for reply in replies] == [ErrorCode.UNKNOWN_SERVER_ERROR] * 2
+
+
+def test_list_by_state_equals_a_scan_after_each_transition_and_a_reload() -> None:
+    bench = TransactionBench("t")
+
+    def check(expected: str) -> None:
+        rows = bench.ask(list_all())["transaction_states"]
+        assert [row["transaction_state"] for row in rows] == [expected]
+        for name in STATE_NAMES:
+            assert bench.ask(list_all(state_filters=[name]))["transaction_states"] == (rows if name == expected else [])
+
+    bench.load(EMPTY)
+    check("Empty")
+    assert bench.error(add(0)) == 0
+    check("Ongoing")
+    bench.reload()
+    check("Ongoing")
+    with bench.stalled():
+        assert bench.error(end()) == 0
+        check("PrepareCommit")
+    bench.advance(0.1)
+    check("CompleteCommit")
+
+
+def test_list_of_open_transactions_reads_no_completed_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench = TransactionBench()
+    bench.load(ONGOING)
+    assert bench.error(end()) == 0
+    bench.advance(0.1)
+    read: list[TransactionMetadata] = []
+    monkeypatch.setattr(TransactionMetadata, "status", property(read.append))
+    assert bench.ask(list_all(state_filters=["Ongoing"]))["transaction_states"] == []
+    assert not read
