@@ -2,7 +2,7 @@
 
 import tracemalloc
 from collections.abc import Iterator
-from itertools import pairwise
+from itertools import pairwise, product
 from random import Random
 
 import pytest
@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from tests.support.virtual_consul import MEMBERS, VirtualConsul
 from tests.unit.kv.intents import prepare
 from tests.unit.kv.machines import commit, restored
-from tests.unit.kv.test_watches import Reader, put
+from tests.unit.kv.test_watches import Reader, expected_changes, put
 
 from lab.simulation.paxos.digest import digest_of
 from quorate.consensus.paxos.group import Group
@@ -143,10 +143,13 @@ def test_last_change_of_a_range_survives_deletions_compactions_and_snapshots(mon
         written = random.sample(random.choice((keys, keys[7:], keys[7:], keys[7:])), 3)
         writes = [commands.Write(random.choice((commands.PUT, commands.DELETE)), key) for key in written]
         machine.apply(commit([], writes))
+        # A commit that fails must leave no trace.
+        machine.apply(commit([commands.Condition(commands.EXISTS, b"x")], [commands.Write(commands.PUT, b"x")]))
         changes += machine.store.changes_after(before)
         if random.random() < 0.1:
             machine.store.compact(machine.store.revision - 10)
         for store in (machine.store, restored(*snapshot(machine)).store):
+            assert list(store.existing_keys(b"", b"")) == sorted(store.current)
             for _ in range(10):
                 (start, end), after = sorted(random.sample(keys, 2)), random.randint(0, store.revision)
                 lowest = max(after, store.compacted)
@@ -376,3 +379,59 @@ def test_key_index_is_a_sorted_set(toggled: list[bytes], start: bytes, end: byte
             assert list(index.between(b"", b"")) == sorted(model)
     assert all([key for block in blocks for key in block] == keys for blocks, keys in frozen)
     assert list(index.between(start, end)) == sorted(key for key in model if start <= key and (not end or key < end))
+
+
+@pytest.mark.patches
+def test_reading_and_deleting_a_range_pass_no_tombstones(monkeypatch: pytest.MonkeyPatch) -> None:
+    machine = KvStateMachine()
+    delete_all = commit([], [commands.Write(commands.DELETE_RANGE, b"k", b"l")])
+    machine.apply(commit([], [commands.Write(commands.PUT, b"k%d" % number) for number in range(100)]))
+    machine.apply(delete_all)
+    store = machine.store
+    item = put(store, b"k99")
+    passed: list[bytes] = []
+    between = KeyIndex.between
+
+    def counted(index: KeyIndex, start: bytes, end: bytes) -> Iterator[bytes]:
+        passed.extend(between(index, start, end))
+        return between(index, start, end)
+
+    monkeypatch.setattr(KeyIndex, "between", counted)
+    assert store.range(b"", b"", store.revision, 1) == ([item], b"")
+    machine.apply(delete_all)
+    assert passed == [b"k99", b"k99"]
+    assert len(store.range(b"", b"", 1, 0)[0]) == 100
+
+
+@pytest.mark.patches
+def test_a_change_is_not_compared_with_the_watches_of_other_prefixes() -> None:
+    compared: list[bytes] = []
+
+    class Start(bytes):
+        def __le__(self, other: bytes) -> bool:
+            compared.append(self)
+            return bytes(self) <= other
+
+    store, watches = MvccStore(), Watches()
+    for number in range(100):
+        watches.add(store, Reader(Start(b"%02d/" % number), b"%02d0" % number, 0).watch)
+    watches.publish(1, [put(store, b"42/key")])
+    assert compared == [b"42/"]
+
+
+def test_watches_of_all_ranges_get_what_a_scan_finds() -> None:
+    bounds = [bytes(letters) for length in range(4) for letters in product((0, 1, 255), repeat=length)]
+    store, watches = MvccStore(), Watches()
+    readers = [Reader(start, end, 0) for start, end in product(bounds, repeat=2)]
+    for reader in readers:
+        watches.add(store, reader.watch)
+    for keys in [*[[key] for key in bounds], *pairwise(bounds), bounds]:
+        changes = [put(store, key) for key in keys]
+        watches.publish(store.revision, changes)
+    history = list(store.changes_after(0))
+    for reader in readers:
+        watches.remove(reader.watch)
+    watches.publish(store.revision + 1, [put(store, b"\1")])
+    assert not watches._ranges._by_length
+    for reader in readers:
+        assert reader.seen == expected_changes(history, reader, 0)

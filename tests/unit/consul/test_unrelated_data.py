@@ -13,7 +13,7 @@ from quorate.consul.dns.protocol import Lookup
 from quorate.consul.dns.server import DnsServer
 from quorate.consul.dns.settings import DnsSettings
 from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
-from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.items import StoredItem, StoredLease
 from quorate.kv.store.mvcc import MvccStore
 from quorate.registry.state.records import Instance, Node
 
@@ -130,3 +130,38 @@ def test_each_query_of_a_service_shows_the_same_node_of_a_member_without_an_agen
     for query in ("", "?tag=v1", "?filter=Service.Port==0"):
         (entry,) = servers.get(f"health/service/local{query}")
         assert [check["CheckID"] for check in entry["Checks"]] == ["serfHealth"], query
+
+
+@pytest.mark.patches
+def test_sessions_of_a_node_equal_a_scan_and_read_no_other_session() -> None:
+    with VirtualServers(snapshot_entries=2, kept_entries=0, chunk=1 << 20) as servers:
+
+        def check(count: int) -> None:
+            scanned = [one for one in servers.get("session/list") if one["Node"].lower() == "web"]
+            assert len(scanned) == count
+            read: set[int] = set()
+
+            def counted(lease: StoredLease, name: str) -> Any:
+                read.add(id(lease))
+                return object.__getattribute__(lease, name)
+
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(StoredLease, "__getattribute__", counted)
+                assert servers.get("session/node/wEb?stale") == scanned
+            assert len(read) == count
+
+        for node in ("Web", "db"):
+            register(servers, node, node)
+        ids = [servers.put("session/create", {"Node": node, "Checks": []})["ID"] for node in ("Web", "web", "db")]
+        check(2)
+        saved = servers.request(1, "GET", "/v1/snapshot").response
+        assert saved is not None
+        servers.put(f"session/destroy/{ids[0]}")
+        check(1)
+        servers.restart(1)
+        servers.advance(10)
+        check(1)
+        servers.put("catalog/deregister", {"Node": "Web"})
+        check(0)
+        servers.put("snapshot", saved.body)
+        check(2)

@@ -37,11 +37,13 @@ from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.timings import SESSION_TTL_MAX
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.items import StoredLease
+from quorate.kv.protocol.rows import lease_of_row
 from quorate.kv.server.service import KvService
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import Transaction
 from quorate.registry.state.hosts import host_of_node
 from quorate.registry.state.records import CRITICAL, SERF_HEALTH, Node, find_check
+from quorate.registry.state.rows import on_node
 
 log = logging.getLogger(__name__)
 
@@ -193,14 +195,12 @@ class SessionEndpoints:
         """Handle ``GET /v1/session/node/<name>``."""
         if not rest:
             raise HttpError(400, "Missing node name")
-        name = rest.lower()
-        # Each waiting query reads all sessions after a change, so it avoids decoding those of other nodes.
-        encoded = json.dumps(name).encode() if rest.isascii() else b""
 
-        def is_on_node(lease: StoredLease) -> bool:
-            return encoded in lease.meta.lower() and str((session_meta(lease) or {}).get("Node")).lower() == name
+        def of_node(leases: dict[int, StoredLease]) -> Iterable[StoredLease]:
+            rows = self._backend.service.machine.tables.children(on_node(rest))
+            return (leases[id_] for id_ in map(lease_of_row, rows) if id_ in leases)
 
-        return self._show(request, lambda leases: filter(is_on_node, leases.values()))
+        return self._show(request, of_node)
 
     def list(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/session/list``."""

@@ -57,6 +57,12 @@ class RowOperation(NamedTuple):
     parents: tuple[bytes, ...] = ()
 
 
+def lease_of_row(name: bytes) -> int:
+    """Return the id of the lease that ends with this row, or 0, which no lease has."""
+    digits = name[len(LEASES) :]
+    return int(digits) if name.startswith(LEASES) and digits.isdigit() and len(digits) <= 20 else 0
+
+
 def lease_row(lease: int) -> bytes:
     """Return the name of the row that ends with a lease."""
     return b"%s%d" % (LEASES, lease)

@@ -56,13 +56,64 @@ class Watch:
         """True while the watch has not caught up. New changes are then not delivered to it directly."""
 
 
+def _shared_prefix(watch: Watch) -> bytes:
+    """Return a prefix of every key in the watch's range. For the watch of a prefix, it is that prefix."""
+    start, end = watch.start, watch.end
+    shorter = min(len(start), len(end))
+    length = 0
+    while length < shorter and start[length] == end[length]:
+        length += 1
+    # The end is excluded, so all keys from "a/" to "a0" also share the byte in which these two differ.
+    if length < shorter and length == len(end) - 1 and start[length] + 1 == end[length]:
+        length += 1
+    return start[:length]
+
+
+class _RangeWatches:
+    """The watches on more than one key."""
+
+    def __init__(self) -> None:
+        self.prefixes: dict[Watch, bytes] = {}
+        """The ``_shared_prefix`` of each watch."""
+        self._by_length: dict[int, dict[bytes, dict[Watch, None]]] = {}
+        """The watches by the length of that prefix, and then by the prefix."""
+
+    def add(self, watch: Watch) -> None:
+        prefix = _shared_prefix(watch)
+        self.prefixes[watch] = prefix
+        by_prefix = self._by_length.setdefault(len(prefix), {})
+        by_prefix.setdefault(prefix, {})[watch] = None
+
+    def discard(self, watch: Watch) -> None:
+        prefix = self.prefixes.pop(watch, None)
+        if prefix is None:
+            return
+        by_prefix = self._by_length[len(prefix)]
+        del by_prefix[prefix][watch]
+        if not by_prefix[prefix]:
+            del by_prefix[prefix]
+        if not by_prefix:
+            del self._by_length[len(prefix)]
+
+    def candidates(self, keys: list[bytes]) -> list[Watch]:
+        """Return the watches whose ranges may contain one of the keys, each once."""
+        found: list[Watch] = []
+        for length, by_prefix in self._by_length.items():
+            # A large batch is not worth searching for a few prefixes.
+            prefixes = list(by_prefix) if len(by_prefix) <= len(keys) else sorted({key[:length] for key in keys})
+            for prefix in prefixes:
+                if prefix in by_prefix:
+                    found.extend(by_prefix[prefix])
+        return found
+
+
 class Watches:
     """The watches of the store."""
 
     def __init__(self) -> None:
         self._keys: dict[bytes, dict[Watch, None]] = {}
         """The watches on single keys, by key."""
-        self._ranges: dict[Watch, None] = {}
+        self._ranges = _RangeWatches()
         self._all: dict[Watch, None] = {}
         self._queue: OrderedDict[Watch, None] = OrderedDict()
         """The watches that wait for their next chunk."""
@@ -83,13 +134,13 @@ class Watches:
         if watch.end == watch.start + b"\0":
             self._keys.setdefault(watch.start, {})[watch] = None
         else:
-            self._ranges[watch] = None
+            self._ranges.add(watch)
         self.catch_up(store, watch)
 
     def remove(self, watch: Watch) -> None:
         self._all.pop(watch, None)
         self._queue.pop(watch, None)
-        self._ranges.pop(watch, None)
+        self._ranges.discard(watch)
         found = self._keys.get(watch.start)
         if found is not None:
             found.pop(watch, None)
@@ -154,7 +205,7 @@ class Watches:
             for watch in self._keys.get(item.key, ()):
                 if not watch.behind:
                     matched.setdefault(watch, []).append(item)
-        if self._ranges and visible:
+        if self._ranges.prefixes and visible:
             self._match_ranges(visible, matched)
         for watch, found in matched.items():
             self._deliver(watch, revision, found)
@@ -165,7 +216,7 @@ class Watches:
         order = sorted(range(len(keys)), key=keys.__getitem__)
         keys.sort()
         lowest, highest = keys[0], keys[-1]
-        for watch in self._ranges:
+        for watch in self._ranges.candidates(keys):
             if not watch.behind and watch.start <= highest and (not watch.end or lowest < watch.end):
                 stop = bisect_left(keys, watch.end) if watch.end else len(keys)
                 if positions := order[bisect_left(keys, watch.start) : stop]:
@@ -195,7 +246,7 @@ class Watches:
         self._all.clear()
         self._queue.clear()
         self._keys.clear()
-        self._ranges.clear()
+        self._ranges = _RangeWatches()
         return found
 
 

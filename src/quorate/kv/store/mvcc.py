@@ -107,6 +107,7 @@ class MvccStore:
     __slots__ = (
         "_changes",
         "_discarding",
+        "_existing",
         "_history",
         "_index",
         "_pinned",
@@ -129,6 +130,8 @@ class MvccStore:
         """Each key's replaced items and tombstones, oldest first."""
         self._index = KeyIndex()
         """Every key that is in ``current`` or ``_history``."""
+        self._existing = KeyIndex()
+        """The keys of ``current``, so that a read of the latest revision passes no tombstones."""
         self._changes: list[StoredItem] = []
         """The changes that have not been reclaimed, in order."""
         self._restored: dict[int, list[StoredItem]] = {}
@@ -153,6 +156,7 @@ class MvccStore:
             before = self.current.get(key)
             self.current[key] = item
             if before is None:
+                self._existing.add(key)
                 if history is None:
                     self._index.add(key)
             elif history is None:
@@ -163,6 +167,7 @@ class MvccStore:
             before = self.current.pop(key, None)
             if before is None:
                 return None
+            self._existing.discard(key)
             if history is None:
                 self._history[key] = [before, item]
             else:
@@ -190,7 +195,10 @@ class MvccStore:
             self._index.add(key)
         if item.version:
             self.current[key] = item
+            if before is None:
+                self._existing.add(key)
         else:
+            self._existing.discard(key)
             self._history.setdefault(key, []).append(item)
 
     def restored(self) -> bool:
@@ -220,12 +228,17 @@ class MvccStore:
         """Return an iterator over the keys in the range that exist or have a history."""
         return self._index.between(start, end)
 
+    def existing_keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
+        """Return an iterator over the keys in the range that exist now."""
+        return self._existing.between(start, end)
+
     def range(self, start: bytes, end: bytes, revision: int, limit: int) -> tuple[list[StoredItem], bytes]:
         """Return up to ``limit`` items (0: all) at ``revision``, and the next key, which is empty at the end."""
         found: list[StoredItem] = []
         now = revision >= self.revision
         current = self.current
-        for key in self.keys(start, end):
+        keys = self.existing_keys(start, end) if now else self.keys(start, end)
+        for key in keys:
             item = current.get(key) if now else self.at(key, revision)
             if item is None:
                 continue
@@ -396,7 +409,7 @@ class MvccStore:
                 self.current.popitem()
                 left -= 1
             else:
-                count = self._index.drop_block()
+                count = self._existing.drop_block() or self._index.drop_block()
                 if not count:
                     return True
                 left -= count

@@ -54,7 +54,7 @@ from quorate.kv.protocol.commands import (
 )
 from quorate.kv.protocol.items import ITEM_SIZE, StoredItem, StoredLease
 from quorate.kv.protocol.results import KeyConflict, pack_conflicts, pack_done, pack_done_one, pack_error, pack_locked
-from quorate.kv.protocol.rows import LEASES, change_rows_of, lease_row
+from quorate.kv.protocol.rows import LEASES, change_rows_of, lease_of_row, lease_row
 from quorate.kv.store import intents
 from quorate.kv.store.intents import NOTHING, Intent, Locks, Outcomes
 from quorate.kv.store.mvcc import MvccStore
@@ -109,8 +109,7 @@ class _View:
         """Return the keys of ``range``. Without pending changes, this reads no item, which saves a cache miss each."""
         if self.changed:
             return [item.key for item in self.range(start, end)]
-        current = self._store.current
-        return [key for key in self._store.keys(start, end) if key in current]
+        return list(self._store.existing_keys(start, end))
 
     def read(self, start: bytes, end: bytes | None) -> list[StoredItem]:
         """Return the items of a range, or of the single key ``start`` if ``end`` is None."""
@@ -422,7 +421,7 @@ class KvStateMachine:
     def _leased(self, intent: Intent) -> bool:
         """Return True if a lease may change one of the intent's keys. A lease can end at any time, despite locks."""
         current = self.store.current
-        in_ranges = [key for start, end in intent.ranges if self.leases for key in self.store.keys(start, end)]
+        in_ranges = [key for start, end in intent.ranges if self.leases for key in self.store.existing_keys(start, end)]
         for key in [*intent.shared, *[write.key for write in intent.writes], *in_ranges]:
             item = current.get(key)
             if item is not None and (item.lease or item.holder):
@@ -623,9 +622,9 @@ class KvStateMachine:
 
     def _revoke_deleted(self, names: list[bytes]) -> None:
         """Revoke the leases whose rows are among ``names`` and no longer exist."""
-        keys = [name[len(LEASES) :] for name in names if name.startswith(LEASES) and name not in self.tables.rows]
-        if keys:
-            self._revoke([int(key) for key in keys if key.isdigit() and len(key) <= 20])
+        ids = [lease_of_row(name) for name in names if name.startswith(LEASES) and name not in self.tables.rows]
+        if ids:
+            self._revoke(ids)
 
     # ---- Restores
 

@@ -37,6 +37,10 @@ class Tables:
         modified = self.modified
         return modified.get(table) or modified.get(table.partition(b"/")[0]) or modified.get(b"", 0)
 
+    def children(self, parent: bytes) -> Iterable[bytes]:
+        """Return the names of the rows that have this parent. Their order differs between members."""
+        return self._children.get(parent, ())
+
     def hold(self, operations: Iterable[RowOperation]) -> bool:
         """Return whether the expectations among the operations hold."""
         for kind, name, number, label, _ in operations:
