@@ -12,7 +12,7 @@ from quorate.faults.request import Request, RequestOutcome
 
 MALFORMED: Final = (QuorateError, struct.error, ValueError, LookupError)
 """The errors that an adapter may raise for bytes that it cannot parse. Such bytes pass unchanged."""
-
+_LENGTH: Final = struct.Struct(">I")
 
 R = TypeVar("R", bound=Request)
 
@@ -39,7 +39,7 @@ class Adapter(ABC, Generic[R]):
 
         The size may exceed the buffer. It is then not asked for again. An error makes the connection opaque.
         """
-        return 4 + int.from_bytes(buffer[:4]) if len(buffer) >= 4 else 0
+        return 4 + _LENGTH.unpack_from(buffer)[0] if len(buffer) >= 4 else 0
 
     def interim(self, buffer: bytearray) -> bytes:
         """Return what the client awaits before it sends the rest of a request that the server has not seen yet."""
@@ -47,7 +47,7 @@ class Adapter(ABC, Generic[R]):
 
     def response_size(self, buffer: bytearray) -> int:
         """Like ``request_size``, for the other direction."""
-        return Adapter.request_size(self, buffer)
+        return 4 + _LENGTH.unpack_from(buffer)[0] if len(buffer) >= 4 else 0
 
     def question(self, message: bytes) -> bytes:
         """Return a request whose response the adapter needs in order to parse ``message``, if there is one.

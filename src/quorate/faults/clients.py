@@ -58,11 +58,9 @@ class Sender:
     def note(self, request: Request) -> None:
         """Remember the sessions that a request uses, or forget those that it ends."""
         for session in request.sessions:
-            for known in (self._sessions, self._of_process):
-                known.pop(session, None)
-                if not request.ends_sessions:
-                    known[session] = request
-                    _trim(known, _SESSIONS_MAX)
+            _note(self._sessions, session, request)
+            if self.adapter.detached_sessions:
+                _note(self._of_process, session, request)
 
     def expirable(self, request: Request) -> Sequence[str]:
         """Return the sessions that ``expire`` would end at a request."""
@@ -88,6 +86,14 @@ class Sender:
     def attached_sessions(self) -> Sessions:
         """The sessions that are ended if the client is killed."""
         return {} if self.adapter.detached_sessions else self._sessions
+
+
+def _note(known: Sessions, session: str, request: Request) -> None:
+    is_new = known.pop(session, None) is None
+    if not request.ends_sessions:
+        known[session] = request
+        if is_new:
+            _trim(known, _SESSIONS_MAX)
 
 
 def _trim(entries: Sessions | ProcessSessions, size: int) -> None:

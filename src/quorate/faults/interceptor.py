@@ -8,7 +8,6 @@ no-op's response.
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
 from typing import Final, cast
@@ -21,7 +20,7 @@ from quorate.faults.adapter import MALFORMED, AnyAdapter
 from quorate.faults.clients import ProcessSessions, Sender, Sessions
 from quorate.faults.director import Director, Exchange
 from quorate.faults.framing import MESSAGE_MAX, Messages
-from quorate.faults.request import Request, RequestOutcome
+from quorate.faults.request import SUCCESS, Request, RequestOutcome
 from quorate.runtime.net.stream import WRITE_HIGH_WATER, Stream, relay_eof
 
 _WINDOW_TICK: Final = 20 * MILLISECOND
@@ -114,10 +113,11 @@ class Interceptor:
                 elif not self._passed:
                     self._send_all([self.adapter.interim(requests.buffer)])
                 break
-            passed, self._passed = self._passed, max(self._passed - len(data), 0)
+            if passed := self._passed:
+                self._passed = max(passed - len(data), 0)
             if starts:
                 data = self._inspect(data, can_fault=self._state is State.OPEN and not (passed or requests.rest))
-            pieces.append(data[passed:])
+            pieces.append(data[passed:] if passed else data)
         self._director.flush()
         if data := b"".join(pieces):
             self._handler.received(data)
@@ -136,7 +136,7 @@ class Interceptor:
         exchange = Exchange(self.adapter.service, request, self._sender, can_fault)
         if request.operation:
             request.own |= request.client == HELPER
-            if not request.own:
+            if request.sessions and not request.own:
                 self._sender.note(request)
             fault = self._director.arrived(exchange)
             if fault is not None and can_fault:
@@ -145,7 +145,7 @@ class Interceptor:
             self._pending.setdefault(request.id, deque()).append(exchange)
         elif request.operation:
             exchange.can_fault = False
-            self._director.responded(exchange, RequestOutcome(effect=request.write))
+            self._director.responded(exchange, SUCCESS[request.write])
             self._director.delivered(exchange, "")
         return message
 
@@ -166,7 +166,7 @@ class Interceptor:
 
     def write(self, data: bytes) -> None:
         if self.adapter.opaque and not (self._discarding or self._responses.buffer):
-            self._send(partial(self._connection.write, data), len(data))
+            self._send_all([data])
         else:
             self._responses.buffer += data
             self._respond(incomplete=False)
@@ -228,14 +228,16 @@ class Interceptor:
 
     def _outcome(self, exchange: Exchange, response: bytes) -> RequestOutcome:
         request = exchange.request
-        if request.has_response:
-            with suppress(*MALFORMED):
-                sessions = request.sessions
-                outcome = self.adapter.outcome(request, response)
-                if request.sessions != sessions and not request.own:
-                    self._sender.note(request)
-                return outcome
-        return RequestOutcome(effect=request.write)
+        if not request.has_response:
+            return SUCCESS[request.write]
+        sessions = request.sessions
+        try:
+            outcome = self.adapter.outcome(request, response)
+        except MALFORMED:
+            return SUCCESS[request.write]
+        if request.sessions != sessions and not request.own:
+            self._sender.note(request)
+        return outcome
 
     def _note_delivery(self, exchange: Exchange, error: str) -> None:
         if self._state not in _RESPONDING:
@@ -246,8 +248,13 @@ class Interceptor:
             self._late.append(partial(self._director.delivered, exchange, error))
 
     def _send_all(self, pieces: list[bytes]) -> None:
-        if data := b"".join(pieces):
-            pieces.clear()
+        if not (data := b"".join(pieces)):
+            return
+        pieces.clear()
+        if self._late is None and self._state in _RESPONDING:
+            self._director.flush()
+            self._connection.write(data)
+        else:
             self._send(partial(self._connection.write, data), len(data))
 
     def _send(self, action: Callable[[], None], size: int) -> None:

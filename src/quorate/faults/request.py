@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 
 class Publication(NamedTuple):
@@ -63,3 +63,7 @@ class RequestOutcome(NamedTuple):
     """Whether a write may have changed something. False for an empty pop, ``UPDATE 0`` and an empty COMMIT."""
     shape: str = ""
     """The form of the response without its values. It tells a poll that found something from one that did not."""
+
+
+SUCCESS: Final = {effect: RequestOutcome(effect=effect) for effect in (False, True)}
+"""The usual outcomes by their ``effect``, so that a request need not build its own."""

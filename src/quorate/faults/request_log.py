@@ -9,7 +9,10 @@ import os
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from json.encoder import encode_basestring_ascii as quoted
 from typing import Any, Final, NamedTuple
+
+from quorate.common.time_units import SECOND
 
 NO_RESPONSE: Final = "no response"
 
@@ -20,7 +23,6 @@ _FILE_BYTES: Final = 2 << 20
 _NAMES_MAX: Final = 100
 _NAME_LENGTH_MAX: Final = 1000
 _NAMES_SHOWN: Final = 3
-_encode: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 
 
 class LoggedRequest(NamedTuple):
@@ -65,7 +67,10 @@ def path_of(folder: str, member: str) -> str:
 
 
 class LogWriter:
-    """Appends to one member's file. If the file cannot be written, the requests are served without a log."""
+    """Appends to one member's file. If the file cannot be written, the requests are served without a log.
+
+    Every request pays for its lines. So they are formatted here, which is much cheaper than ``json.dumps``.
+    """
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -80,15 +85,20 @@ class LogWriter:
     ) -> int:
         """Note a request, and return its number."""
         self._last_number += 1
-        kept = {key: [name[:_NAME_LENGTH_MAX] for name in some[:_NAMES_MAX]] for key, some in names.items() if some}
-        row = self._last_number, time.time(), service, pid, client[:_NAME_LENGTH_MAX], operation, kept, write
-        self._lines.append(f"{_encode(row)}\n")
+        selectors = []
+        for selector, some in names.items():
+            if some:
+                selectors.append(f'"{selector}":[{_listed(some)}]')
+        self._lines.append(
+            f'[{self._last_number},{time.time_ns()},"{service}",{pid},{quoted(client[:_NAME_LENGTH_MAX])},'
+            f"{quoted(operation)},{{{','.join(selectors)}}},{'true' if write else 'false'}]\n"
+        )
         return self._last_number
 
     def update(self, number: int, outcome: str, fault: str) -> None:
         """Note what has become of the request with this number. 0 stands for one that is not logged."""
         if number:
-            self._lines.append(f'[{number},{_encode(outcome)},"{fault}"]\n')
+            self._lines.append(f'[{number},{quoted(outcome)},"{fault}"]\n')
 
     def mark_ineffective(self, number: int) -> None:
         if number:
@@ -98,7 +108,7 @@ class LogWriter:
         if not self._lines:
             return
         data, self._lines = "".join(self._lines).encode(), []
-        with suppress(OSError):
+        try:
             if self._descriptor < 0:
                 self._descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
                 self._size = os.fstat(self._descriptor).st_size
@@ -107,6 +117,15 @@ class LogWriter:
                 os.close(self._descriptor)
                 self._descriptor = -1
                 os.replace(self._path, self._path + _OLDER)
+        except OSError:
+            return
+
+
+def _listed(names: Sequence[str]) -> str:
+    """Return the names that are kept, as the items of a JSON array."""
+    if len(names) == 1:
+        return quoted(names[0][:_NAME_LENGTH_MAX])
+    return ",".join([quoted(name[:_NAME_LENGTH_MAX]) for name in names[:_NAMES_MAX]])
 
 
 def _rows(path: str) -> list[list[Any]]:
@@ -129,8 +148,9 @@ def read(folder: str, members: Sequence[str], since: Mapping[str, float]) -> lis
         for number, *row in _rows(path_of(folder, member)):
             key = member, number
             if len(row) > 2:
-                if row[0] >= since.get(row[1], 0):
-                    requests[key] = LoggedRequest._make((*row[:2], member, *row[2:], NO_RESPONSE, "", False))
+                arrival, service = row[0] / float(SECOND), row[1]
+                if arrival >= since.get(service, 0):
+                    requests[key] = LoggedRequest._make((arrival, service, member, *row[2:], NO_RESPONSE, "", False))
             elif key in requests and not row:
                 requests[key] = requests[key]._replace(ineffective=True)
             elif key in requests:

@@ -41,14 +41,17 @@ class ConsulAdapter(HttpConnection):
             sessions = [path.rpartition("/")[2]]
         elif path == "/v1/txn":
             keys, sessions = _transaction(body)
+        elif secret := _SECRET_IN_PATH.match(path):
+            path = f"{secret[1]}<hidden>{path[secret.end() :]}"
+        parameters = [name for name, _ in query]
         return HttpRequest(
             operation if path.startswith(("/v1/", "/eureka/")) else "",
-            {"path": [_SECRET_IN_PATH.sub(r"\1<hidden>", path)], "key": keys, "query": [name for name, _ in query]},
+            {"path": [path], "key": keys, "query": parameters},
             write=operation != "GET",
             client=head.headers.get(b"user-agent", b"").decode("latin-1"),
-            sessions=[session for session in dict.fromkeys(sessions) if session],
+            sessions=[session for session in dict.fromkeys(sessions) if session] if sessions else [],
             ends_sessions=path.startswith(_DESTROY),
-            blocking=any(name == "index" for name, _ in query),
+            blocking="index" in parameters,
             head=head,
         )
 

@@ -4,6 +4,7 @@ import re
 from abc import abstractmethod
 from collections import deque
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from quorate.faults import NO_OP_PATH
@@ -43,7 +44,12 @@ def _head(data: bytes | bytearray) -> Head | None:
         raise ValueError("not the head of an HTTP message")
     if end is None:
         return None
-    raw = bytes(data[: end.end()])
+    return _parse_head(bytes(data[: end.end()]))
+
+
+@lru_cache(maxsize=64)
+def _parse_head(raw: bytes) -> Head:
+    """Return a head that must not be changed. That of a request is needed twice, and clients repeat theirs."""
     headers = {name.lower(): value.rstrip() for name, value in _HEADER.findall(raw)}
     return Head(raw[: raw.index(b"\n")].split(None, 2), headers, len(raw))
 
@@ -114,8 +120,9 @@ class HttpConnection(Adapter[HttpRequest]):
         assert head is not None
         self._chunks, self._chunks_end, self._continued = [], 0, False
         self._head_only.append(head.words[0] == b"HEAD")
+        body = b"".join(message[chunk] for chunk in chunks) if chunks else message[head.size :]
         try:
-            return self.describe(head, b"".join(message[chunk] for chunk in chunks) or message[head.size :])
+            return self.describe(head, body)
         except ValueError:
             return HttpRequest("", {}, head=head)
 

@@ -1,14 +1,14 @@
 """Kafka's requests, as rules see them."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
-from typing import Any, Final
+from functools import cache, partial
+from typing import Any, Final, NamedTuple
 
 from quorate.errors import UsageError
 from quorate.faults.adapter import Adapter, Protocol
-from quorate.faults.request import Request, RequestOutcome
+from quorate.faults.request import SUCCESS, Request, RequestOutcome
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.error_response import error_response
 from quorate.kafka.network.network_client import SASL_CORRELATION_ID
@@ -22,7 +22,7 @@ from quorate.kafka.protocol import (
     encode_response,
     read_header,
 )
-from quorate.kafka.protocol.messages import encode_request
+from quorate.kafka.protocol.messages import encode_request, schemas_of
 from quorate.kafka.protocol.schema import Field, schema
 
 OPERATIONS: Final = {api: api.name.title().replace("_", "") for api in Api}
@@ -64,6 +64,37 @@ _ERROR_NAMES: Final = {code.value: code.name for code in ErrorCode}
 def _selector(field: str, parent: str) -> str:
     """Return the selector for a field of the structure that is the field ``parent``, or ""."""
     return "topic" if field == "name" and "topic" in parent else _SELECTOR_OF.get(field, "")
+
+
+class _Step(NamedTuple):
+    """A step of a walk through a message: a field with a ``meaning``, or a structure with such fields ``within`` it."""
+
+    name: str
+    is_array: bool
+    meaning: str
+    within: "Sequence[_Step]"
+
+
+def _steps(fields: Sequence[Field], parent: str, meaning_of: Callable[[str, str], str]) -> list[_Step]:
+    """Return the few fields of a schema that must be visited in each message."""
+    found = []
+    for field in fields:
+        within = _steps(field.fields, field.name, meaning_of)
+        meaning = "" if field.fields else meaning_of(field.name, parent)
+        if (meaning or within) and field.name != "forgotten_topics_data":
+            found.append(_Step(field.name, field.array, meaning, within))
+    return found
+
+
+@cache
+def _name_fields(api: Api) -> list[_Step]:
+    """Return the fields of a request that have a selector, which is their meaning."""
+    return _steps(schemas_of(api)[0].fields, "", _selector)
+
+
+@cache
+def _error_fields(api: Api) -> list[_Step]:
+    return _steps(schemas_of(api)[1].fields, "", lambda name, _: "error" if name.endswith("error_code") else "")
 
 
 def selectors_of(operation: str) -> list[str]:
@@ -113,13 +144,17 @@ class KafkaAdapter(Adapter[KafkaRequest]):
             self.opaque = True
             return None
         fields = decode_request(header, frame, body)
-        names: dict[str, dict[str, None]] = {}
+        names: dict[str, list[str]] = {}
         partitions: list[tuple[str, str]] = []
-        self._collect(fields, "", "", names, partitions)
-        names["partition"] = {partition: None for _, partition in partitions}
+        self._collect(fields, _name_fields(header.api), "", names, partitions)
+        names["partition"] = [partition for _, partition in partitions]
+        for selector, found in names.items():
+            if len(found) > 1:
+                names[selector] = list(dict.fromkeys(found))
+        operation = OPERATIONS[header.api]
         return KafkaRequest(
-            OPERATIONS[header.api],
-            {selector: list(found) for selector, found in names.items()},
+            operation,
+            names,
             message[8:12],
             write=header.api in _WRITE_APIS,
             client=client,
@@ -127,7 +162,7 @@ class KafkaAdapter(Adapter[KafkaRequest]):
             has_response=fields.get("acks") != 0,
             partitions=partitions,
             sessions=_memberships(fields, fields),
-            blocking=header.api is Api.FETCH,
+            blocking=operation == "Fetch",
             header=header,
             fields=fields,
             frame=frame,
@@ -135,20 +170,27 @@ class KafkaAdapter(Adapter[KafkaRequest]):
         )
 
     def _collect(
-        self, fields: Message, parent: str, topic: str, names: dict[str, dict[str, None]], pairs: list[tuple[str, str]]
+        self,
+        fields: Message,
+        steps: Sequence[_Step],
+        topic: str,
+        names: dict[str, list[str]],
+        pairs: list[tuple[str, str]],
     ) -> None:
-        """Add the names and partitions in the structure that is the field ``parent``, and belongs to ``topic``."""
-        for field, value in fields.items():
-            for item in value if isinstance(value, list) else (value,):
-                if isinstance(item, dict):
-                    if field != "forgotten_topics_data":
-                        self._collect(item, field, topic, names, pairs)
-                elif (selector := _selector(field, parent)) == "partition":
-                    pairs += [(topic, str(item))] if isinstance(item, int) else []
-                elif selector:
+        """Add the names and partitions in a structure that belongs to ``topic``."""
+        for field, is_array, selector, within in steps:
+            if (value := fields[field]) is None:
+                continue
+            for item in value if is_array else (value,):
+                if within:
+                    self._collect(item, within, topic, names, pairs)
+                elif selector == "partition":
+                    if isinstance(item, int):
+                        pairs.append((topic, str(item)))
+                else:
                     name = self._topic(item) if field == "topic_id" else item
                     if name and isinstance(name, str):
-                        names.setdefault(selector, {})[name] = None
+                        names.setdefault(selector, []).append(name)
                         topic = name if selector == "topic" else topic
 
     def _topic(self, topic_id: Any) -> str:
@@ -157,21 +199,21 @@ class KafkaAdapter(Adapter[KafkaRequest]):
         return self._topics.get(topic_id, "")
 
     def outcome(self, request: KafkaRequest, response: bytes) -> RequestOutcome:
-        header = request.header
+        header, operation = request.header, request.operation
         fields = decode_response(header.api, header.version, response[4:])[1]
-        if header.api is Api.METADATA and header.version >= 10 and self._image is None:
+        if operation == "Metadata" and header.version >= 10 and self._image is None:
             self._topics.update((row["topic_id"], row["name"]) for row in fields["topics"] if not row["error_code"])
-        if header.api in (Api.JOIN_GROUP, Api.CONSUMER_GROUP_HEARTBEAT):
+        if operation in ("JoinGroup", "ConsumerGroupHeartbeat"):
             request.sessions = _memberships(request.fields, fields)
-        if code := _first_error(fields):
+        if code := _first_error(fields, _error_fields(header.api)):
             return RequestOutcome(_ERROR_NAMES.get(code, str(code)))
-        if header.api is Api.FETCH:
+        if operation == "Fetch":
             found = any(row["records"] for topic in fields["responses"] for row in topic["partitions"])
             return RequestOutcome(shape="records" if found else "empty")
-        if header.api is Api.OFFSET_COMMIT:
+        if operation == "OffsetCommit":
             earlier, self._committed = self._committed, request.fields["topics"]
             return RequestOutcome(effect=self._committed != earlier)
-        return RequestOutcome(effect=request.write and header.api not in _PREPARATIONS)
+        return SUCCESS[request.write and header.api not in _PREPARATIONS]
 
     def no_op(self, request: KafkaRequest) -> bytes:
         header = request.header
@@ -203,14 +245,15 @@ def _memberships(request: Message, fields: Message) -> list[str]:
     return [f"{request['group_id']}\0{fields['member_id']}"] if named else []
 
 
-def _first_error(fields: Message) -> int:
-    for field, value in fields.items():
-        if isinstance(value, list):
-            for item in value:
-                if isinstance(item, dict) and (code := _first_error(item)):
-                    return code
-        elif value and field.endswith("error_code"):
+def _first_error(fields: Message, steps: Sequence[_Step]) -> int:
+    for field, is_array, _, within in steps:
+        if not (value := fields[field]):
+            continue
+        if not within:
             return int(value)
+        for item in value if is_array else ():
+            if code := _first_error(item, within):
+                return code
     return 0
 
 

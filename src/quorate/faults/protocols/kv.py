@@ -3,7 +3,7 @@
 from typing import Final
 
 from quorate.faults.adapter import Adapter, Protocol
-from quorate.faults.request import Request, RequestOutcome
+from quorate.faults.request import SUCCESS, Request, RequestOutcome
 from quorate.kv.protocol import commands, wire
 
 OPERATIONS: Final = {
@@ -72,7 +72,7 @@ class KvAdapter(Adapter[Request]):
     def outcome(self, request: Request, response: bytes) -> RequestOutcome:
         status = wire.HEAD.unpack_from(response)[2]
         if status in (wire.DONE, wire.EVENTS):
-            return RequestOutcome(effect=request.write)
+            return SUCCESS[request.write]
         return RequestOutcome(_ERROR_NAMES.get(status, str(status)))
 
     def no_op(self, request: Request) -> bytes:

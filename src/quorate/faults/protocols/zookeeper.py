@@ -1,10 +1,10 @@
 """ZooKeeper's requests, as rules see them."""
 
-from struct import Struct, pack, unpack_from
+from struct import Struct, pack
 from typing import Final
 
 from quorate.faults.adapter import Adapter, Protocol
-from quorate.faults.request import Request, RequestOutcome
+from quorate.faults.request import SUCCESS, Request, RequestOutcome
 from quorate.zookeeper.protocol.constants import HELPER_XID, Code, Op
 from quorate.zookeeper.protocol.requests import RequestError, read_multi, read_multi_read, read_path
 
@@ -41,6 +41,10 @@ EXPIRABLE: Final = tuple(name for name in dict.fromkeys(OPERATIONS.values()) if 
 
 _ERROR_NAMES: Final = {code.value: code.name for code in Code if code}
 _OWN_XID: Final = b"\x7f\xff\xff\xff"
+_REQUEST: Final = Struct(">4xIi")
+"""The xid and the op of a request."""
+_ERROR: Final = Struct(">16xi")
+"""The error of a response."""
 _PART: Final = Struct(">i?ii")
 """The result of one operation of a multi that failed: its header, and its error."""
 
@@ -62,8 +66,8 @@ class ZooKeeperAdapter(Adapter[Request]):
         if not self._greeted:
             self._greeted = True
             return None
-        xid, op = unpack_from(">4si", message, 4)
-        self._own |= HELPER_XID <= int.from_bytes(xid) < 2 * HELPER_XID  # A ping has a fixed xid.
+        xid, op = _REQUEST.unpack_from(message)
+        self._own |= HELPER_XID <= xid < 2 * HELPER_XID  # A ping has a fixed xid.
         if op not in OPERATIONS:
             return None
         try:
@@ -71,7 +75,7 @@ class ZooKeeperAdapter(Adapter[Request]):
         except RequestError:
             return None
         write = OPERATIONS[op] in _WRITES
-        return Request(OPERATIONS[op], {"path": paths}, xid, write=write, own=self._own, sessions=("session",))
+        return Request(OPERATIONS[op], {"path": paths}, message[4:8], write, own=self._own, sessions=("session",))
 
     def response_id(self, message: bytes) -> bytes | None:
         if not self._accepted:
@@ -80,11 +84,11 @@ class ZooKeeperAdapter(Adapter[Request]):
         return message[4:8]
 
     def outcome(self, request: Request, response: bytes) -> RequestOutcome:
-        code, at = unpack_from(">i", response, 16)[0], 20
+        code, at = _ERROR.unpack_from(response)[0], 20
         # The header of a multi that failed has no error. The operations before the one that failed have none either.
         while not code and request.operation == "multi" and response.startswith(pack(">i?", -1, False), at):
             code, at = _PART.unpack_from(response, at)[3], at + _PART.size
-        return RequestOutcome(_ERROR_NAMES.get(code, str(code))) if code else RequestOutcome(effect=request.write)
+        return RequestOutcome(_ERROR_NAMES.get(code, str(code))) if code else SUCCESS[request.write]
 
     def no_op(self, request: Request) -> bytes:
         return pack(">i4siic?", 14, request.id, Op.EXISTS, 1, b"/", False)
@@ -98,11 +102,13 @@ class ZooKeeperAdapter(Adapter[Request]):
 
 
 def _paths(op: int, body: bytes) -> list[str]:
+    if op in _WITH_PATH:
+        return [read_path(body, 0)[0]]
     if op == Op.MULTI:
         return [part.path for part in read_multi(body)]
     if op == Op.MULTI_READ:
         return [path for _, path in read_multi_read(body)]
-    return [read_path(body, 0)[0]] if op in _WITH_PATH else []
+    return []
 
 
 PROTOCOL: Final = Protocol(

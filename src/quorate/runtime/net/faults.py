@@ -20,6 +20,7 @@ import socket
 import zlib
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final, cast
 
 from quorate.common.disk import File
@@ -124,16 +125,16 @@ class _Direction:
 
     def __init__(self, gate: "_Proxy") -> None:
         self._gate = gate
-        self._waiting: deque[tuple[float, Callable[[], None], int]] = deque()
+        self.waiting: deque[tuple[float, Callable[[], None], int]] = deque()
         self._timer: asyncio.TimerHandle | None = None
         self.size = 0
         """The number of queued bytes."""
 
     def put(self, delay: float, action: Callable[[], None], size: int = 0) -> None:
-        if not (self._waiting or delay or self._gate.cut):
+        if not (self.waiting or delay or self._gate.cut):
             action()
             return
-        self._waiting.append((self._gate.faults.loop.time() + delay, action, size))
+        self.waiting.append((self._gate.faults.loop.time() + delay, action, size))
         self.size += size
         self.resume()
 
@@ -142,12 +143,12 @@ class _Direction:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        while self._waiting and not self._gate.cut:
-            due, action, size = self._waiting[0]
+        while self.waiting and not self._gate.cut:
+            due, action, size = self.waiting[0]
             if due > loop.time():
                 self._timer = loop.call_at(due, self.resume)
                 return
-            self._waiting.popleft()
+            self.waiting.popleft()
             self.size -= size
             action()
 
@@ -190,7 +191,10 @@ class _Proxy:
         self.changed()
 
     def received(self, data: bytes) -> None:
-        self._in.put(self.faults.delay, lambda: self._deliver(data))
+        if self.cut or self.faults.delay or self._in.waiting:
+            self._in.put(self.faults.delay, partial(self._deliver, data))
+        else:
+            self._deliver(data)
 
     def _deliver(self, data: bytes) -> None:
         if self._handler is None or self._connection is None:
@@ -248,7 +252,10 @@ class _Proxy:
         self._out.put(self.faults.delay if self._destination == _CLIENT else 0.0, send, size)
 
     def write(self, data: bytes) -> None:
-        self._send(lambda connection: connection.write(data), len(data))
+        if self.cut or self.faults.delay or self._out.waiting:
+            self._send(lambda connection: connection.write(data), len(data))
+        elif self._connection is not None:
+            self._connection.write(data)
 
     def send_file(self, file: File, offset: int, length: int) -> None:
         self._send(lambda connection: connection.send_file(file, offset, length), length)
