@@ -21,6 +21,7 @@ COMMANDS = {
     "optimistic": "optimistic",
     "tls": "tls",
     "up": "up",
+    "faults": "faults",
     "simulation": "simulation",
     "growth": "growth",
     "outbox": "outbox",
