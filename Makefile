@@ -29,12 +29,13 @@ DATABASES ?= mysql-8.4 mysql-9,postgresql-18
 
 PYTEST := $(BIN)/python -m pytest
 TESTS := tests/integration tests/simulation tests/unit
+FAST := -m "not soak and not compat and not slow"
 # The tests of every service, and what else runs their code in a user's installation.
 COMPILED_TESTS := $(addprefix tests/integration/,kafka zookeeper kv consul registry sentinel consensus node) \
 	$(addprefix tests/integration/transactions/,test_kv_participant.py test_zookeeper_log.py) \
 	tests/simulation/test_every_protocol.py::test_fixed_seed_violates_no_invariant
-# CI runs the fast ones, and those of the compiled disk code. `make soak` runs all.
-COMPILED_SLICE := not slow or test_log_recovery or test_deletions
+# CI runs the fast ones, and those of the compiled disk code, metrics and checks. `make soak` runs all.
+COMPILED_SLICE := not slow or test_log_recovery or test_deletions or test_metrics.py or test_check_runner
 # The modules of the standard library whose contents differ on macOS.
 SYSTEM_MODULES := ctypes|errno|fcntl|mmap|os|resource|select|selectors|signal|socket|stat|sys|termios|time
 RECORDED_TESTS := tests/compat tests/integration
@@ -83,7 +84,10 @@ compile: $(VENV)/runtime.stamp
 
 # Each tier installs only what it uses.
 $(TIERS) soak coverage mutants: $(VENV)/test.stamp bytecode
-test: deps-test $(VENV)/collected.stamp
+test: deps-test $(VENV)/$(if $(ARGS),slow,collected).stamp
+test-slow test-compiled test-faults mutants: $(VENV)/slow.stamp
+$(VENV)/slow.stamp: $(VENV)/test.stamp
+$(VENV)/compat.stamp $(VENV)/lint.stamp: requirements/slow.txt
 soak test-long: $(VENV)/docs.stamp
 test-compat test-databases test-originals record coverage: deps-compat
 test-slow mutants: deps-test
@@ -102,7 +106,7 @@ test-unit:
 	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),tests/unit)
 
 test:
-	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and not compat and not slow" $(TESTS))
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),$(FAST) $(TESTS))
 
 test-slow:
 	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and slow and not compat" tests/integration tests/unit)
@@ -201,8 +205,8 @@ $(VENV)/%.stamp: requirements/%.txt requirements/demo.txt requirements/test.txt 
 # In a new clone, every test process would otherwise compile the same files at the same time. `make test` reports errors.
 $(VENV)/collected.stamp: $(VENV)/test.stamp
 	@echo "Compiling the tests"
-	@collect="$(BIN)/python -m pytest --collect-only"; \
-		{ $$collect tests/unit & $$collect tests/integration tests/simulation; wait; } >/dev/null
+	@collect() { $(PYTEST) --collect-only -qq $(FAST) "$$@"; }; \
+		{ collect tests/unit & collect tests/integration tests/simulation; wait; } >/dev/null
 	@touch $@
 
 clean:

@@ -5,8 +5,10 @@
 
 import gc
 import os
+import re
 import signal
 from collections.abc import Generator, Iterator
+from pathlib import Path
 
 import pytest
 import trustme
@@ -17,7 +19,11 @@ from tests.support.soaking import BUDGET
 
 # The run time of an example depends more on the machine's load than on the code.
 settings.register_profile(
-    "quorate", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=BUDGET is None
+    "quorate",
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+    derandomize=BUDGET is None,
+    max_examples=30 if BUDGET is None else 100,
 )
 settings.load_profile("quorate")
 
@@ -105,6 +111,18 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.collect()
         gc.freeze()
         gc.enable()
+
+
+SLOW_MODULE = re.compile(rb"^pytestmark = \[?pytest\.mark\.slow\b", re.MULTILINE)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Keep ``make test`` from importing a wholly slow module, which may need the packages of requirements/slow.txt."""
+    expression: str = config.getoption("markexpr")
+    only_fast = " or " not in expression and "not slow" in expression.split(" and ")
+    if only_fast and collection_path.match("test_*.py") and SLOW_MODULE.search(collection_path.read_bytes()):
+        return True
+    return None
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -11,8 +11,8 @@ from tests.mutation.search import RUNS_MAX, SEEDS, SEEDS_FILE, find_seed
 from lab.simulation.protocols import load
 
 MINIMUM_DETECTED = {"zab": 55, "paxos": 20}
-STRIDE = 8
-"""CI plants every eighth bug of each simulation, and ``make soak`` the others."""
+STRIDE = 16
+"""CI plants every sixteenth bug of each simulation, and ``make soak`` the others."""
 
 
 @functools.cache

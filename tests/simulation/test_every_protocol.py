@@ -34,9 +34,7 @@ OPTIONS: dict[str, dict[str, object]] = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "protocol", [name if name in ("paxos", "txn") else pytest.param(name, marks=pytest.mark.slow) for name in PROTOCOLS]
-)
+@pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_trace_has_named_messages_and_the_same_digest(protocol: str) -> None:
     simulation, options = load(protocol), {"enabled": [], "duration": SECOND, **OPTIONS.get(protocol, {})}
     result = simulation.run(3, options, True)

@@ -182,6 +182,7 @@ def test_three_servers_keep_their_writes_through_crashes_and_a_lost_disk(agents:
     assert not any("Traceback" in server.output() for server in servers)
 
 
+@pytest.mark.soak
 @pytest.mark.skipif(bool(consul.why_no_consul()), reason="Consul is not installed")
 def test_a_cluster_grows_and_shrinks(agents: Agents) -> None:
     first = agents.start("s1", "-server", "-bootstrap").wait_for_catalog()

@@ -85,6 +85,7 @@ def test_writes_replicate_in_both_directions(cluster: list[str]) -> None:
         until(replica, id, None)
 
 
+@pytest.mark.soak
 def test_client_can_move_between_servers(cluster: list[str]) -> None:
     """Heartbeats to one server keep the instance alive on the others. Without heartbeats, it expires everywhere."""
     theirs, ours, other = cluster

@@ -1,7 +1,7 @@
 """Kafka Streams and Kafka Connect on three nodes, while processes are killed and logs are compacted.
 
 Streams and the source connector must write each result exactly once, and the sink connector at least once. The variants
-on Apache Kafka validate the tests themselves. CI kills only the Streams application, and one node under Connect.
+on Apache Kafka validate the tests themselves. CI kills only the Streams application, and does not run Connect.
 """
 
 import contextlib
@@ -279,6 +279,7 @@ class Worker:
         return [task["state"] for task in self.request("GET", f"{connector}/status")["tasks"]]
 
 
+@pytest.mark.soak
 @variants
 def test_connect(cluster: Cluster, all_kills: bool, tmp_path: Path) -> None:
     source_file, sink_file = tmp_path / "source.txt", tmp_path / "sink.txt"

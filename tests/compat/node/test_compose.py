@@ -18,7 +18,7 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT
 
 FILES = [*sorted((ROOT / "deploy" / "compose").glob("*.yml")), *sorted(Path(__file__).with_name("compose").iterdir())]
-IN_SOAK = ("kafka-apache", "kafka-bitnami", "kafka-confluent", "zookeeper", "zookeeper-confluent")
+IN_SOAK = ("kafka-apache", "kafka-bitnami", "kafka-confluent", "zookeeper", "zookeeper-bitnami", "zookeeper-confluent")
 """In CI, the sample covers these vendors' variables, and other files cover the replacement of a container."""
 
 

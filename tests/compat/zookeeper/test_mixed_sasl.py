@@ -92,6 +92,7 @@ def test_member_without_password_is_rejected(tmp_path: Path, outsider: str, pass
         ensemble.close()
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("kind", THEIRS_IN_SOAK)
 def test_sasl_is_enabled_by_rolling_restart(tmp_path: Path, kind: str) -> None:
     """The members are restarted one at a time, as in Apache's guide, while the others keep serving."""

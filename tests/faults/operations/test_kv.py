@@ -19,7 +19,7 @@ from tests.support.kv_cluster import KvCluster, format_store
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-IN_CI = ("empty on one", "empty on two while one runs", "from another cluster")
+IN_CI = ("empty on two while one runs", "from another cluster")
 
 
 class OperatedStore(OperatedService, Store):

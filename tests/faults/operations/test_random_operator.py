@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 WITH_ORIGINAL = [name for name in CLUSTERS if name.startswith(("zookeeper", "kafka"))]
 
-IN_CI = {
+SHORT = {
     "store": "wipe 1; repair",
     "consul": "restore 1; repair",
     "zookeeper": "unmount 1 log; unmount 2 log; start 1; start 2; repair",
@@ -61,12 +61,14 @@ def compare_with_original(cluster: str, ours: Operator, root: Path) -> None:
         assert not our.lost & their.served, f"Apache's servers keep more after: {ours.sequence}"
 
 
-@pytest.mark.parametrize("cluster", IN_CI)
+@pytest.mark.parametrize(
+    "cluster", [name if name == "zookeeper" else pytest.param(name, marks=pytest.mark.soak) for name in SHORT]
+)
 def test_short_sequence(cluster: str, tmp_path: Path) -> None:
     system = System()
     system.settle_s = 0.1
     with Operator(CLUSTERS[cluster](tmp_path, system)) as operator:
-        operator.replay(IN_CI[cluster])
+        operator.replay(SHORT[cluster])
 
 
 @pytest.mark.soak

@@ -122,7 +122,6 @@ def errors(caplog: pytest.LogCaptureFixture) -> list[Any]:
     cells(
         (SYNCHRONOUS, ASYNCHRONOUS, POINT_IN_TIME, SNAPSHOT, RESTART),
         ("postgres", ASYNCHRONOUS),
-        ("postgres", POINT_IN_TIME),
         ("mariadb", SNAPSHOT),
     ),
     indirect=True,

@@ -188,6 +188,7 @@ class TestLongTermSupport(Conformance):
         return XaHarness(self.server)
 
 
+@pytest.mark.soak
 class TestNewestPostgres(Conformance):
     without = SELECTION
 

@@ -17,6 +17,8 @@ from tests.support.limits import TIMEOUT_S
 from quorate.cli.commands import COMMANDS
 from quorate.cli.commands.completion import candidates
 
+pytestmark = pytest.mark.slow
+
 TYPED = {
     "quorate top\tal\t": "topic alter",
     "quorate group reset g --address a:1 --to-e\t": "group reset g --address a:1 --to-earliest",

@@ -13,6 +13,8 @@ from quorate.cli import commands
 from quorate.cli.main import main
 from quorate.cli.suggestions import SYNONYMS
 
+pytestmark = pytest.mark.slow
+
 
 def help_of(capsys: pytest.CaptureFixture[str], *words: str) -> str:
     with pytest.raises(SystemExit) as ended:
@@ -43,7 +45,6 @@ def test_help_lists_every_module_under_a_heading(capsys: pytest.CaptureFixture[s
         commands.parser_of(name).parse_args(words)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", commands.COMMANDS)
 def test_every_command_has_examples_that_parse(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     examples, parser = examples_in(help_of(capsys, name)), commands.parser_of(name)

@@ -17,6 +17,8 @@ from quorate.common.jute import pack_string
 from quorate.zookeeper.persistence.snapshot import load_unnamed_snapshot
 from quorate.zookeeper.protocol.constants import Op
 
+pytestmark = pytest.mark.slow
+
 LOCAL = {"localSessionsEnabled": "true", "syncLimit": "30"}
 
 
@@ -57,7 +59,6 @@ def lagging(tmp_path: Path) -> Iterator[Member]:
     thread.join()
 
 
-@pytest.mark.slow
 def test_backup_of_a_lagging_member_has_all_acknowledged_writes(lagging: Member, tmp_path: Path) -> None:
     quorate("backup", "zookeeper", lagging.config, tmp_path / "backup")
     (snapshot,) = (tmp_path / "backup/version-2").iterdir()

@@ -12,6 +12,8 @@ from quorate.cluster.services import redis, redis_folders
 from quorate.ensembles import formatting
 from quorate.errors import UsageError
 
+pytestmark = pytest.mark.slow
+
 RDB_HEAD = b"REDIS0011\xfa\x09redis-ver\x057.2.4\xfa\x0aredis-bits\xc0\x40\xfa\x05ctime\xc2\xff\xfe\xfa\x6b"
 RDB_END = b"\xff" + bytes(8)
 

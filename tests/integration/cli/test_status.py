@@ -18,6 +18,8 @@ from quorate.cluster.services.zookeeper import fields
 from quorate.cluster.status import MAX_REPLY_BYTES
 from quorate.common.time_units import SECOND
 
+pytestmark = pytest.mark.slow
+
 SRVR = """Zookeeper version: 3.8.0, built on 2022-02-25 08:49 UTC
 Latency min/avg/max: 0/1.5/12
 Received: 44

@@ -208,6 +208,7 @@ def test_custom_service_can_be_simulated() -> None:
     assert simulation.run(1, broken.options).failure == broken.failure
 
 
+@pytest.mark.slow
 def test_reset_requires_faults_option(up: Callable[..., Up], tmp_path: Path) -> None:
     folder = str(tmp_path / "data")
     zk = client(up("--data-dir", folder, "--nodes", "1").addresses())
@@ -272,6 +273,7 @@ def test_zookeeper_keeps_data_across_restart(up: Callable[..., Up], tmp_path: Pa
     assert second.end()[0] == 0
 
 
+@pytest.mark.slow
 def test_every_member_reports_its_status(up: Callable[..., Up], tmp_path: Path) -> None:
     running = up("--data-dir", str(tmp_path / "data"))
     addresses = running.addresses()
@@ -289,6 +291,7 @@ def test_every_member_reports_its_status(up: Callable[..., Up], tmp_path: Path) 
     assert running.end()[0] == 0
 
 
+@pytest.mark.slow
 def test_killed_member_is_restarted(up: Callable[..., Up], tmp_path: Path) -> None:
     running = up("--data-dir", str(tmp_path / "data"))
     addresses = running.addresses()
@@ -330,6 +333,7 @@ def test_members_recover_from_repeated_kills(tmp_path: Path) -> None:
     assert set(re.findall(r"starts again in (\S+) s", err)) <= {"0.1", "0.2"}
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's parent-death signal")
 def test_sigkill_leaves_no_orphans_and_allows_restart(up: Callable[..., Up], tmp_path: Path) -> None:
     folder = str(tmp_path / "data")
@@ -355,6 +359,7 @@ def test_second_up_on_same_folder_is_rejected(up: Callable[..., Up], tmp_path: P
     assert running.end()[0] == 0
 
 
+@pytest.mark.slow
 def test_busy_port_fails_before_members_start(up: Callable[..., Up], tmp_path: Path) -> None:
     running = up("--data-dir", str(tmp_path / "one"), "--nodes", "1")
     port = int(running.addresses()[0].rpartition(":")[2])

@@ -15,6 +15,8 @@ from tests.support.processes import wait_until
 from quorate.cli.main import main
 from quorate.testing.members import Service
 
+pytestmark = pytest.mark.slow
+
 WAIT = ("--wait", str(TIMEOUT_S))
 
 
@@ -24,7 +26,6 @@ def serving(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, l
     return code, [json.loads(line)["serving"] for line in capsys.readouterr().out.splitlines()]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "metrics"),
     [

@@ -9,8 +9,9 @@ from tests.support.limits import TIMEOUT_S
 
 from quorate.inspection.zookeeper import ZooKeeperClient
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 def test_changes_during_an_outage_are_reported() -> None:
     with running_cluster(zookeeper=zookeeper_spec()) as cluster, asyncio.Runner() as runner:
         quorate = Commands("--address", cluster.zookeeper.hosts, "--timeout", str(TIMEOUT_S))

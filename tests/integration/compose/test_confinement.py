@@ -45,6 +45,7 @@ def security_level(folder: Path, bits: int, digest: str) -> int:
     return made[-1].security_level
 
 
+@pytest.mark.slow
 def test_a_broker_lowers_the_security_level_only_as_needed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(UsageError, match="too weak"):
         security_level(tmp_path, 2048, "sha1")

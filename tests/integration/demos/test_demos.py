@@ -137,7 +137,7 @@ def test_a_step_waits_for_enter_but_the_demo_does_not() -> None:
     ("name", "after", "number"),
     [
         ("all", "━━", signal.SIGINT),
-        pytest.param("sentinel", "acknowledged", signal.SIGINT, marks=pytest.mark.slow),
+        pytest.param("sentinel", "acknowledged", signal.SIGINT, marks=pytest.mark.soak),
         pytest.param("kafka", "cut off", signal.SIGHUP, marks=pytest.mark.slow),
         pytest.param("registry", "watcher", signal.SIGTERM, marks=pytest.mark.soak),
     ],
@@ -147,6 +147,7 @@ def test_a_signal_ends_the_run(name: str, after: str, number: signal.Signals) ->
         interrupt(process, after, number)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 def test_a_reader_that_exits_ends_the_run() -> None:
     with demo("all") as process:
@@ -157,6 +158,7 @@ def test_a_reader_that_exits_ends_the_run() -> None:
         assert (process.stderr.read(), process.wait()) == ("", 141)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("address", ["host=127.0.0.1 port={port} password=sekret", "postgres//user:sekret@host"])
 def test_a_demo_that_cannot_run_fails(address: str) -> None:
     with demo("2pc", "--lang=zh", "--postgres", address.format(port=free_ports(1)[0])) as process:

@@ -42,7 +42,7 @@ def test_the_pop_with_the_job_gets_the_fault_and_computing_is_not_rest(tmp_path:
             "",
             "status 4 at its start, but must keep running. Its output:\n    no module",
         ),
-        ("@ work mark", "true", "schema = 'exit 5'", "schema exited with status 5"),
+        pytest.param("@ work mark", "true", "schema = 'exit 5'", "schema exited with status 5", marks=pytest.mark.soak),
         ("echo no table; @ work mark", "true", "setup = 'false'", "web was running. Its output:\n    no table"),
         ("@ work mark", "exit 6", "", "actions.go exited with status 6"),
         ("@ work mark", "true", "check = 'false'", "without any fault, check exited with status 1"),

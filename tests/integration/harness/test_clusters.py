@@ -8,6 +8,8 @@ from tests.support.clusters import running_cluster
 from tests.support.kv_status import TIMEOUT_S
 from tests.support.processes import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_member_that_exits_by_itself_fails_the_test() -> None:
     def crash_after_an_injected_fault() -> None:

@@ -3,11 +3,14 @@
 import sys
 from pathlib import Path
 
+import pytest
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.limits import TIMEOUT_S
 from tests.support.measurement import options, report
 from tests.support.measurement.deletions import deletions
 from tests.support.processes import wait_until
+
+pytestmark = pytest.mark.slow
 
 SOURCE = """
 import os

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from tests.support.processes import ROOT
 
+pytestmark = pytest.mark.slow
+
 MODULE = """
 def clamp(value):
     if value < 0:
@@ -51,7 +53,6 @@ def test_that_breaks_the_previous_one():
 """
 
 
-@pytest.mark.slow
 def test_each_mutant_runs_against_the_tests_that_reach_it(tmp_path: Path) -> None:
     package = tmp_path / "src" / "quorate"
     package.mkdir(parents=True)

@@ -10,6 +10,8 @@ import pytest
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, wait_until
 
+pytestmark = pytest.mark.slow
+
 LEAKING_TEST = """
 import os, subprocess, time
 from pathlib import Path
@@ -46,7 +48,6 @@ def has_exited(pid: int) -> bool:
         return True
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL], ids=lambda number: number.name)
 def test_an_interrupted_run_leaves_no_server(tmp_path: Path, number: signal.Signals) -> None:
     run, server = start_run(tmp_path, 1000)

@@ -12,6 +12,8 @@ from tests.support.processes import wait_until
 
 from quorate.testing import Kafka, KafkaService, Member
 
+pytestmark = pytest.mark.slow
+
 TOPIC, GROUP = "fruit", "shop"
 RECORDS = 50
 SIZE = 100
@@ -66,7 +68,6 @@ def served() -> Iterator[Served]:
             consumer.close()
 
 
-@pytest.mark.slow
 def test_records_and_bytes_are_counted_by_topic(served: Served) -> None:
     prefix = "kafka_server_brokertopicmetrics_"
     assert served.sum(f"{prefix}messagesin_total", topic=TOPIC) == RECORDS

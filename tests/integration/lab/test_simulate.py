@@ -20,6 +20,8 @@ from lab.simulation.protocols import PROTOCOLS
 from quorate.cli.interrupts import INTERRUPTED
 from quorate.errors import UsageError
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[3]
 SLICE = "1..60"
 EXPLODING = LOCATION.replace("SIMULATION", "EXPLODING")
@@ -127,7 +129,6 @@ def test_invalid_seed_syntax(text: str) -> None:
         parse_seeds(text)
 
 
-@pytest.mark.slow
 def test_progress_is_shown_only_on_a_terminal(tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
     try:
@@ -305,7 +306,6 @@ def run_in_subprocess(folder: Path, hash_seed: str, *words: str) -> tuple[str, b
     return done.stdout.replace(file.name, ""), file.read_bytes()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", ["1", *(pytest.param(seed, marks=pytest.mark.soak) for seed in "267")])
 def test_trace_is_independent_of_hash_seed(seed: str, tmp_path: Path) -> None:
     first = run_in_subprocess(tmp_path, "1", "zab", "--seed", seed)
@@ -314,7 +314,6 @@ def test_trace_is_independent_of_hash_seed(seed: str, tmp_path: Path) -> None:
     assert len(first[1].splitlines()) > 1000
 
 
-@pytest.mark.slow
 def test_a_run_does_not_depend_on_the_runs_before_it(capfd: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     for name in ("before", "after"):
         simulate(capfd, "zab", "--seed", "3", "--trace-json", f"{name}.jsonl")

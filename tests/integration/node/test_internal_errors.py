@@ -27,7 +27,7 @@ from quorate.kv.protocol import commands, wire
 CREATE, GET_DATA = 1, 4
 HOST = "127.0.0.1"
 
-pytestmark = pytest.mark.patches
+pytestmark = [pytest.mark.slow, pytest.mark.patches]
 
 
 class Platform:

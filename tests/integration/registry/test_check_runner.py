@@ -19,6 +19,8 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
 from quorate.runtime.tls.health_checks import health_check_context
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT = 30
 KEY = Key("web", "w1", "n1")
 

@@ -21,6 +21,8 @@ from tests.support.registry import Member, eventually, run_members
 
 from quorate.common.time_units import MILLISECOND
 
+pytestmark = pytest.mark.slow
+
 
 @contextmanager
 def connected(ensemble: Ensemble) -> Iterator[KazooClient]:
@@ -50,7 +52,6 @@ def wait_until_published(ensemble: Ensemble, port: int) -> None:
         wait_until(is_published, TIMEOUT_S, f"port {port} is published")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("restored", [False, True], ids=["emptied", "restored"])
 def test_bridge_follows_a_replaced_ensemble(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, restored: bool) -> None:
     monkeypatch.setattr("quorate.registry.curator.ensemble._RECONNECT_TIMEOUT", 500 * MILLISECOND)

@@ -18,6 +18,8 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
+pytestmark = pytest.mark.slow
+
 SKIP = {"TLSSkipVerify": True}
 NAME = {"TLSServerName": "web.example"}
 TLS = {"GRPCUseTLS": True}
@@ -146,7 +148,6 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNode]:
     assert "Traceback" not in output, output
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_check_reports_the_state_of_its_server(node: RegistryNode, name: str) -> None:
     def check() -> Any:

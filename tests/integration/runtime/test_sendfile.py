@@ -14,6 +14,8 @@ from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.open_files import OpenFile
 from quorate.runtime.net.stream import WRITE_HIGH_WATER
 
+pytestmark = pytest.mark.slow
+
 
 class Sender(Harness):
     """A connected pair of handlers and a file to send."""
@@ -79,7 +81,6 @@ def test_send_file_is_ordered_with_writes(sender: Sender) -> None:
     assert sender.server.reason == "closed here"
 
 
-@pytest.mark.slow
 def test_a_peer_that_reads_slowly(sender: Sender) -> None:
     client, server = sender.client, sender.server
     client.connection.pause_reading()

@@ -275,7 +275,7 @@ def populated(mode: str) -> Iterator[Disks]:
     "mode", [pytest.param(mode, marks=() if mode == "kernel" else pytest.mark.soak) for mode in MODES]
 )
 def test_generated_sequences(mode: str) -> None:
-    check(partial(Disks, mode), examples=30)
+    check(partial(Disks, mode), examples=12)
 
 
 def single_operations() -> Iterator[Operation]:

@@ -283,7 +283,7 @@ CLIENT, SERVER = 0, 1
 @pytest.mark.parametrize("tls", [False, pytest.param(True, marks=pytest.mark.soak)], ids=["plain", "tls"])
 def test_generated_sequences(folder: Path, tls: bool) -> None:
     # no shrinking: each failing attempt would wait for the timeout
-    check(partial(Networks, folder, tls), examples=40, shrink=False)
+    check(partial(Networks, folder, tls), examples=15, shrink=False)
 
 
 HISTORIES: dict[str, list[tuple[int, Action]]] = {

@@ -177,6 +177,7 @@ def test_advance_expires_znodes_and_sessions(cluster: Cluster, client: KazooClie
     assert zookeeper.leader == leader, "advancing time must not cause an election"
 
 
+@pytest.mark.slow
 def test_advance_expires_leases_and_checks(cluster: Cluster) -> None:
     from quorate.kv.client.sync import Client as Store
     from quorate.registry.client.sync import Client as Services
@@ -199,6 +200,7 @@ def test_advance_expires_leases_and_checks(cluster: Cluster) -> None:
         assert cluster.kv.leader == leader
 
 
+@pytest.mark.slow
 def test_eureka_lease_lasts_twice_and_no_cached_list_survives_an_advance_or_a_reset(cluster: Cluster) -> None:
     registry = cluster.registry
     center = {"@class": DATA_CENTER_CLASS, "name": "MyOwn"}
@@ -213,6 +215,7 @@ def test_eureka_lease_lasts_twice_and_no_cached_list_survives_an_advance_or_a_re
             assert eureka.get("SHOP").status_code == 404
 
 
+@pytest.mark.slow
 def test_an_agents_cache_follows_the_clock_and_a_reset_empties_it(cluster: Cluster) -> None:
     registry = cluster.registry
     get = partial(httpx.get, f"http://{registry.leader.address}/v1/catalog/datacenters?cached", timeout=TIMEOUT_S)
@@ -311,6 +314,7 @@ def test_reset_distinguishes_instances_from_registry_members() -> None:
         assert http.get("/service/consul?consistent").json()[0]["Node"] == "node-1"
 
 
+@pytest.mark.slow
 def test_kafka_leader_failover(cluster: Cluster) -> None:
     from confluent_kafka import Producer
     from confluent_kafka.admin import AdminClient, NewTopic
@@ -398,6 +402,7 @@ def test_faults_from_the_command_line(cluster: Cluster) -> None:
         fault("pause", "zookeeper/9")
 
 
+@pytest.mark.slow
 def test_client_that_does_not_read_blocks_no_other(cluster: Cluster) -> None:
     with socket.socket(socket.AF_UNIX) as silent:
         silent.connect(Path(cluster.data_dir, ".quorate.control").read_text())
@@ -418,6 +423,7 @@ def test_the_documented_example_without_pytest() -> None:
     assert done.stdout == "True\n"
 
 
+@pytest.mark.slow
 def test_advance_is_unsupported_for_redis_and_sentinel() -> None:
     with Cluster(sentinel=1) as cluster:
         with pytest.raises(
@@ -430,6 +436,7 @@ def test_advance_is_unsupported_for_redis_and_sentinel() -> None:
             cluster.sentinel.advance(1)
 
 
+@pytest.mark.slow
 def test_a_single_member_is_the_leader() -> None:
     with Cluster(zookeeper=1, kafka=1) as cluster:
         for service in (cluster.zookeeper, cluster.kafka):
@@ -459,6 +466,7 @@ def test_internal_topics_are_small_unless_they_are_configured() -> None:
     }
 
 
+@pytest.mark.slow
 def test_asyncio() -> None:
     async def work() -> str:
         async with Cluster(kv=1) as cluster:

@@ -21,6 +21,8 @@ from tests.support.processes import restore_signals, wait_until
 from quorate.cluster.data_dir import CONTROL, KEY
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.slow
+
 LOGS_WORK = """
 import sys
 def log(event, arguments):
@@ -95,7 +97,6 @@ def test_a_cluster_gets_the_current_environment_and_directory(folder: str, monke
     assert os.listdir(folder) == ["data"]
 
 
-@pytest.mark.slow
 def test_close_does_not_need_poll(monkeypatch: pytest.MonkeyPatch) -> None:
     """Libraries for green threads remove ``select.poll``, or emulate only a part of it."""
     with closing(Cluster(kv=1).start()) as cluster, monkeypatch.context() as patch:
@@ -105,7 +106,6 @@ def test_close_does_not_need_poll(monkeypatch: pytest.MonkeyPatch) -> None:
         assert has_ended(supervisor)
 
 
-@pytest.mark.slow
 def test_clusters_outlive_their_threads_and_a_replaced_server() -> None:
     os.umask(0o027)
     with ExitStack() as stack:
@@ -136,7 +136,6 @@ def test_close_leaves_nothing_after_a_kill(victim: str, tmp_path: Path, monkeypa
     assert has_ended(member)
 
 
-@pytest.mark.slow
 def test_later_brokers_neither_import_nor_compile_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log = tmp_path / "log"
     (tmp_path / "sitecustomize.py").write_text(LOGS_WORK.format(path=str(log)))
@@ -178,7 +177,6 @@ def running_in_session(session: int) -> list[int]:
 
 
 @pytest.mark.parametrize("system", ["Linux", "macOS"])
-@pytest.mark.slow
 def test_a_program_leaves_nothing_at_its_exit(
     system: str, folder: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -198,7 +196,6 @@ def test_a_signal_for_the_process_group_leaves_nothing(folder: str, number: sign
         assert os.listdir(folder) == []
 
 
-@pytest.mark.slow
 def test_closing_a_cluster_sends_no_signal_to_its_program() -> None:
     """A process group gets SIGHUP if it has a stopped process, and loses its last member with a parent outside it."""
     command = [sys.executable, "-c", PAUSES_A_WORKER]

@@ -95,6 +95,7 @@ def test_only_the_other_database_prepares(bank: Bank, home: str, acknowledge: st
         assert (report.unreachable, report.unresolved) == ({}, [])
 
 
+@pytest.mark.slow
 @HOMES
 def test_transactions_without_a_writing_branch_there(bank: Bank, home: str) -> None:
     with coordinator_in(bank, home) as coordinator:
@@ -195,6 +196,7 @@ def test_lost_commit_is_resolved_from_the_row(
     bank.check(moved=7 if lost == "response" else 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [0, 1])
 @pytest.mark.parametrize("lost", ["request", "response"])
 def test_retried_compare_and_set_does_not_take_its_own_write_for_a_conflict(
@@ -233,6 +235,7 @@ def seem_restarted(bank: Bank) -> None:
     bank.pg_run(f"update quorate.quorate_registers set value = {changed} where name like '%/server'")
 
 
+@pytest.mark.slow
 def test_late_note_of_the_coordinator_keeps_the_report_of_a_loss(bank: Bank) -> None:
     """Coordinators mark their records as done in batches, perhaps after another process has restored one."""
     with coordinator_in(bank, "orders") as coordinator, coordinator_in(bank, "orders") as other:
@@ -247,6 +250,7 @@ def test_late_note_of_the_coordinator_keeps_the_report_of_a_loss(bank: Bank) -> 
         assert other.sweep().unresolved == [(tx.gtid, "orders", MISSING)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("took_part", "aborted", "lost"), [(True, False, True), (False, False, False), (False, True, True)]
 )
@@ -302,6 +306,7 @@ def test_emptied_log_is_an_error_and_is_then_set_up_again(bank: Bank) -> None:
         assert coordinator.executor.run(log.horizon()) < 1
 
 
+@pytest.mark.slow
 def test_invalid_record_is_reported_and_does_not_hide_the_others(bank: Bank) -> None:
     with coordinator_in(bank, "orders") as coordinator:
         for _ in range(2):
@@ -312,6 +317,7 @@ def test_invalid_record_is_reported_and_does_not_hide_the_others(bank: Bank) -> 
         assert [line.partition(":")[0] for line in coordinator.engine.log.unreadable] == [tx.gtid]
 
 
+@pytest.mark.slow
 def test_restart_does_not_turn_a_known_heuristic_commit_into_a_loss(bank: Bank) -> None:
     with coordinator_in(bank, "orders") as coordinator:
         coordinator.sweep()
@@ -327,6 +333,7 @@ def test_restart_does_not_turn_a_known_heuristic_commit_into_a_loss(bank: Bank) 
         assert coordinator.sweep().unresolved == []
 
 
+@pytest.mark.slow
 def test_deferred_constraint_aborts_the_other_branch(bank: Bank) -> None:
     bank.pg_run("alter table accounts add tag int unique deferrable initially deferred")
     with coordinator_in(bank, "orders") as coordinator:
@@ -338,6 +345,7 @@ def test_deferred_constraint_aborts_the_other_branch(bank: Bank) -> None:
     bank.check(moved=0)
 
 
+@pytest.mark.slow
 def test_session_settings_do_not_affect_the_decision(bank: Bank) -> None:
     with coordinator_in(bank, "orders") as coordinator, coordinator.transaction() as tx:
         move(tx)
@@ -345,6 +353,7 @@ def test_session_settings_do_not_affect_the_decision(bank: Bank) -> None:
     bank.check(moved=7)
 
 
+@pytest.mark.slow
 @HOMES
 def test_blocking_drivers_and_sqlalchemy(bank: Bank, home: str) -> None:
     with coordinator_in(bank, home) as coordinator:
@@ -361,6 +370,7 @@ def test_blocking_drivers_and_sqlalchemy(bank: Bank, home: str) -> None:
     bank.check(moved=14)
 
 
+@pytest.mark.slow
 @HOMES
 def test_asyncio_drivers(bank: Bank, home: str) -> None:
     async def main() -> None:
@@ -381,6 +391,7 @@ def test_asyncio_drivers(bank: Bank, home: str) -> None:
     bank.check(moved=14)
 
 
+@pytest.mark.slow
 def test_prepared_transaction_cannot_be_committed_by_hand(bank: Bank) -> None:
     """The branch in the log's database would be missing."""
     with coordinator_in(bank, "orders") as coordinator:
@@ -395,6 +406,7 @@ def test_prepared_transaction_cannot_be_committed_by_hand(bank: Bank) -> None:
     bank.check(moved=0)
 
 
+@pytest.mark.slow
 @HOMES
 def test_emptied_table_is_reported_as_missing_decisions_and_acknowledged_at_once(
     bank: Bank, home: str, caplog: pytest.LogCaptureFixture
@@ -416,6 +428,7 @@ def test_emptied_table_is_reported_as_missing_decisions_and_acknowledged_at_once
     bank.check(moved=21)
 
 
+@pytest.mark.slow
 @HOMES
 def test_branch_is_still_shown_as_committed_after_its_witness_is_deleted(bank: Bank, home: str) -> None:
     """An operator who saw it as rolled back would enter its changes a second time."""
@@ -444,6 +457,7 @@ def test_branch_is_still_shown_as_committed_after_its_witness_is_deleted(bank: B
         assert execute(operator.acknowledge(None, "intact"))[0].heuristic == {home: MISSING}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("home", "end"), [("orders", "commit"), ("stock", "commit"), ("orders", "rollback")])
 def test_forced_commit_does_not_pass_for_that_of_the_branch_in_the_log(bank: Bank, home: str, end: str) -> None:
     with coordinator_in(bank, home) as coordinator:
@@ -460,6 +474,7 @@ def test_forced_commit_does_not_pass_for_that_of_the_branch_in_the_log(bank: Ban
     assert bank.balances()[0][home == "stock"] == START
 
 
+@pytest.mark.slow
 def test_branch_that_commits_after_the_first_sweep_is_reported(bank: Bank) -> None:
     """Its coordinator had the decision from the old primary. No sweep has preceded the failover."""
     with coordinator_in(bank, "stock") as old, coordinator_in(bank, "stock") as new:
@@ -474,6 +489,7 @@ def test_branch_that_commits_after_the_first_sweep_is_reported(bank: Bank) -> No
         assert new.sweep().unresolved == [(tx.gtid, "stock", MISSING)]
 
 
+@pytest.mark.slow
 def test_sweep_that_cannot_read_the_witnesses_says_so_and_is_repeated(bank: Bank) -> None:
     with coordinator_in(bank, "stock") as coordinator:
         with coordinator.transaction() as tx:
@@ -507,6 +523,7 @@ def second_service(bank: Bank, home: str, space: str) -> Iterator[Coordinator]:
         yield second
 
 
+@pytest.mark.slow
 @HOMES
 @pytest.mark.parametrize("evidence", ["witness", "memory"])
 def test_second_service_does_not_hide_a_lost_decision(bank: Bank, home: str, evidence: str) -> None:
@@ -525,6 +542,7 @@ def test_second_service_does_not_hide_a_lost_decision(bank: Bank, home: str, evi
             assert first.sweep().unresolved == [(tx.gtid, home, MISSING)]
 
 
+@pytest.mark.slow
 def test_second_service_does_not_take_the_turn_to_sweep(bank: Bank) -> None:
     with coordinator_in(bank, "orders") as first, second_service(bank, "orders", first.engine.space) as second:
         first.engine.sweep_every = second.engine.sweep_every = 3600.0
@@ -532,6 +550,7 @@ def test_second_service_does_not_take_the_turn_to_sweep(bank: Bank) -> None:
         assert swept == [True, True, False, False]
 
 
+@pytest.mark.slow
 def test_witness_rows_of_postgres(bank: Bank) -> None:
     """A branch that has made itself read only inserts none. A sweep creates a table that is gone."""
     with coordinator_in(bank, "stock") as coordinator:
@@ -548,6 +567,7 @@ def test_witness_rows_of_postgres(bank: Bank) -> None:
             assert bank.pg_run("select gtid from quorate.quorate_txn") == [(tx.gtid,)] * left
 
 
+@pytest.mark.slow
 def test_configuration_file_names_the_database(bank: Bank, tmp_path: Path) -> None:
     file = tmp_path / "transactions.toml"
     file.write_text(

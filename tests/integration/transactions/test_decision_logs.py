@@ -153,6 +153,7 @@ class TestSettledRecords:
         for other in (late, log, place.open()):
             assert packed([do(other, "decide", abort(gtid)), do(other, "read", gtid)]) == packed([record] * 2)
 
+    @pytest.mark.slow
     def test_heuristic_outcome_unsettles_one_until_it_is_acknowledged(self, place: LogStorage) -> None:
         log = place.open()
         first, second = settle(log, [place.gtid(), place.gtid()])
@@ -167,6 +168,7 @@ class TestSettledRecords:
         assert list(do(log, "records")) == []
         assert packed(do(log, "finished", "", 5)) == packed([acknowledged, second])
 
+    @pytest.mark.slow
     def test_outcome_that_arrives_during_a_listing_is_kept(self, place: LogStorage) -> None:
         log, another = place.open(), place.open()
         for step in count():
@@ -198,6 +200,7 @@ class TestRegisters:
             assert not do(one, "write_register", "events", "a", version, b"stale")
         assert do(place.open(), "read_register", "events", "a") == Register("a", 2, b"")
 
+    @pytest.mark.slow
     def test_registers_belong_to_a_space_and_a_participant(self, place: LogStorage) -> None:
         log, gtid = place.open(), place.gtid()
         do(log, "decide", commit(gtid))
@@ -209,6 +212,7 @@ class TestRegisters:
         do(log, "forget", [gtid], gtid.deadline + 1)
         assert list(do(place.open(), "registers", "events")) == [("a", 1, b"events"), ("b", 1, b"events")]
 
+    @pytest.mark.slow
     def test_largest_value_is_stored(self, place: LogStorage) -> None:
         one, another = place.open(), place.open()
         for version, value in enumerate([bytes(REGISTER_BYTES_MAX), bytes(range(250)) * (REGISTER_BYTES_MAX // 250)]):
@@ -219,6 +223,7 @@ class TestRegisters:
         with pytest.raises(UsageError, match="not a valid register name"):
             do(one, "write_register", "events", "a/b", 0, b"")
 
+    @pytest.mark.slow
     def test_racing_writes_have_one_winner(self, place: LogStorage) -> None:
         logs = [place.open() for _ in range(3)]
         barrier = threading.Barrier(len(logs))
@@ -233,6 +238,7 @@ class TestRegisters:
                 assert sorted(won) == [False, False, True]
                 assert do(logs[0], "read_register", "events", "a") == ("a", version + 1, bytes([won.index(True)]))
 
+    @pytest.mark.slow
     def test_write_is_one_request(self, place: LogStorage) -> None:
         log = place.open()
         do(log, "write_register", "events", "a", 0, b"")
@@ -253,11 +259,13 @@ class TestContract:
         assert do(another, "read", gtid).pack() == first.pack()
         assert do(place.open(), "decide", abort(gtid)).pack() == first.pack()
 
+    @pytest.mark.slow
     def test_undecided_transaction_has_no_record(self, place: LogStorage) -> None:
         log = place.open()
         assert do(log, "read", place.gtid()) is None
         assert list(do(log, "records")) == []
 
+    @pytest.mark.slow
     def test_racing_commit_and_abort_get_the_same_decision(self, place: LogStorage) -> None:
         logs = [place.open(), place.open()]
         gtids = [place.gtid() for _ in range(30)]
@@ -340,6 +348,7 @@ class TestContract:
         # A clock that jumped back does not block the claim.
         assert claims(logs[0], BEGAN - 1000)
 
+    @pytest.mark.slow
     def test_interleaved_register_writes_have_one_winner(self, place: LogStorage) -> None:
         """A second write is injected at every step of the first."""
         other = place.open()
@@ -404,6 +413,7 @@ class TestContract:
         raise AssertionError
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["store", "ours", ON_APACHE], indirect=True)
 def test_corrupt_record_is_skipped_and_reported(place: LogStorage) -> None:
     """One corrupt record does not block the recovery of other transactions."""
@@ -424,6 +434,7 @@ def test_corrupt_record_is_skipped_and_reported(place: LogStorage) -> None:
         do(log, "read", bad)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["local", "ours", ON_APACHE], indirect=True)
 def test_closed_log_raises(place: LogStorage) -> None:
     log = place.open()
@@ -434,6 +445,7 @@ def test_closed_log_raises(place: LogStorage) -> None:
         do(log, "decide", commit(place.gtid()))
 
 
+@pytest.mark.slow
 def test_closing_the_log_leaves_a_user_client_open(ours: str) -> None:
     client = KazooClient(ours)
     client.start()

@@ -39,6 +39,8 @@ from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.django import participant
 from quorate.transactions.sync import Coordinator
 
+pytestmark = pytest.mark.slow
+
 KIND = "mysql" if ON_MYSQL else "mariadb"
 
 
@@ -137,7 +139,6 @@ def enlist(tx: Any) -> None:
     tx.enlist(connections["stock"])
 
 
-@pytest.mark.slow
 def test_documentation_example(shop: tuple[Any, Any], bank: Bank, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.transactions.django.participant", partial(participant, kind=KIND))
     notified: list[str] = []

@@ -21,6 +21,8 @@ from quorate.transactions.fastapi import transactional
 from quorate.transactions.protocol import commit as protocol
 from quorate.transactions.protocol.flow import with_timeout
 
+pytestmark = pytest.mark.slow
+
 FAULTS = {
     "none": 200,
     "not yet applied": 200,

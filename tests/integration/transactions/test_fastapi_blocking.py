@@ -28,6 +28,8 @@ from quorate.transactions import aio
 from quorate.transactions.fastapi import transactional
 from quorate.transactions.sync import Coordinator, Transaction
 
+pytestmark = pytest.mark.slow
+
 WITHDRAW = "update accounts set balance = balance - 7 where id = 1"
 DEPOSIT = "update accounts set balance = balance + 7 where id = 1"
 
@@ -65,7 +67,6 @@ def transfer(tx: Transaction) -> None:
     tx.enlist("stock").cursor().execute(DEPOSIT)
 
 
-@pytest.mark.slow
 def test_tutorial_with_more_requests_than_threads(bank: Bank) -> None:
     """All requests need one row, and there are more of them than threads and connections together."""
     bank.my_run("create table capes (amount int) engine = InnoDB")

@@ -11,8 +11,9 @@ from tests.support.limits import TIMEOUT_S
 from quorate.kv.client.sync import Client
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 def test_the_example_commits_in_both_databases_and_the_store(bank: Bank) -> None:
     bank.pg_run("drop table if exists orders")
     bank.pg_run("create table orders (item text, amount int)")

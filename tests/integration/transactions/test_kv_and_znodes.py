@@ -111,6 +111,7 @@ def test_conflict_in_either_store_aborts(stores: Stores) -> None:
     assert stores.found() == (9, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("crash_point", "moved"),
     [("inventory: prepare", 0), ("log: decide", 0), ("inventory: commit", 3)],

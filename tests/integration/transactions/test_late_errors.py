@@ -44,6 +44,7 @@ def cancelling(bank: Bank) -> Bank:
     return bank
 
 
+@pytest.mark.slow
 def test_the_server_commits_and_reports_the_cancellation(cancelling: Bank) -> None:
     """The other tests prove nothing without this behaviour."""
     with cancelling.pg() as pg:
@@ -97,6 +98,7 @@ def test_cancelled_prepare_is_rolled_back(cancelling: Bank) -> None:
     cancelling.check(moved=0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("alone", [False, True], ids=["with the decision", "in one phase"])
 def test_serialization_failure_is_an_abort_and_keeps_the_connections(bank: Bank, alone: bool) -> None:
     skew = "update accounts set balance = balance where id = {} and (select sum(balance) from accounts) > 0"
@@ -117,6 +119,7 @@ def test_serialization_failure_is_an_abort_and_keeps_the_connections(bank: Bank,
     bank.check(moved=7)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("step", "home", "commits"),
     [
@@ -155,6 +158,7 @@ def test_xa_error_after_its_effect(
     assert not bank.prepared()
 
 
+@pytest.mark.slow
 def test_rollback_leaves_a_prepared_transaction_that_was_committed_by_hand(bank: Bank, tmp_path: Path) -> None:
     with Coordinator(
         tmp_path / "log", bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT

@@ -16,6 +16,8 @@ from quorate.transactions import Postgres
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.sync import Coordinator
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _new_log(bank: Bank) -> Iterator[None]:

@@ -23,6 +23,8 @@ from quorate.transactions.errors import ConnectionBrokenError, ParticipantError
 from quorate.transactions.gtid import parse
 from quorate.transactions.sync import Coordinator
 
+pytestmark = pytest.mark.slow
+
 PG_OUT = "update accounts set balance = balance - 7 where id = 1"
 MY_IN = "update accounts set balance = balance + 7 where id = 1"
 LONG_LOCK_WAIT = "set session innodb_lock_wait_timeout = 300"
@@ -143,7 +145,6 @@ def blocker(bank: Bank) -> Iterator[PrepareBlocker]:
         yield made
 
 
-@pytest.mark.slow
 def test_timed_out_connection_returns_no_stale_response(bank: Bank, decisions: Path, blocker: PrepareBlocker) -> None:
     with Coordinator(
         decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=blocker.watch
@@ -164,7 +165,6 @@ def test_timed_out_connection_returns_no_stale_response(bank: Bank, decisions: P
             connection.close()
 
 
-@pytest.mark.slow
 def test_timed_out_async_connection_returns_no_stale_response(
     bank: Bank, decisions: Path, blocker: PrepareBlocker
 ) -> None:

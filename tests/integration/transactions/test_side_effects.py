@@ -58,6 +58,7 @@ def no_voter() -> Memory:
 # ---- Branches that appear to be read-only
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("through", ["the coordinator", "SQLAlchemy"])
 def test_foreign_table_write_is_rolled_back_on_abort(ledger: Bank, decisions: Path, through: str) -> None:
     def work(coordinator: Coordinator) -> None:
@@ -79,6 +80,7 @@ def test_foreign_table_write_is_rolled_back_on_abort(ledger: Bank, decisions: Pa
     assert ledger.pg_run("select * from ledger_rows") == []
 
 
+@pytest.mark.slow
 def test_single_participant_may_use_features_that_cannot_be_prepared(ledger: Bank, decisions: Path) -> None:
     """If the response to the commit is lost, the application still gets the outcome."""
     losing: list[str] = []
@@ -165,6 +167,7 @@ def test_read_only_branch_keeps_its_locks_and_is_not_prepared(ledger: Bank, deci
     ledger.check(moved=0)
 
 
+@pytest.mark.slow
 def test_isolation_level_can_be_chosen(bank: Bank, decisions: Path) -> None:
     known: list[str] = []
 
@@ -253,6 +256,7 @@ EFFECT_QUERIES = {
 """For each effect that survives an abort, a query that shows it in the same session, and the expected rows."""
 
 
+@pytest.mark.slow
 @only_mariadb
 def test_documented_limits_match_the_servers(scene: Bank, decisions: Path) -> None:
     orders, _ = scene.participants()

@@ -21,6 +21,8 @@ from quorate.errors import UsageError
 from quorate.transactions import AbortedError, ConnectionBrokenError, MariaDB, MySQL, Postgres
 from quorate.transactions.sync import Coordinator
 
+pytestmark = pytest.mark.slow
+
 ASYNCHRONOUS = ["asyncpg", "psycopg_async", "aiomysql", "asyncmy"]
 BLOCKING = ["psycopg", "pymysql", *(["mysqldb"] if importlib.util.find_spec("MySQLdb") else [])]
 UPDATE = text("update accounts set balance = balance where id = 1")
@@ -67,7 +69,6 @@ def engine(request: pytest.FixtureRequest, bank: Bank) -> Iterator[Engine]:
 # ---- Outages
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["restart", "overload"])
 @pytest.mark.parametrize("driver", ASYNCHRONOUS)
 def test_async_pool_recovers_after_one_failure(bank: Bank, decisions: Path, driver: str, fault: str) -> None:

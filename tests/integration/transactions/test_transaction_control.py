@@ -125,6 +125,7 @@ async def _connect_async(bank: Bank, driver: str) -> Any:
     return await aiomysql.connect(**parameters, autocommit=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg", "aiomysql", "asyncmy"])
 def test_async_connection_cannot_end_the_transaction(bank: Bank, decisions: Path, driver: str) -> None:
     asyncio.run(_check_async_connection(bank, decisions, driver))
@@ -177,6 +178,7 @@ def execute_unguarded(connection: Any, *statements: str) -> None:
         connection.pgconn.exec_(statement.encode())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("alone", [True, False])
 @pytest.mark.parametrize("then", [(), ("begin",), ("begin", PG_OUT)])
 @pytest.mark.parametrize("way", ["commit", "rollback"])
@@ -220,6 +222,7 @@ def test_exception_after_a_direct_commit_raises_heuristic_outcome(bank: Bank, de
     bank.check(moved=0)
 
 
+@pytest.mark.slow
 def test_closing_a_connection_aborts_the_transaction(bank: Bank, decisions: Path) -> None:
     def work(tx: Transaction, closed: str) -> None:
         tx.enlist("orders").execute(PG_OUT)
@@ -257,6 +260,7 @@ def test_transaction_control_statements_are_detected(text: str, found: str) -> N
     assert ending(text) == found
 
 
+@pytest.mark.slow
 def test_pymysql_connection_is_restored_after_rollback(bank: Bank, decisions: Path) -> None:
     with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         connection = bank.my()

@@ -204,6 +204,7 @@ def test_conflicting_change_aborts(
     assert not {"before", "after"} & set(client.get_children(root))
 
 
+@pytest.mark.slow
 def test_first_of_two_reads_is_validated(client: KazooClient, root: str, coordinator: Coordinator) -> None:
     def work(tx: Transaction) -> None:
         assert tx.znodes.get(root + "/stock") == b"10"
@@ -215,6 +216,7 @@ def test_first_of_two_reads_is_validated(client: KazooClient, root: str, coordin
     assert client.get(root + "/stock")[0] == b"11"
 
 
+@pytest.mark.slow
 def test_exists_does_not_conflict_with_a_data_change(client: KazooClient, root: str, coordinator: Coordinator) -> None:
     with coordinator.transaction() as tx:
         assert tx.znodes.exists(root + "/stock")
@@ -223,6 +225,7 @@ def test_exists_does_not_conflict_with_a_data_change(client: KazooClient, root: 
     assert client.exists(root + "/note")
 
 
+@pytest.mark.slow
 def test_reading_a_missing_znode_creates_nothing(client: KazooClient, root: str, coordinator: Coordinator) -> None:
     with coordinator.transaction() as tx:
         assert tx.znodes.get(root + "/no/where/at/all") is None
@@ -230,6 +233,7 @@ def test_reading_a_missing_znode_creates_nothing(client: KazooClient, root: str,
     assert client.get_children(root) == ["stock"]
 
 
+@pytest.mark.slow
 def test_create_needs_no_separate_absence_check(client: KazooClient, root: str, coordinator: Coordinator) -> None:
     before = client.get(root)[1].cversion
     with coordinator.transaction() as tx:
@@ -238,6 +242,7 @@ def test_create_needs_no_separate_absence_check(client: KazooClient, root: str, 
     assert client.get(root)[1].cversion == before + 1
 
 
+@pytest.mark.slow
 def test_reading_below_an_ephemeral_znode(client: KazooClient, root: str, coordinator: Coordinator) -> None:
     client.create(root + "/here", ephemeral=True)
     with coordinator.transaction() as tx:
@@ -246,6 +251,7 @@ def test_reading_below_an_ephemeral_znode(client: KazooClient, root: str, coordi
     assert client.get(root + "/stock")[0] == b"9"
 
 
+@pytest.mark.slow
 def test_acl_denial_is_reported(client: KazooClient, root: str, coordinator: Coordinator) -> None:
     client.set_acls(root + "/stock", [make_digest_acl("app", "secret", all=True)])
     with (
@@ -295,6 +301,7 @@ def test_invalid_operations_are_rejected(root: str, coordinator: Coordinator) ->
 # ---- Availability of tx.kv and tx.znodes
 
 
+@pytest.mark.slow
 def test_kv_is_unavailable_with_a_zookeeper_log(coordinator: Coordinator) -> None:
     with pytest.raises(
         UsageError, match=r"there is no tx\.kv, because this coordinator's decision log is in ZooKeeper: use tx\.znodes"
@@ -302,6 +309,7 @@ def test_kv_is_unavailable_with_a_zookeeper_log(coordinator: Coordinator) -> Non
         coordinator.transaction().kv  # noqa: B018
 
 
+@pytest.mark.slow
 def test_znodes_are_unavailable_with_other_logs(tmp_path: Path) -> None:
     with Coordinator(tmp_path / "decisions", sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         for attribute in ("kv", "znodes"):
@@ -351,6 +359,7 @@ def test_lost_response_does_not_apply_writes_twice(client: KazooClient, root: st
     assert client.exists(root + "/sold")
 
 
+@pytest.mark.slow
 def test_counter_is_exact_with_connection_losses(client: KazooClient, root: str, proxy: FlakyProxy) -> None:
     """A transaction that is reported as committed counts once, and an aborted one does not count."""
     with Coordinator(f"zookeeper://{proxy.address}", sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
@@ -375,6 +384,7 @@ def test_counter_is_exact_with_connection_losses(client: KazooClient, root: str,
 # ---- With a database
 
 
+@pytest.mark.slow
 def test_database_and_znodes_in_one_transaction(bank: Bank, ensemble: str, client: KazooClient, root: str) -> None:
     out = "update accounts set balance = balance - 7 where id = 1"
 
@@ -423,6 +433,7 @@ def fail(tx: Transaction) -> None:
 # ---- With asyncio
 
 
+@pytest.mark.slow
 def test_database_and_znodes_with_asyncio(bank: Bank, ensemble: str, client: KazooClient, root: str) -> None:
     async def disturbed(coordinator: AsyncCoordinator) -> None:
         async with coordinator.transaction() as tx:
@@ -461,6 +472,7 @@ def test_database_and_znodes_with_asyncio(bank: Bank, ensemble: str, client: Kaz
     assert bank.balances()[0][0] == START - 7
 
 
+@pytest.mark.slow
 def test_user_supplied_client(ensemble: str, client: KazooClient, root: str) -> None:
     async def run(log: ZooKeeperLog) -> None:
         async with (

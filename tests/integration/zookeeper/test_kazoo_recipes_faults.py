@@ -20,6 +20,8 @@ from tests.support.limits import TIMEOUT_S
 
 from quorate.testing.zookeeper import ZooKeeperService
 
+pytestmark = pytest.mark.slow
+
 SESSION_TIMEOUT = 15.0
 """A client leaves a silent server after two thirds of it. The rest is its time to reach another one."""
 RETRY = {"max_tries": -1, "max_delay": 0.3}
@@ -204,7 +206,6 @@ def scenario(zookeeper: ZooKeeperService) -> Iterator[Scenario]:
         client.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["killed", "cut off"])
 def test_recipes_outlive_the_leader(how: str, zookeeper: ZooKeeperService, scenario: Scenario) -> None:
     leader = zookeeper.leader

@@ -19,6 +19,8 @@ from quorate.common.address import split_host_port
 from quorate.testing import Member, ZooKeeperService
 from quorate.zookeeper.protocol.constants import EPHEMERAL, Op
 
+pytestmark = pytest.mark.slow
+
 WRITES = 50
 
 EVERYWHERE = (
@@ -121,7 +123,6 @@ def work(member: Member) -> None:
     left.close()
 
 
-@pytest.mark.slow
 def test_workload_updates_metrics(served: Served) -> None:
     for member in served.ensemble.members:
         shown = metrics(member)
@@ -133,7 +134,6 @@ def test_workload_updates_metrics(served: Served) -> None:
         assert int(shown["max_client_response_size"]) < 1000
 
 
-@pytest.mark.slow
 def test_times_are_milliseconds(served: Served) -> None:
     """No step can take longer than the whole run, and disk operations take more than zero time."""
     for member in served.ensemble.members:

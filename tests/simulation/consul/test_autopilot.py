@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from tests.support.matrices import few_or_many
 from tests.support.virtual_cluster import Server, VirtualCluster
 
 from quorate.consul.endpoints.acl.token_store import ANONYMOUS_ID
@@ -28,8 +29,9 @@ def index_of(response: Response) -> str:
 
 
 @pytest.mark.slow
-def test_ten_replacements_under_load_lose_nothing() -> None:
-    cluster = VirtualCluster(1, 3, 10)
+@few_or_many("replacements", 2, 10)
+def test_replacements_under_load_lose_nothing(replacements: int) -> None:
+    cluster = VirtualCluster(1, 3, replacements)
     running = cluster.servers[:3]
     running[0].succeed("PUT", "catalog/register", {"Node": "holder", "Address": "10.0.1.1"})
     session = running[0].succeed("PUT", "session/create", {"Node": "holder", "NodeChecks": []})["ID"]
@@ -109,6 +111,7 @@ def test_a_server_that_leaves_beside_a_dead_one_leaves_a_quorum(role: str) -> No
     cluster.assert_nothing_is_lost([last])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["follower", "leader"])
 def test_so_does_one_that_leaves_before_a_poll_has_shown_the_death(role: str) -> None:
     cluster = VirtualCluster(1, 3, 0)
@@ -141,6 +144,7 @@ def test_servers_leave_while_a_new_one_is_slow_to_copy_the_data(first: str) -> N
     cluster.assert_nothing_is_lost([new])
 
 
+@pytest.mark.slow
 def test_a_dead_server_is_removed_while_a_new_one_is_slow_to_copy_the_data(caplog: pytest.LogCaptureFixture) -> None:
     cluster = VirtualCluster(1, 4, 1)
     leader, (first, second, last), new = cluster.leader(), followers(cluster), cluster.servers[-1]
@@ -203,6 +207,7 @@ def test_a_cold_copy_of_the_servers_stops_beside_the_original(caplog: pytest.Log
     cluster.assert_nothing_is_lost(copies)
 
 
+@pytest.mark.slow
 def test_a_copy_stops_when_it_finds_its_original_late() -> None:
     cluster = VirtualCluster(1, 3, 1)
     original, copy = followers(cluster)[0], cluster.servers[3]

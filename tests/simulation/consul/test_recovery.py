@@ -74,7 +74,7 @@ def test_the_listed_servers_wait_for_the_best_log(caplog: pytest.LogCaptureFixtu
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, 2, *[pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 30)]])
+@pytest.mark.parametrize("seed", [1, *[pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 30)]])
 def test_a_recovery_survives_power_failures(seed: int) -> None:
     cluster, *listed = stopped_cluster(seed, 3)
     for server in listed:

@@ -170,6 +170,7 @@ def without_rights(routes: list[tuple[str, str]], token: str) -> Iterator[partia
         yield partial(look_up, name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["client", "dev", pytest.param("server", marks=pytest.mark.soak)])
 def test_a_client_without_rights_causes_no_long_turn_and_leaves_nothing(tmp_path: Path, mode: str) -> None:
     with Kernel() as kernel:
@@ -199,6 +200,7 @@ def test_a_client_without_rights_causes_no_long_turn_and_leaves_nothing(tmp_path
     assert not kernel.failures
 
 
+@pytest.mark.slow
 def test_a_list_of_the_catalog_causes_no_long_turn_with_all_rights(tmp_path: Path) -> None:
     with Kernel() as kernel:
         start(kernel, tmp_path, "dev")

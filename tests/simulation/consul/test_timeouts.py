@@ -12,6 +12,8 @@ from tests.support.virtual_consul import MEMBERS, VirtualConsul
 
 from quorate.common.time_units import SECOND
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def store() -> Iterator[VirtualConsul]:
@@ -39,7 +41,6 @@ def test_session_expires_after_twice_its_ttl(store: VirtualConsul) -> None:
     assert store.request(3, "PUT", f"/v1/session/renew/{session}").status == 404
 
 
-@pytest.mark.slow
 def test_renewing_once_per_ttl_keeps_the_lock(store: VirtualConsul) -> None:
     session = store.session(1, TTL="15s")
     store.request(2, "PUT", f"/v1/kv/lock?acquire={session}", "")
@@ -96,7 +97,6 @@ def test_lock_delay_starts_when_the_session_expires(behaviour: str, store: Virtu
     assert store.request(1, "PUT", f"/v1/kv/lock?acquire={other}", "").json is True
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("query", "wait"), [("", 300), ("&wait=16s", 16), ("&wait=2h", 600)])
 def test_blocking_query_returns_after_wait_plus_up_to_a_sixteenth(query: str, wait: int, store: VirtualConsul) -> None:
     store.request(1, "PUT", "/v1/kv/key", "")

@@ -363,7 +363,7 @@ def walk(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> C
 
 REGRESSION_SEEDS = (39, 6007)
 """Seeds that fail without the fix of a known bug."""
-IN_CI = (*range(8), 13, 17, *REGRESSION_SEEDS)
+IN_CI = (*range(2), 13, 17, *REGRESSION_SEEDS)
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,8 @@ from tests.support.random_operator.virtual import VirtualSystem
 from lab.simulation.system.kernel import Kernel
 from quorate.runtime.disk.file_disk import FileDisk
 
+pytestmark = pytest.mark.slow
+
 BROKER = """
 process.roles=broker,controller
 node.id=1

@@ -28,8 +28,8 @@ SEQUENCES = [
     ("zookeeper-standalone", "edit; start 3; start 2; repair"),
 ]
 """The shrunk sequences of the faults that random runs have found."""
-IN_CI = {"store": 2, "consul": 1, "zookeeper": 2, "kafka-static": 1, "kafka-dynamic": 1}
-"""The number of sequences with fixed seeds."""
+SEEDS = {"store": 2, "consul": 1, "zookeeper": 2, "kafka-static": 1, "kafka-dynamic": 1}
+"""The number of sequences with fixed seeds. CI runs the first of each cluster."""
 STEPS = 8
 SEQUENCE_S = 10.0
 """The usual duration of a random sequence."""
@@ -116,7 +116,14 @@ def test_sequence_of_a_known_fault(cluster: str, sequence: str, tmp_path: Path) 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("cluster", "seed"), [(name, seed) for name, count in IN_CI.items() for seed in range(count)])
+@pytest.mark.parametrize(
+    ("cluster", "seed"),
+    [
+        pytest.param(name, seed, marks=pytest.mark.soak if seed else ())
+        for name, count in SEEDS.items()
+        for seed in range(count)
+    ],
+)
 def test_fixed_seed(cluster: str, seed: int, tmp_path: Path) -> None:
     """Hypothesis does not choose here, because its choices depend on the modules that other tests have imported."""
     choice = Random(f"{cluster} {seed}")

@@ -44,13 +44,13 @@ def test_fixed_seeds_keep_invariants_and_hit_all_probes(seeds: int) -> None:
     assert totals.commits > 20 * seeds
 
 
-@few_or_many("seeds", range(1, 5), range(5, 11))
+@few_or_many("seeds", range(1, 3), range(3, 11))
 def test_eager_groups_keep_invariants(seeds: range) -> None:
     for seed in seeds:
         assert not SIMULATION.run(seed, {"eager": True}).failure, f"seed {seed}"
 
 
-@few_or_many("seeds", range(1, 5), range(5, 9))
+@few_or_many("seeds", range(1, 3), range(3, 9))
 def test_catch_up_in_the_smallest_steps_keeps_invariants(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
     """The simulation's entries are too small to be split otherwise, so no fault would fall between two steps."""
     monkeypatch.setattr("quorate.consensus.paxos.leader._SYNC_BYTES", 1)

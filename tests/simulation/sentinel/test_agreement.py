@@ -149,6 +149,7 @@ def test_compare_and_set() -> None:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("powered", "limit"), [(True, 100 * MILLISECOND), (False, 850 * MILLISECOND)])
 def test_a_dead_leader_is_replaced_within_down_after(powered: bool, limit: int) -> None:
     group = Group()
@@ -172,6 +173,7 @@ def test_a_commit_survives_a_power_loss_of_all_sentinels() -> None:
     assert group.voters[group.settled([1, 2, 3])].value == b"durable"
 
 
+@pytest.mark.slow
 def test_a_lagging_voter_gets_a_snapshot_and_the_state_stays_small() -> None:
     group = Group()
     leader = group.settled()
@@ -284,6 +286,7 @@ def test_sentinel_reset_removes_only_a_dead_voter() -> None:
     assert group.voters[group.settled()].value == b"kept"
 
 
+@pytest.mark.slow
 def test_a_new_sentinel_replaces_a_voter_that_is_down() -> None:
     group = Group(members=[1, 2, 3], sentinels=5)
     group.settled()
@@ -312,6 +315,7 @@ def test_reset_voters_after_the_majority_is_lost() -> None:
     assert group.voters[group.settled()].value == b"new"
 
 
+@pytest.mark.slow
 def test_hand_over() -> None:
     group = Group()
     seen = set()
@@ -332,6 +336,7 @@ def test_malformed_packets_are_refused() -> None:
     assert group.commit(group.settled(), b"still works")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("junk", ["short", "x" * 100], ids=["short", "long"])
 def test_packet_from_outside_the_session_causes_no_election(junk: str) -> None:
     group = Group()
@@ -344,6 +349,7 @@ def test_packet_from_outside_the_session_causes_no_election(junk: str) -> None:
     assert (group.leaders(), group.terms) == ([leader], terms)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, *[pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 200)]])
 def test_random_crashes_partitions_and_amnesia(seed: int) -> None:
     random = Random(seed)

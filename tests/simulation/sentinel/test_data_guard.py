@@ -65,6 +65,7 @@ def demote_into_a_cycle(scenario: Scenario, keeps_data: bool) -> None:
     world.start(SECOND_SERVER)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keeps_data", [False, True])
 def test_demoted_master_is_restored_if_no_replica_has_its_data(keeps_data: bool) -> None:
     scenario = filled(1)
@@ -536,6 +537,7 @@ def test_empty_replica_is_promoted_if_it_is_the_only_one() -> None:
     scenario.until(lambda: not scenario.world.disagreement(), 5 * SECOND)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["current", "loading", "long disconnected"])
 def test_replica_with_data_outranks_an_empty_one_of_better_priority(state: str) -> None:
     scenario = filled(2)

@@ -73,6 +73,7 @@ def test_returning_master_is_demoted_quickly() -> None:
     scenario.until(lambda: not scenario.world.disagreement(), 5 * SECOND)
 
 
+@pytest.mark.slow
 def test_immediate_failure_of_the_new_master_is_handled() -> None:
     scenario = Scenario(replicas=3)
     scenario.kill(FIRST)
@@ -100,6 +101,7 @@ def test_planned_failover_loses_no_write_and_has_the_same_events() -> None:
     assert [key for key in written if key not in kept] == []
 
 
+@pytest.mark.slow
 def test_no_failover_without_a_good_replica() -> None:
     scenario = Scenario(replicas=1)
     scenario.kill(FIRST + 1)
@@ -118,6 +120,7 @@ def test_failover_is_repeated_as_soon_as_a_replica_returns() -> None:
     scenario.until(lambda: scenario.world.leader() != FIRST, 3 * SECOND)
 
 
+@pytest.mark.slow
 def test_leader_that_hangs_blocks_the_others_for_twice_the_failover_timeout_at_most() -> None:
     scenario = Scenario(writers=0, down_after=2 * SECOND, failover_timeout=2 * SECOND)
     world = scenario.world
@@ -189,6 +192,7 @@ def test_returning_replica_is_pointed_to_the_new_master() -> None:
     assert "+fix-slave-config" in {text.split()[0] for _, _, text in scenario.events}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strict", [False, True])
 def test_reset_after_the_promotion_keeps_the_new_master(strict: bool) -> None:
     """The old address with the new config epoch would never be corrected by a hello."""

@@ -117,6 +117,7 @@ def test_failover_is_as_fast_if_the_leader_dies_with_the_master() -> None:
     scenario.assert_nothing_lost()
 
 
+@pytest.mark.slow
 def test_failover_waits_for_a_member_that_may_be_ahead() -> None:
     scenario = Strict()
     scenario.world.machines[FIRST + 1].pause(scenario.now + 3 * SECOND)

@@ -12,6 +12,8 @@ from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor.monitor import NOT_SAVED
 from quorate.sentinel.protocol.resp import ReplyError
 
+pytestmark = pytest.mark.slow
+
 LIGHT = {"think": 100 * MILLISECOND, "down_after": 2 * SECOND}
 SECOND_SERVER, LAST = FIRST + 1, FIRST + 2
 
@@ -44,7 +46,6 @@ def begin_load(scenario: Strict, sid: int = LAST) -> None:
     scenario.until(lambda: scenario.server(sid).loading)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("leader_dies", [False, True])
 def test_failover_does_not_wait_for_a_replica_that_loads(leader_dies: bool) -> None:
     scenario = Strict(1, **LIGHT)
@@ -62,7 +63,6 @@ def test_failover_does_not_wait_for_a_replica_that_loads(leader_dies: bool) -> N
     assert not scenario.server(LAST).paused
 
 
-@pytest.mark.slow
 def test_replica_that_finishes_its_load_after_the_failover_confirms_nothing_for_the_old_master() -> None:
     scenario = Strict(1, residents=True, **LIGHT)
     begin_load(scenario)
@@ -79,7 +79,6 @@ def test_replica_that_finishes_its_load_after_the_failover_confirms_nothing_for_
     until_recovered(scenario)
 
 
-@pytest.mark.slow
 def test_failover_waits_for_a_load_that_may_have_the_only_copy_and_says_so() -> None:
     scenario = Strict(1, **LIGHT)
     block(scenario, SECOND_SERVER, FIRST)
@@ -96,7 +95,6 @@ def test_failover_waits_for_a_load_that_may_have_the_only_copy_and_says_so() -> 
     until_recovered(scenario)
 
 
-@pytest.mark.slow
 def test_absent_replica_does_not_block_the_leader_while_another_one_lags() -> None:
     """The leader must attach the restarted server, although no replica has reached the absent one's ceiling."""
     scenario = Strict(1, replicas=3, link_timeout=3 * SECOND, **LIGHT)
@@ -111,7 +109,6 @@ def test_absent_replica_does_not_block_the_leader_while_another_one_lags() -> No
     scenario.until_reported("10.0.0.12:6379 does not connect to the master")
 
 
-@pytest.mark.slow
 def test_server_that_delays_the_first_set_is_reported() -> None:
     scenario = Strict(1, **LIGHT)
     scenario.wipe_sentinels()
@@ -129,7 +126,6 @@ def test_commit_that_waits_for_the_disks_is_reported() -> None:
     scenario.until(lambda: any("do not commit" in text for text in scenario.texts("-strict-error")), 10 * SECOND)
 
 
-@pytest.mark.slow
 def test_save_that_does_not_end_fails(caplog: pytest.LogCaptureFixture) -> None:
     scenario = Strict(1, **LIGHT)
     sid = scenario.followers()[0]
@@ -141,7 +137,6 @@ def test_save_that_does_not_end_fails(caplog: pytest.LogCaptureFixture) -> None:
     assert "the disk has not responded" in caplog.text
 
 
-@pytest.mark.slow
 def test_failover_is_announced_although_the_leaders_disk_hangs() -> None:
     scenario = Strict(1, **LIGHT)
     scenario.world.disks[scenario.leading()].slow(1_000_000)
@@ -164,7 +159,6 @@ def stall(scenario: Strict) -> None:
     scenario.until_set(FIRST, SECOND_SERVER)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("leader_dies", [False, True])
 def test_stalled_replica_needs_no_full_sync(leader_dies: bool) -> None:
     scenario = Strict(1, backlog=1000, link_timeout=60 * SECOND, **LIGHT)
@@ -181,7 +175,6 @@ def test_stalled_replica_needs_no_full_sync(leader_dies: bool) -> None:
     scenario.until(lambda: master.backlog.capacity < 4000, 30 * SECOND)
 
 
-@pytest.mark.slow
 def test_backlog_grows_for_a_replica_that_stalls_as_soon_as_it_has_a_link() -> None:
     scenario = Strict(1, **LIGHT)
     scenario.restart(LAST)
@@ -190,7 +183,6 @@ def test_backlog_grows_for_a_replica_that_stalls_as_soon_as_it_has_a_link() -> N
     scenario.until(lambda: scenario.server(FIRST).backlog.capacity > scenario.world.options["backlog"], 2 * SECOND)
 
 
-@pytest.mark.slow
 def test_backlog_returns_to_the_size_that_the_operator_has_set_last() -> None:
     scenario = Strict(1, backlog=10_000, link_timeout=60 * SECOND, **LIGHT)
     master = scenario.server(FIRST)
@@ -204,7 +196,6 @@ def test_backlog_returns_to_the_size_that_the_operator_has_set_last() -> None:
     assert master.backlog.capacity == 20_000
 
 
-@pytest.mark.slow
 def test_backlog_does_not_grow_for_a_replica_that_has_crashed() -> None:
     scenario = Strict(1, **LIGHT)
     scenario.kill(LAST)
@@ -225,7 +216,6 @@ def restart_in_turn(scenario: Strict, order: tuple[int, ...], snapshots: bool = 
         scenario.world.start(sid)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("order", list(permutations((FIRST, SECOND_SERVER, LAST))), ids=str)
 def test_rolling_restart_from_snapshots_needs_no_operator(order: tuple[int, ...]) -> None:
     scenario = Strict(1, think=50 * MILLISECOND, down_after=30 * SECOND, sync_delay=5 * SECOND)
@@ -234,7 +224,6 @@ def test_rolling_restart_from_snapshots_needs_no_operator(order: tuple[int, ...]
         until_recovered(scenario)
 
 
-@pytest.mark.slow
 def test_rolling_restart_from_append_only_files_waits_for_the_operator_and_says_so() -> None:
     scenario = Strict(1, sync_delay=5 * SECOND, **LIGHT)
     restart_in_turn(scenario, (LAST, SECOND_SERVER, FIRST), snapshots=False)
@@ -251,7 +240,6 @@ def test_master_that_restarts_from_an_older_snapshot_is_not_trusted() -> None:
     scenario.until_refused("no replica has all acknowledged writes")
 
 
-@pytest.mark.slow
 def test_snapshots_prove_nothing_if_no_leader_has_seen_the_servers_stop() -> None:
     scenario = Strict(1, **LIGHT)
     for sid in scenario.world.servers:

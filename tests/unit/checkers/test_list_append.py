@@ -12,6 +12,8 @@ from lab.checkers.history_reader import parse_history
 from lab.checkers.list_append import check
 from quorate.errors import UsageError
 
+pytestmark = pytest.mark.slow
+
 Step = tuple[str, str, Any]
 
 
@@ -216,7 +218,6 @@ def test_malformed_history_is_rejected(value: object, message: str) -> None:
         check(history)
 
 
-@pytest.mark.slow
 def test_agrees_with_brute_force() -> None:
     """A small random history passes if and only if a serial order explains all reads and respects real time."""
     stream = random.Random(7)

@@ -14,6 +14,8 @@ from lab.simulation.zookeeper import options as swarm
 from lab.simulation.zookeeper.run import Run
 from quorate.zookeeper.protocol.txns import Create, CreateSession, Error, SetData, Txn, unpack_txn
 
+pytestmark = pytest.mark.slow
+
 Log = list[tuple[int, Txn]]
 
 
@@ -68,7 +70,6 @@ def ok(*names: str) -> Callable[[Operation], bool]:
     return lambda op: op.name in names and op.outcome == "ok"
 
 
-@pytest.mark.slow
 def test_unmodified_run_passes(recording: Recording) -> None:
     assert recording.findings() == []
     assert check(recording.history) == []

@@ -16,6 +16,8 @@ from quorate.consul.kv import json as kv_json
 from quorate.consul.kv.json import item_json, items_body
 from quorate.kv.protocol.items import StoredItem, StoredLease
 
+pytestmark = pytest.mark.slow
+
 LISTS = (
     "catalog/nodes?",
     "catalog/nodes?node-meta=rack:1",

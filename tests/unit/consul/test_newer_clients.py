@@ -15,6 +15,8 @@ from quorate.consul.errors import HttpError
 from quorate.consul.kv.json import NO_LEASE, known_lease_of
 from quorate.net.http.message import Pending, Request, Response
 
+pytestmark = pytest.mark.slow
+
 REGISTER = "/v1/agent/service/register"
 RULES = {
     "web": 'service "web" { policy = "write" } node_prefix "" { policy = "read" }',

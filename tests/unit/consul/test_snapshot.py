@@ -55,6 +55,7 @@ def save_and_change(servers: VirtualServers) -> bytes:
     return file
 
 
+@pytest.mark.slow
 def test_a_restore_survives_the_loss_of_the_leader_and_is_seen_at_once(servers: VirtualServers) -> None:
     file, leader, (restoring, other) = save_and_change(servers), servers.leader, servers.followers
     restore = servers.send(restoring, "PUT", "/v1/snapshot", file)

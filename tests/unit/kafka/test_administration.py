@@ -50,6 +50,7 @@ def switches(monkeypatch: pytest.MonkeyPatch) -> list[ReplicaMove]:
     return waiting
 
 
+@pytest.mark.slow
 def test_setting_that_changes_during_a_move_applies(
     switches: list[ReplicaMove], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -151,6 +152,7 @@ def test_enabling_eligible_replicas_removes_a_brokers_own_min_isr() -> None:
     assert produce(Client(nodes, 1), "t", batch("new"))["error_code"] == ErrorCode.NOT_ENOUGH_REPLICAS
 
 
+@pytest.mark.slow
 def test_partition_without_a_leader_gets_one_after_eligible_replicas_are_disabled() -> None:
     nodes = start_cluster(1, brokers=2)
     create_filled_topic(nodes, [2, 3])
@@ -228,6 +230,7 @@ def test_log_that_moved_while_it_was_empty_is_not_recreated() -> None:
     assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] != 0
 
 
+@pytest.mark.slow
 def test_log_does_not_move_again_before_the_controller_knows_where_it_is() -> None:
     nodes = start_cluster(1, brokers=1, log_dirs=("one", "two"))
     create_filled_topic(nodes, [2])
@@ -252,6 +255,7 @@ def records_without(nodes: Nodes, directory: str) -> list[str]:
     return read_records(nodes)
 
 
+@pytest.mark.slow
 def test_log_that_moved_to_a_removed_directory_is_lost() -> None:
     assert records_without(moved_unreported([2, 3]), "two") == RECORDS
 
@@ -292,6 +296,7 @@ def test_longer_copy_of_an_older_epoch_does_not_replace_the_log(switches: list[R
     assert read_records(nodes) == [*RECORDS, "new"]
 
 
+@pytest.mark.slow
 def test_partition_gets_a_leader_after_its_last_one_was_removed_by_a_cancellation() -> None:
     nodes = start_cluster(1, brokers=3, min_insync_replicas=2)
     create_filled_topic(nodes, [2])
@@ -307,6 +312,7 @@ def test_partition_gets_a_leader_after_its_last_one_was_removed_by_a_cancellatio
     assert partition_state(nodes).leader == 2
 
 
+@pytest.mark.slow
 def test_partition_without_a_leader_gets_one_after_eligible_replicas_are_enabled() -> None:
     nodes = start_cluster(1, brokers=1)
     create_filled_topic(nodes, [2])
@@ -378,6 +384,7 @@ def test_writes_that_wait_for_a_move_fail_if_the_leader_changes(
     ] * 2
 
 
+@pytest.mark.slow
 def test_isr_change_that_outlasts_a_move_wakes_the_coordinator() -> None:
     """The coordinator reloads after the move, once the high watermark has reached the log end offset."""
     nodes = start_cluster(1, brokers=2, log_dirs=("one", "two"), replica_lag_time_max_ms=1000)
@@ -405,6 +412,7 @@ def test_isr_change_that_outlasts_a_move_wakes_the_coordinator() -> None:
     assert client.request(Api.OFFSET_COMMIT, 8, **commit)["topics"][0]["partitions"][0]["error_code"] == 0
 
 
+@pytest.mark.slow
 def test_transactional_write_that_waits_for_its_coordinator_outlasts_a_move() -> None:
     nodes = start_cluster(1, brokers=2, log_dirs=("one", "two"))
     create_filled_topic(nodes, [2])
@@ -471,6 +479,7 @@ def test_writes_that_wait_for_a_move_fail_if_the_topic_is_deleted(
     assert not created_again or read_records(nodes) == []
 
 
+@pytest.mark.slow
 def test_directory_of_a_moved_log_is_reported_again_after_a_failure() -> None:
     nodes = start_cluster(1, brokers=1, log_dirs=("one", "two"))
     create_filled_topic(nodes, [2])

@@ -126,6 +126,7 @@ def test_lower_min_isr_ends_the_eligibility_of_absent_replicas(resource: tuple[i
     assert read_records(nodes) == [*RECORDS, "new"]
 
 
+@pytest.mark.slow
 def test_former_leader_rejoins_a_leader_whose_log_has_moved() -> None:
     """Neither leader's epoch has a record, so the copy cannot learn the current epoch from a batch."""
     nodes = start_cluster(1, brokers=2, log_dirs=("one", "two"), min_insync_replicas=2)
@@ -369,6 +370,7 @@ def test_replica_in_a_failed_directory_stays_out_of_the_isr() -> None:
     assert (partition_state(nodes).isr, partition_state(nodes).partition_epoch) == ((2, 3), epoch)
 
 
+@pytest.mark.slow
 def test_node_stops_when_its_last_directory_fails() -> None:
     nodes = with_a_failed_directory(3, [1, 2, 3])
     assert not nodes.stopped

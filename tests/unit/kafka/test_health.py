@@ -16,6 +16,8 @@ from quorate.kafka.protocol import Api
 from quorate.kafka.storage_format import FormatPlan
 from quorate.net.oneshot import OneShot
 
+pytestmark = pytest.mark.slow
+
 
 def evidence(nodes: Nodes, node: int) -> Health | None:
     (probe,), responses = SERVICE.probes, list[bytes]()

@@ -55,6 +55,7 @@ def test_controller_that_starts_alone_waits_for_a_second_clock(caplog: pytest.Lo
     nodes.until(lambda: log_of(nodes, 1).start_offset == len(RECORDS))
 
 
+@pytest.mark.slow
 def test_clock_that_is_behind_does_not_stop_retention(caplog: pytest.LogCaptureFixture) -> None:
     nodes = start_cluster(1, brokers=2)
     create_filled_topic(nodes, [3], configs={"retention.ms": "40000"})

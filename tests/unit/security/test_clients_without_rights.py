@@ -209,6 +209,7 @@ def test_fetch_session_ends_with_a_denied_partition() -> None:
     assert session_fetch(alice, 0, 0, allowed, denied)["session_id"] != 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("version", "epoch"), [(11, -1), (17, 0)])
 def test_denied_fetch_is_not_kept_until_its_timeout(version: int, epoch: int) -> None:
     client = Client(closed_node(), 1)
@@ -233,6 +234,7 @@ def test_zookeeper_disconnects_a_client_without_the_required_login() -> None:
         assert server.outstanding <= outstanding, op
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("logged_in", [False, True])
 def test_sentinel_refuses_every_command_cheaply(logged_in: bool) -> None:
     bench = Bench()

@@ -12,6 +12,8 @@ from quorate.common.disk import Allocate, Disk, LogDisk, MakeFolder, Operation, 
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import LocalProtocolError, StorageError
 
+pytestmark = pytest.mark.slow
+
 SEEDS = range(200)
 
 
@@ -462,7 +464,6 @@ def test_same_seed_is_deterministic() -> None:
         assert random_run(seed) == random_run(seed)
 
 
-@pytest.mark.slow
 def test_durable_view_matches_last_sync() -> None:
     """The model has each file's content at its last sync, and the names at the folder's last sync."""
     for seed in range(300):

@@ -11,6 +11,8 @@ from lab.simulation.engine.result import Result
 from lab.simulation.engine.shrinker import differences, failure_kind, shrink
 from lab.simulation.protocols import PROTOCOLS, load
 
+pytestmark = pytest.mark.slow
+
 
 class FakeSimulation:
     """A fake simulation whose failure depends on the injected faults and on a size. It counts its runs."""

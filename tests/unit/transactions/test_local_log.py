@@ -241,6 +241,7 @@ def test_file_ending_at_entry_boundary_is_valid(path: Path, tmp_path: Path) -> N
     assert len(LocalLog(short).records()) == 2
 
 
+@pytest.mark.slow
 def test_read_ending_in_zero_bytes_of_entry_continues(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Entries from other writers are read in pieces, and none is mistaken for a torn write."""
     for size in range(1, 40):
@@ -548,6 +549,7 @@ def test_register_is_written_only_at_its_version_and_listed_only_for_its_partici
     assert LocalLog(path).registers("events") == [("a", 1, b"first")]
 
 
+@pytest.mark.slow
 def test_overwritten_register_keeps_the_file_bounded(path: Path) -> None:
     logs = [LocalLog(path), LocalLog(path)]
     logs[0].decide(record(1))

@@ -31,7 +31,6 @@ shipped-4:
         log.retention.check.interval.ms=300000
 
 shipped-3-with-overrides:
-  ci: true
   nodes:
     - overrides: [node.id=7, "controller.quorum.voters=7@localhost:9093", log.dirs=/data/kafka]
       file: |

@@ -1,7 +1,6 @@
 # In the shapes of the variables for Confluent's and Bitnami's images, and of those that Testcontainers sets.
 
 confluent-all-in-one:
-  ci: true
   nodes:
     - variables: &confluent
         CLUSTER_ID: 7dGxJ0c2Rr6Zk1mYbq9TfA

@@ -25,8 +25,10 @@ from tests.support.processes import wait_until
 from lab.checkers import kafka as checker
 from lab.checkers.history import History
 
-SEND_INTERVAL = 0.004
+SEND_INTERVAL = 0.01
 """The seconds between two records of a producer."""
+STUCK_S = 90
+"""Seconds after which a client counts as stuck. They expire in a passing test if librdkafka deadlocks."""
 BATCH = 500
 GROUP = "chaos"
 
@@ -62,11 +64,11 @@ class Client(threading.Thread):
 
     def finish(self) -> None:
         self.ending.set()
-        self.join(TIMEOUT_S)
+        self.join(STUCK_S)
         if self.is_alive():
             place = traceback.extract_stack(sys._current_frames()[self.ident or 0])[-1]
             where = f"{Path(place.filename).name}:{place.lineno}"
-            self.report_stuck(f"{self.name} is still in `{place.line}` ({where}) after {TIMEOUT_S} s")
+            self.report_stuck(f"{self.name} is still in `{place.line}` ({where}) after {STUCK_S} s")
         if self._error is not None:
             raise self._error
 

@@ -4,7 +4,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from tests.support.limits import TIMEOUT_S
+
+pytestmark = pytest.mark.slow
 
 WITHOUT_TRACING = """
 import sys

@@ -104,6 +104,7 @@ def test_child_forked_while_lock_is_held_does_not_deadlock(path: Path) -> None:
     assert status == 0
 
 
+@pytest.mark.slow
 def test_torn_tail_is_truncated_at_every_offset(path: Path, tmp_path: Path) -> None:
     log = LocalLog(path)
     log.decide(record(1))

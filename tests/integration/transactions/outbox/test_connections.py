@@ -195,6 +195,7 @@ def test_rows_share_the_outcome_of_the_transaction(kind: str, database: Database
     assert database.received() == committed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ALL)
 def test_binary_payloads_and_headers(kind: str, database: Database) -> None:
     payloads = [bytes(range(256)), bytearray(b"\xff"), memoryview(b"\0"), b"", None]
@@ -214,6 +215,7 @@ def test_binary_payloads_and_headers(kind: str, database: Database) -> None:
     assert [json.loads(text) for text in database.run("select distinct headers from quorate_outbox")] == [headers]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [kind for kind in [*DRIVERS, *SQLALCHEMY] if kind != "psycopg2"])
 def test_event_behind_the_last_commit_is_logged(
     kind: str, database: Database, caplog: pytest.LogCaptureFixture
@@ -281,6 +283,7 @@ def test_forgotten_await_commits_nothing(kind: str, database: Database) -> None:
     assert (database.payloads(), database.received()) == (["awaited in a task"], [])
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 def test_async_session_block_reports_mistakes_but_keeps_an_exception(postgres: Database) -> None:
     """SQLAlchemy closes the session in another task."""
@@ -300,6 +303,7 @@ def test_async_session_block_reports_mistakes_but_keeps_an_exception(postgres: D
             asyncio.run(request(error))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("api", ["Session", "Connection"])
 def test_event_in_a_savepoint_behind_the_last_commit_is_reported(postgres: Database, api: str) -> None:
     engine = sqlalchemy.create_engine(postgres.url, poolclass=sqlalchemy.NullPool)
@@ -311,6 +315,7 @@ def test_event_in_a_savepoint_behind_the_last_commit_is_reported(postgres: Datab
         outbox.add(connection, *EVENT)
 
 
+@pytest.mark.slow
 def test_psycopg2_refuses_an_event_behind_a_commit(postgres: Database) -> None:
     with closing(psycopg2.connect(postgres.url.replace("+psycopg", ""))) as connection:
         connection.cursor().execute(CHANGE)
@@ -319,6 +324,7 @@ def test_psycopg2_refuses_an_event_behind_a_commit(postgres: Database) -> None:
             outbox.add(connection, *EVENT)
 
 
+@pytest.mark.slow
 def test_aiomysql_pool_reports_an_uncommitted_event(mysql: Database, caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         options = {"host": "127.0.0.1", "port": mysql.server.port, "user": "tester", "db": "test"}
@@ -329,6 +335,7 @@ def test_aiomysql_pool_reports_an_uncommitted_event(mysql: Database, caplog: pyt
     assert "closed without a commit" in caplog.text
 
 
+@pytest.mark.slow
 def test_correct_programs_are_not_reported(postgres: Database, caplog: pytest.LogCaptureFixture) -> None:
     engine = sqlalchemy.create_engine(postgres.url, poolclass=sqlalchemy.NullPool)
     with engine.begin() as outer, orm.Session(outer) as session:
@@ -343,6 +350,7 @@ def test_correct_programs_are_not_reported(postgres: Database, caplog: pytest.Lo
     assert "closed without a commit" not in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("scope", "status"), [(None, 200), ("function", 500)])
 def test_fastapi_response_to_an_uncommitted_event(postgres: Database, scope: Any, status: int) -> None:
     app = fastapi.FastAPI()
@@ -363,6 +371,7 @@ def test_fastapi_response_to_an_uncommitted_event(postgres: Database, scope: Any
         TestClient(app).post("/mistake")
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize(
     "kind", ["psycopg async", *ASYNCPG, "sqlalchemy asyncpg AsyncConnection", "sqlalchemy asyncpg AsyncSession"]
@@ -390,6 +399,7 @@ def test_two_phase_commit_needs_the_await(kind: str, database: Database, tmp_pat
     assert (database.payloads(), database.received()) == (["event"], ["change"])
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 def test_psycopg_does_not_prepare_without_the_await(postgres: Database) -> None:
     async def main() -> None:
@@ -405,6 +415,7 @@ def test_psycopg_does_not_prepare_without_the_await(postgres: Database) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("kind", ["psycopg async", "aiomysql"])
 def test_forgotten_await_on_an_idle_connection_spares_the_next_borrower(kind: str, database: Database) -> None:
@@ -426,11 +437,13 @@ def test_forgotten_await_on_an_idle_connection_spares_the_next_borrower(kind: st
     assert database.received() == ["change"]
 
 
+@pytest.mark.slow
 def test_blocking_connection_is_refused_without_an_await() -> None:
     with pytest.raises(TypeError, match="is blocking; call add"):
         _ = outbox.add_async(orm.Session(), "order", 1, "created", None)
 
 
+@pytest.mark.slow
 def test_guard_does_not_keep_a_connection_open(mysql: Database) -> None:
     connection = mysql.connect().thing
     outbox.add(connection, "order", 1, "created", None)
@@ -439,6 +452,7 @@ def test_guard_does_not_keep_a_connection_open(mysql: Database) -> None:
     assert reference() is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("api", ["sqlite3", "Session", "AsyncSession", "Connection with BEGIN"])
 def test_sqlite(api: str, tmp_path: Path) -> None:
     path = tmp_path / "shop.db"
@@ -483,6 +497,7 @@ def stored(columns: str, payload: object = None, headers: Any = None) -> Any:
         return connection.execute(f"select {columns} from quorate_outbox").fetchone()
 
 
+@pytest.mark.slow
 def test_json_has_strings_for_uuids_dates_and_decimals() -> None:
     values = {
         "00000000-0000-0000-0000-000000000001": UUID(int=1),
@@ -494,6 +509,7 @@ def test_json_has_strings_for_uuids_dates_and_decimals() -> None:
     assert json.loads(stored("payload", values)[0]) == {text: text for text in values}
 
 
+@pytest.mark.slow
 def test_trace_context_is_that_of_the_current_span_unless_it_is_passed() -> None:
     columns = "traceparent, tracestate, headers"
     assert stored(columns) == (None, None, None)
@@ -522,6 +538,7 @@ def test_invalid_headers_are_refused(headers: object, message: str) -> None:
         stored("id", headers=headers)
 
 
+@pytest.mark.slow
 def test_session_is_flushed_first(postgres: Database) -> None:
     """The pending changes must lock their rows before the event gets its number."""
 
@@ -540,6 +557,7 @@ def test_session_is_flushed_first(postgres: Database) -> None:
         session.rollback()
 
 
+@pytest.mark.slow
 def test_other_connections_are_refused(postgres: Database) -> None:
     engine = sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool)
     with postgres.connect() as connection:
@@ -589,6 +607,7 @@ def test_django_with_its_migration(postgres: Database, mysql: Database, tmp_path
         assert database.received() == ["committed 100%", "later"]
 
 
+@pytest.mark.slow
 def test_session_with_several_databases_is_refused() -> None:
     first, second = sqlalchemy.create_engine("sqlite://"), sqlalchemy.create_engine("sqlite://")
     session = orm.Session(first, binds={sqlalchemy.Table("orders", sqlalchemy.MetaData()): second})

@@ -126,6 +126,7 @@ def shop(kind: str, hosts: str, request: pytest.FixtureRequest, monkeypatch: pyt
 # ---- The handler
 
 
+@pytest.mark.slow
 @kinds("psycopg", "async url", "async url mysql")
 def test_each_event_is_applied_once_or_is_a_dead_letter_until_its_replay(shop: Shop) -> None:
     calls: list[outbox.Event] = []
@@ -181,6 +182,7 @@ def test_a_handler_cannot_lose_an_event_by_misusing_the_transaction(shop: Shop) 
     assert ["may have committed" in error for error in errors[:6]] == [False, False, True, True, True, False]
 
 
+@pytest.mark.slow
 @kinds("sessions psycopg", among=[kind for kind in ALL if "sessions" in kind])
 def test_a_session_is_flushed_and_can_add_the_next_event(shop: Shop) -> None:
     class Base(orm.DeclarativeBase):
@@ -205,6 +207,7 @@ def test_a_session_is_flushed_and_can_add_the_next_event(shop: Shop) -> None:
     assert ["IntegrityError" in error for error in shop.dead_letters()] == [True]
 
 
+@pytest.mark.slow
 @kinds("sessions psycopg", among=["url", "async url", "pymysql", "sessions psycopg", "async sessions asyncpg"])
 def test_a_handler_cannot_close_its_session_or_connection(shop: Shop) -> None:
     async def handle(connection: Any, event: outbox.Event) -> None:
@@ -217,6 +220,7 @@ def test_a_handler_cannot_close_its_session_or_connection(shop: Shop) -> None:
     assert all(f"has called {one}()" in error for one, error in zip(methods, shop.dead_letters(), strict=True))
 
 
+@pytest.mark.slow
 @kinds("url", "url mysql")
 @pytest.mark.parametrize("is_replay", [False, True])
 def test_a_commit_of_the_handler_does_not_mark_the_event_as_done(shop: Shop, is_replay: bool) -> None:
@@ -253,6 +257,7 @@ def test_a_driver_cannot_hide_an_exception_of_the_handler(shop: Shop) -> None:
     assert ["Rollback" in error for error in shop.dead_letters()] == [True]
 
 
+@pytest.mark.slow
 @kinds("url", among=POSTGRES_KINDS)
 def test_the_role_and_schema_of_a_handler_apply_to_its_triggers_but_not_to_the_inbox(shop: Shop) -> None:
     check = "begin assert (current_user, current_schema) = ('pg_monitor', 'pg_catalog'); return null; end"
@@ -297,6 +302,7 @@ def test_a_second_copy_of_an_event_waits_for_the_handler_of_the_first(shop: Shop
     assert shop.effects() == ["first"]
 
 
+@pytest.mark.slow
 def test_a_mysql_connection_leaves_autocommit_mode(mysql: Database) -> None:
     """After a deadlock, the statements of a handler that retries by itself would commit one by one."""
 
@@ -320,6 +326,7 @@ def test_a_constraint_that_fails_at_the_commit_makes_a_dead_letter(shop: Shop) -
     assert ["UniqueViolation" in error for error in shop.dead_letters()] == [True]
 
 
+@pytest.mark.slow
 def test_the_handler_gets_the_headers_and_continues_the_trace(shop: Shop) -> None:
     seen = []
 
@@ -338,6 +345,7 @@ def test_the_handler_gets_the_headers_and_continues_the_trace(shop: Shop) -> Non
 # ---- The database
 
 
+@pytest.mark.slow
 @kinds("url mysql", "asyncpg", "sessions psycopg")
 def test_an_outage_makes_no_dead_letters(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loop, "_REPLAY_INTERVAL", 10**15)  # Its commits would meet the proxy first.
@@ -383,6 +391,7 @@ def test_an_outage_makes_no_dead_letters(shop: Shop, monkeypatch: pytest.MonkeyP
     assert (shop.effects(), shop.dead_letters()) == ([*names, "down", "unanswered", "last"], [])
 
 
+@pytest.mark.slow
 @kinds("pymysql")
 def test_a_deadlock_makes_no_dead_letter(shop: Shop) -> None:
     shop.database.run("insert into effects (name) values ('x'), ('y')")
@@ -403,6 +412,7 @@ def test_a_deadlock_makes_no_dead_letter(shop: Shop) -> None:
     assert len(calls) > 2
 
 
+@pytest.mark.slow
 @kinds("url", "url mysql", among=["url", "url mysql", "async sessions asyncpg", "async url mysql"])
 def test_a_frozen_instance_holds_up_only_its_partition(shop: Shop) -> None:
     limit = "@@innodb_lock_wait_timeout" if "mysql" in shop.kind else "current_setting('lock_timeout')"
@@ -425,6 +435,7 @@ def test_a_frozen_instance_holds_up_only_its_partition(shop: Shop) -> None:
             until(lambda: shop.effects() == [f"other {usual}", f"held {usual}"])
 
 
+@pytest.mark.slow
 @kinds("asyncpg", among=["asyncpg"])
 def test_only_a_timeout_of_the_driver_is_an_outage(shop: Shop) -> None:
     calls = []
@@ -496,6 +507,7 @@ def test_a_handler_that_exceeds_the_poll_interval_still_ends(shop: Shop, monkeyp
     assert (shop.effects(), len(shop.dead_letters())) == (["a"], 1)
 
 
+@pytest.mark.slow
 def test_a_late_topic_is_found_and_pauses_grow(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
     with shop.consuming(apply, attempts=4):
         until(lambda: f"topic not available: {shop.topic}" in caplog.text)
@@ -521,6 +533,7 @@ def test_an_outage_of_kafka_is_reported_and_ends(shop: Shop) -> None:
 # ---- Shutdown
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_wrapped", [False, True])
 def test_a_cancellation_rolls_back_and_commits_the_earlier_offsets(shop: Shop, is_wrapped: bool) -> None:
     async def handle(connection: Any, event: outbox.Event) -> None:
@@ -560,6 +573,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 def test_sigterm_ends_an_asyncio_program_after_the_current_event_of_each_consumer(shop: Shop) -> None:
     shop.send("a", "b")
     done = subprocess.run([sys.executable, "-c", TERMINATED, shop.url, shop.hosts, shop.topic], timeout=TIMEOUT_S)
@@ -589,6 +603,7 @@ def test_a_pool_is_refused(shop: Shop) -> None:
             consumer.run()
 
 
+@pytest.mark.slow
 def test_a_mistake_that_shows_only_at_run_time_ends_the_consumer(shop: Shop) -> None:
     shop.send("a")
     autocommit = sqlalchemy.create_engine(shop.url, isolation_level="AUTOCOMMIT")

@@ -31,6 +31,7 @@ def test_one_of_two_racing_consumers_applies_the_event(database: Database, end: 
     assert database.received() == ["a"]
 
 
+@pytest.mark.slow
 def test_ids_and_consumers_are_compared_exactly(database: Database) -> None:
     names = ["a", "A", "a ", "á", "🍎" * 255, "🍎" * 254 + "🍏"]
     with database.connect() as connection:
@@ -51,6 +52,7 @@ def test_only_old_ids_of_this_consumer_are_removed(database: Database) -> None:
         assert inbox.record(connection, "old 0")
 
 
+@pytest.mark.slow
 def test_removal_is_rare_once_it_has_caught_up(postgres: Database) -> None:
     inbox = Inbox("billing", retention=timedelta(days=1000))
     with postgres.connect() as connection:
@@ -60,6 +62,7 @@ def test_removal_is_rare_once_it_has_caught_up(postgres: Database) -> None:
         assert not inbox.record(connection, "old 0")
 
 
+@pytest.mark.slow
 def test_ids_can_be_kept_for_ever(database: Database) -> None:
     add_old(database, 1)
     with database.connect() as connection:
@@ -68,6 +71,7 @@ def test_ids_can_be_kept_for_ever(database: Database) -> None:
     assert database.received() == ["a", "old 0"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("old", [3, 300])
 def test_removal_neither_waits_nor_makes_others_wait(database: Database, old: int) -> None:
     """All transactions are in one thread, so a wait would fail. A second removal locks only the gap after "old 0"."""

@@ -67,6 +67,7 @@ def drain(database: Database) -> None:
 # ---- Publishing
 
 
+@pytest.mark.slow
 def test_records_have_the_key_value_and_headers(database: Database, kafka: KafkaService, order: str) -> None:
     key = uuid4()
     ids = database.add(order, (7, b"\xff\0"), (7, "订单 🍎"), (7, ""), (7, None), (key, 0))
@@ -127,6 +128,7 @@ def test_stop_interrupts_the_wait_for_kafka(postgres: Database) -> None:
         relay.start()
 
 
+@pytest.mark.slow
 def test_stop_deletes_the_events_in_flight(postgres: Database, kafka: KafkaService, order: str) -> None:
     """Otherwise each deployment would cause duplicates."""
     postgres.add(order, (1, "a"))
@@ -154,6 +156,7 @@ def test_standby_waits_for_the_lease(postgres: Database, kafka: KafkaService, or
 # ---- Failures
 
 
+@pytest.mark.slow
 def test_unavailable_partition_holds_up_only_its_keys(database: Database, kafka: KafkaService) -> None:
     """The keys 1 and 0 belong to the partitions 1 and 0."""
     order, waiting = uuid4().hex, [str(number) for number in range(6)]
@@ -172,6 +175,7 @@ def test_unavailable_partition_holds_up_only_its_keys(database: Database, kafka:
     assert sorted(first_copies(kafka, order), key=str.isdigit) == [*"abc", *waiting]
 
 
+@pytest.mark.slow
 def test_pending_topic_is_reported_and_holds_up_no_other(postgres: Database, kafka: KafkaService, order: str) -> None:
     postgres.add("pending", (1, "waits"))
     settings = {"message.timeout.ms": 0, "topic.metadata.propagation.max.ms": 600_000}
@@ -196,6 +200,7 @@ def test_relay_that_cannot_reach_kafka_gives_up_the_lease(postgres: Database, ka
     assert first_copies(kafka, order) == ["a", "b"]
 
 
+@pytest.mark.slow
 def test_relay_with_a_waiting_event_replaces_a_dead_one(database: Database, kafka: KafkaService, order: str) -> None:
     """The other relay has taken the lease while the event waited, and has died."""
     database.add("pending", (1, "waits"))
@@ -225,6 +230,7 @@ def test_relay_that_cannot_reach_one_partition_gives_up_the_lease(postgres: Data
             )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("privileges", "message"), [("select, update", "permission denied"), ("all", "row-level security")]
 )
@@ -319,6 +325,7 @@ def test_relay_and_health_follow_a_switchover(
     assert first_copies(kafka, order) == ["old", "older", "new"]
 
 
+@pytest.mark.slow
 def test_relay_publishes_while_its_next_connection_hangs(
     postgres: Database, kafka: KafkaService, order: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -335,6 +342,7 @@ def test_relay_publishes_while_its_next_connection_hangs(
                 drain(postgres)
 
 
+@pytest.mark.slow
 def test_demoted_mysql_primary_is_unhealthy(mysql: Database) -> None:
     """Its outbox stays empty, while the application writes to another server."""
     mysql.run("set global read_only = 1")
@@ -347,6 +355,7 @@ def test_demoted_mysql_primary_is_unhealthy(mysql: Database) -> None:
 # ---- Failing events
 
 
+@pytest.mark.slow
 def test_failing_events_block_only_their_keys(database: Database, kafka: KafkaService, order: str) -> None:
     """The producer refuses the first event. The broker refuses the second, with the others in its batch."""
     ids = database.add(order, (1, "x" * 1_100_000), (2, "y" * 20_000), (1, "after x"), (2, "after y"), (3, "other"))
@@ -371,6 +380,7 @@ def test_failing_events_block_only_their_keys(database: Database, kafka: KafkaSe
     assert commands.output("outbox", "status").startswith(b"pending  0\nfailing  0\n")
 
 
+@pytest.mark.slow
 def test_relay_recovers_from_a_denial(postgres: Database, kafka: KafkaService, order: str) -> None:
     postgres.add(order, (1, "first"), (1, "second"))
     with (
@@ -403,6 +413,7 @@ def test_series_above_the_topics_limit_is_published(postgres: Database, kafka: K
     assert first_copies(kafka, order) == payloads
 
 
+@pytest.mark.slow
 def test_health_and_metrics_follow_the_oldest_event(database: Database) -> None:
     backlog = Backlog(database.url)
     assert backlog.problem(max_age=0) == ""
@@ -501,6 +512,7 @@ def test_each_clients_messages_have_the_same_ids(postgres: Database, kafka: Kafk
         assert inbox.record(connection, last._replace(timestamp=last.timestamp + 1))
 
 
+@pytest.mark.slow
 def test_error_of_confluent_kafka_is_no_message(kafka: KafkaService, order: str) -> None:
     settings = {"bootstrap.servers": kafka.hosts, "group.id": order, "enable.partition.eof": True}
     with closing(confluent_kafka.Consumer(settings)) as consumer:
@@ -509,6 +521,7 @@ def test_error_of_confluent_kafka_is_no_message(kafka: KafkaService, order: str)
             Inbox("billing").record(None, consumer.poll(TIMEOUT_S))
 
 
+@pytest.mark.slow
 def test_rows_that_the_producer_rejects_block_only_their_keys(mysql: Database, kafka: KafkaService, order: str) -> None:
     mysql.run(
         "insert into quorate_outbox (id, aggregatetype, aggregateid, type, headers) "

@@ -16,6 +16,8 @@ from quorate.errors import UsageError
 from quorate.outbox import Backlog, DatabaseError, Relay
 from quorate.outbox.database import DatabaseAddress, parse_database
 
+pytestmark = pytest.mark.slow
+
 SECRET = "s3cr3t"
 
 

@@ -44,6 +44,7 @@ def test_reused_sequence_number_is_another_event(database: Database) -> None:
         assert table.read(ALL).events == [event]
 
 
+@pytest.mark.slow
 def test_batch_has_a_limited_size_and_takes_two_queries(database: Database) -> None:
     payloads = [b"small", None, *[bytes([letter]) * (1 << 20) for letter in b"abcd"]]
     database.add("order", *enumerate(payloads))
@@ -70,6 +71,7 @@ def test_relay_does_not_fail_a_serializable_transaction(postgres: Database, monk
         connection.commit()
 
 
+@pytest.mark.slow
 def test_events_are_text_in_any_encoding(postgres: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     """With SQL_ASCII, which initdb chooses in the C locale, psycopg returns bytes."""
     postgres.add("order", ("订单", None))
@@ -95,6 +97,7 @@ def test_rows_from_plain_sql_can_be_read_and_discarded(mysql: Database) -> None:
     assert outbox.Backlog(mysql.url).discard([event_id]) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has TCP_USER_TIMEOUT")
 def test_session_ends_if_the_relay_stops_reading(postgres: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     """The statement's snapshot would hold up vacuum, and each "create index concurrently" in the database."""
@@ -106,6 +109,7 @@ def test_session_ends_if_the_relay_stops_reading(postgres: Database, monkeypatch
         until(lambda: not postgres.run(session), "the server has ended the session", pause=0.1)
 
 
+@pytest.mark.slow
 def test_server_ends_a_statement_that_waits_for_a_lock(postgres: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     """A backend that waits does not notice that its client has left, so each attempt would use up a connection."""
     monkeypatch.setattr("quorate.outbox.table._SERVER_TIMEOUT", 100 * MILLISECOND)
@@ -115,6 +119,7 @@ def test_server_ends_a_statement_that_waits_for_a_lock(postgres: Database, monke
             table.read(ALL)
 
 
+@pytest.mark.slow
 def test_wait_for_a_frozen_backend_ends(postgres: Database) -> None:
     """The kernel still acknowledges each packet, so no timeout of TCP ends the wait."""
     with table_of(postgres) as table, patch("quorate.outbox.table.TIMEOUT", 200 * MILLISECOND):
@@ -191,6 +196,7 @@ def test_postgresql_reads_a_batch_without_scanning_the_backlog(postgres: Databas
     assert rows < 2000
 
 
+@pytest.mark.slow
 def test_large_changes_wait_for_no_open_transaction(mysql: Database) -> None:
     """MariaDB turns a list of 1,000 values into a subquery, and then scans the table."""
     mysql.add("order", *[(1, None)] * 1100)

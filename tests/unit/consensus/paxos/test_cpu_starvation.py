@@ -10,6 +10,8 @@ from quorate.consensus.paxos.messages import Heartbeat, ballot_of
 from quorate.consensus.paxos.peer import PaxosPeer
 from quorate.consensus.paxos.settings import PaxosSettings
 
+pytestmark = pytest.mark.slow
+
 
 class Starved(Group):
     """A group whose members run briefly and then wait 70 to 200 ms for the CPU. The election timeout is 60 ms."""

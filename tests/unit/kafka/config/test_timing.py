@@ -16,6 +16,8 @@ from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.metadata.image import BROKER, GROUP
 from quorate.kafka.protocol import Api, ErrorCode, Message
 
+pytestmark = pytest.mark.slow
+
 INTERNAL_TOPICS = {
     "offsets_topic_num_partitions": 1,
     "offsets_topic_replication_factor": 1,

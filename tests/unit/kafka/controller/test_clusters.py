@@ -48,6 +48,7 @@ def test_three_nodes_are_ready_within_100_ms() -> None:
     assert nodes.scheduler.now < 100 * MILLISECOND
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("controller", [True, False], ids=["the controller", "another"])
 @pytest.mark.parametrize("seed", range(3))
 def test_leaders_fail_over_quickly_and_the_dead_broker_rejoins(controller: bool, seed: int) -> None:
@@ -97,6 +98,7 @@ class DedicatedController(Nodes):
         )
 
 
+@pytest.mark.slow
 def test_brokers_work_with_a_dedicated_controller() -> None:
     nodes = DedicatedController(4, **REPLICATED)
     nodes.serve()
@@ -215,6 +217,7 @@ class DedicatedControllers(Nodes):
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolated", [1, 2, 3])
 def test_broker_switches_away_from_a_stale_controller(isolated: int) -> None:
     """The controller is partitioned from the other controllers, but not from the broker."""

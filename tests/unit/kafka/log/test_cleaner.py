@@ -217,6 +217,7 @@ def test_reads_are_correct_during_compaction(monkeypatch: pytest.MonkeyPatch) ->
         assert not bench.failures
 
 
+@pytest.mark.slow
 def test_topic_can_be_deleted_during_compaction(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tests.support.kafka_logs.LogBench.schedule", Schedule(initial_delay=0))
     for seed in range(20):

@@ -124,6 +124,7 @@ def test_list_needs_the_voters_that_it_keeps(lists: dict[int, tuple[int, ...]], 
     assert found == (agreed and frozenset(agreed))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("snapshots", [False, True], ids=["young", "snapshots"])
 @pytest.mark.parametrize("order", [[(2, 3), (1,)], [(1,), (2,), (3,)], [(3, 2, 1)]], ids=["new", "old", "all"])
 def test_one_voter_grows_to_three(order: list[tuple[int, ...]], snapshots: bool) -> None:
@@ -160,6 +161,7 @@ def test_rolling_restarts_grow_and_shrink_without_flapping(caplog: pytest.LogCap
     assert sum(message.startswith("the voters are") for message in caplog.messages) <= 5  # One is a hand-over.
 
 
+@pytest.mark.slow
 def test_dead_voter_is_swapped() -> None:
     nodes = Edited(THREE)
     nodes.kill(3)
@@ -239,6 +241,7 @@ def test_observer_serves_and_is_added_and_removed() -> None:
         assert not nodes.nodes[leader].metadata.problem
 
 
+@pytest.mark.slow
 def test_controllers_auto_join_a_standalone_one() -> None:
     nodes = Edited([1], dynamic=True, snapshots=True)
     nodes.run([2, 3], [1], auto_join=True)

@@ -76,6 +76,7 @@ def test_segments_that_are_deleted_while_the_brokers_run() -> None:
     check_serves_from(nodes, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", [Nodes.stop, Nodes.kill])
 def test_only_replica_continues_also_after_a_restart(
     end: Callable[[Nodes, int], None], caplog: pytest.LogCaptureFixture
@@ -118,6 +119,7 @@ def test_absent_replica_supplies_the_segments_when_it_returns() -> None:
     check_serves_from(nodes, 0)
 
 
+@pytest.mark.slow
 def test_delete_records_ends_the_wait_for_an_absent_replica(caplog: pytest.LogCaptureFixture) -> None:
     nodes = with_an_absent_replica()
     assert "offsets 0 to 1 are missing" in caplog.text
@@ -127,6 +129,7 @@ def test_delete_records_ends_the_wait_for_an_absent_replica(caplog: pytest.LogCa
     assert "set aside" not in caplog.text
 
 
+@pytest.mark.slow
 def test_replica_that_starts_without_its_volume_supplies_the_segments_later() -> None:
     nodes = filled((2, 3))
     nodes.stop(3)
@@ -143,6 +146,7 @@ def test_replica_that_starts_without_its_volume_supplies_the_segments_later() ->
     check_serves_from(nodes, 0, (2, 3))
 
 
+@pytest.mark.slow
 def test_replica_that_a_reassignment_adds_is_not_waited_for() -> None:
     nodes = start_cluster(1, brokers=3)
     create_filled_topic(nodes, [2, 3])

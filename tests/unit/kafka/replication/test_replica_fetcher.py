@@ -34,6 +34,7 @@ def test_new_partition_is_replicated_while_the_others_are_idle() -> None:
         assert nodes.scheduler.now - begun < 50 * MILLISECOND
 
 
+@pytest.mark.slow
 def test_idle_followers_stay_in_sync() -> None:
     nodes, _ = three_nodes()
     leader = nodes.nodes[leader_of(nodes, "first")]

@@ -148,6 +148,7 @@ def test_controller_closes_a_connection_whose_token_has_expired() -> None:
     nodes.until(lambda: bool(client.close_reason), seconds=2.1)
 
 
+@pytest.mark.slow
 @pytest.mark.setting("connections.max.reauth.ms", "sasl.mechanism.inter.broker.protocol")
 def test_nodes_keep_their_connections(controllers: int, caplog: pytest.LogCaptureFixture) -> None:
     nodes = SecuredNodes(controllers)
@@ -167,6 +168,7 @@ def test_nodes_keep_their_connections(controllers: int, caplog: pytest.LogCaptur
     assert {len(state.isr) for state in nodes.nodes[1].metadata.image.topics["t"].partitions} == {3}
 
 
+@pytest.mark.slow
 def test_brokers_stay_registered_while_their_scram_sessions_with_the_controller_end() -> None:
     texts = {
         "sasl.mechanism.controller.protocol": "SCRAM-SHA-256",

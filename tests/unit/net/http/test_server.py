@@ -505,6 +505,7 @@ def test_error_response_bodies() -> None:
     assert error_response(599).body == b"599\n"
 
 
+@pytest.mark.slow
 def test_burst_from_many_clients_does_not_delay_timers() -> None:
     """Each request takes a millisecond, as on a busy machine. A heartbeat becomes due during the burst."""
     world = World()
@@ -533,6 +534,7 @@ def test_burst_from_many_clients_does_not_delay_timers() -> None:
 CHUNKED = "GET /{} HTTP/1.1\r\nHost: here\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_", ["GET /{} HTTP/1.1\r\nHost: here\r\n\r\n", CHUNKED], ids=["plain", "parsed"])
 def test_pipelined_burst_does_not_delay_timers(request_: str) -> None:
     """The requests arrive in one read, followed by more. A leader that served them all at once would lose

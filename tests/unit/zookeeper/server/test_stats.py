@@ -1,5 +1,6 @@
 """Counters and histograms, which are either exact or within their documented error."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -16,6 +17,8 @@ from quorate.zookeeper.server.stats import (
     ConnectionStats,
     ServerStats,
 )
+
+pytestmark = pytest.mark.slow
 
 
 def test_an_empty_histogram_is_all_zero() -> None:

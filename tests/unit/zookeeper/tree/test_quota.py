@@ -19,6 +19,8 @@ from quorate.zookeeper.tree.quota import (
     stats_path,
 )
 
+pytestmark = pytest.mark.slow
+
 
 class QuotaTree:
     """A tree with helpers that apply transactions in sequence."""

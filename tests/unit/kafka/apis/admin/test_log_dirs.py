@@ -12,6 +12,8 @@ from quorate.kafka.log.file_names import LOG, parse_future, path_of
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.replication import log_dirs
 
+pytestmark = pytest.mark.slow
+
 DIRECTORIES = ("one", "two")
 
 
@@ -118,7 +120,6 @@ def test_replica_moves_during_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     check(Client(nodes, 1))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_crash_during_a_move_loses_no_records(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_dirs, "_CHUNK_BYTES", 1)

@@ -47,6 +47,7 @@ def test_group_joins_commits_and_keeps_offsets_after_leaving() -> None:
     assert committed(client, "g") == {0: 8, 1: 6}
 
 
+@pytest.mark.slow
 def test_group_rebalances_when_a_member_stops_heartbeating() -> None:
     nodes = Nodes(group_initial_rebalance_delay_ms=3000)
     nodes.serve()
@@ -81,6 +82,7 @@ def test_group_rebalances_when_a_member_stops_heartbeating() -> None:
     assert [len((response() or {})["members"]) for response in waiting] == [2, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clean", [True, False])
 def test_groups_and_offsets_survive_a_restart(clean: bool) -> None:
     nodes = Nodes()
