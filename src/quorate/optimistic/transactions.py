@@ -40,7 +40,7 @@ class Transaction(ABC):
         """Run steps that call the application, and raise UsageError unless they leave this transaction usable.
 
         After a deadlock, MySQL silently goes on in a new transaction. After any error, PostgreSQL turns COMMIT into
-        ROLLBACK. A savepoint can be released only if neither has happened, and nobody has committed or rolled back.
+        ROLLBACK. A savepoint can be released only if neither has happened, and no code has committed or rolled back.
         """
         if self.dialect == "sqlite":
             # Under SQLAlchemy, sqlite3 has not begun yet, so releasing the outermost savepoint would commit.
