@@ -286,7 +286,7 @@ def test_errors_before_anything_is_sent(api: Api, master: Any) -> None:
     for timeout in (0, float("inf"), float("nan")):
         with pytest.raises(ValueError, match="expected a positive number of seconds"):
             api.execute(client.pipeline().set("key", 1), timeout)
-    with pytest.raises(ValueError, match="timeout is 60 s; expected less than the client's socket_timeout, 60 s"):
+    with pytest.raises(ValueError, match=f"is {TIMEOUT_S} s; expected less than .* socket_timeout, {TIMEOUT_S} s"):
         api.execute(client.pipeline().set("key", 1), TIMEOUT_S)
     with pytest.raises(redis.DataError):
         api.execute(client.pipeline().set("key", 1).set("other", None), 1)
