@@ -71,13 +71,13 @@ REJECTED = [
 
 def started(path: Path, kind: str) -> bool:
     """Return whether the program starts on the file, which it shows by rewriting the file."""
+    before = path.read_text()
     with subprocess.Popen(
         [*sentinel_command(kind, path), "--port", "0", "--unixsocket", "socket"],
         cwd=path.parent, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
     ) as process:  # fmt: skip
         try:
-            deadline = time.monotonic() + 60
-            before = path.read_text()
+            deadline = time.monotonic() + TIMEOUT_S
             while process.poll() is None:
                 assert time.monotonic() < deadline
                 if path.read_text() != before:
