@@ -34,10 +34,6 @@ class Messages:
                 self._adapter.opaque = True
         starts = not (self.rest or self._adapter.opaque)
         if starts:
-            if 0 < self._size == len(buffer):  # The usual case needs no slices.
-                message, self._size = bytes(buffer), 0
-                buffer.clear()
-                return message, True
             if not self._size or (len(buffer) < self._size <= MESSAGE_MAX and not incomplete):
                 return b"", False
             self.rest, self._size = self._size, 0
