@@ -64,7 +64,7 @@ class BypassDetector:
 
 
 def _leaves(connection: _Socket, sockets: Sequence[_Socket], family: Sequence[int]) -> bool:
-    """Return whether a connection is open, and its server is none of these processes."""
+    """Return whether a connection is open, and leads to a server outside these processes."""
     inodes = _inodes(family)
     own_ports = {_port(one.local) for one in sockets if one.inode in inodes and one != connection}
     is_incoming = _port(connection.local) in own_ports
