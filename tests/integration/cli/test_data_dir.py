@@ -49,6 +49,7 @@ def open_error(path: Path) -> str:
     return str(caught.value)
 
 
+@pytest.mark.slow
 def test_zookeeper_configuration_is_valid(tmp_path: Path) -> None:
     path = tmp_path / "new" / "dätä 1"
     ports = written(path, 5)
@@ -65,6 +66,7 @@ def test_zookeeper_configuration_is_valid(tmp_path: Path) -> None:
         ]
 
 
+@pytest.mark.slow
 def test_one_member_is_standalone(tmp_path: Path) -> None:
     written(tmp_path, 1)
     config = environment.load(str(tmp_path / "zookeeper" / "1" / "zoo.cfg"))
@@ -72,12 +74,14 @@ def test_one_member_is_standalone(tmp_path: Path) -> None:
     assert config.ensemble.servers == ()
 
 
+@pytest.mark.slow
 def test_a_relative_folder_gives_absolute_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     written(Path("data"))
     assert environment.load("data/zookeeper/3/zoo.cfg").data_dir == str(tmp_path / "data" / "zookeeper" / "3")
 
 
+@pytest.mark.slow
 def test_ports_and_size_are_kept(tmp_path: Path) -> None:
     first = written(tmp_path, 1)
     assert written(tmp_path) == first
@@ -88,6 +92,7 @@ def test_ports_and_size_are_kept(tmp_path: Path) -> None:
     closed(folder)
 
 
+@pytest.mark.slow
 def test_port_base_overrides_recorded_ports(tmp_path: Path) -> None:
     written(tmp_path, 3)
     base = free_row(PORTS_SPANNED)
@@ -96,6 +101,7 @@ def test_port_base_overrides_recorded_ports(tmp_path: Path) -> None:
     assert [member["client"] for member in found["zookeeper"]] == [base, base + 1, base + 2]
 
 
+@pytest.mark.slow
 def test_default_ports_are_used_if_free(tmp_path: Path) -> None:
     base = free_row(PORTS_SPANNED)
     found, messages = [], []
@@ -111,6 +117,7 @@ def test_default_ports_are_used_if_free(tmp_path: Path) -> None:
     assert message.startswith(f"the default ports from {base} are unavailable (another `quorate up` has reserved them)")
 
 
+@pytest.mark.slow
 def test_default_ports_do_not_depend_on_the_temporary_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another user's files in that folder cannot be opened."""
     monkeypatch.setattr(tempfile, "tempdir", os.devnull)
@@ -120,6 +127,7 @@ def test_default_ports_do_not_depend_on_the_temporary_folder(tmp_path: Path, mon
     assert folder.ports["zookeeper"][0]["client"] == base
 
 
+@pytest.mark.slow
 def test_busy_default_port_is_named(tmp_path: Path) -> None:
     base, folder = free_row(PORTS_SPANNED), opened(tmp_path)
     with socket.create_server(("127.0.0.1", base + 40)):
@@ -130,6 +138,7 @@ def test_busy_default_port_is_named(tmp_path: Path) -> None:
     closed(folder)
 
 
+@pytest.mark.slow
 def test_busy_port_of_port_base_is_rejected(tmp_path: Path) -> None:
     folder = opened(tmp_path)
     base = free_row(PORTS_SPANNED)
@@ -141,6 +150,7 @@ def test_busy_port_of_port_base_is_rejected(tmp_path: Path) -> None:
     assert not (tmp_path / MARKER).exists()
 
 
+@pytest.mark.slow
 def test_only_the_busy_recorded_port_is_replaced(tmp_path: Path) -> None:
     before = written(tmp_path, 3)
     taken = before["zookeeper"][1]["client"]
@@ -163,6 +173,7 @@ def test_a_foreign_folder_is_never_touched(tmp_path: Path) -> None:
     assert [entry.name for entry in tmp_path.iterdir()] == ["thesis.txt"]
 
 
+@pytest.mark.slow
 def test_folder_with_only_a_stale_lock_is_accepted(tmp_path: Path) -> None:
     ownership.adopt(str(tmp_path))
     (tmp_path / LOCK).write_text("")
@@ -191,6 +202,7 @@ def test_a_damaged_marker_is_refused(tmp_path: Path, text: str) -> None:
     assert "is damaged" in open_error(tmp_path)
 
 
+@pytest.mark.slow
 def test_unstarted_services_have_no_recorded_members(tmp_path: Path) -> None:
     folder = opened(tmp_path)
     folder.choose_ports(1, None)
@@ -202,6 +214,7 @@ def test_unstarted_services_have_no_recorded_members(tmp_path: Path) -> None:
     assert written(tmp_path) == folder.ports, "torphan ports are kept"
 
 
+@pytest.mark.slow
 def test_kv_configuration_is_valid(tmp_path: Path) -> None:
     ports = written(tmp_path, 3)
     for number in (1, 2, 3):
@@ -294,6 +307,7 @@ def test_only_a_service_that_never_ran_can_change_its_size(tmp_path: Path) -> No
     assert len(set(all_of(folder.ports))) == len(all_of(folder.ports))
 
 
+@pytest.mark.slow
 def test_a_given_port_displaces_a_recorded_one(tmp_path: Path) -> None:
     base = free_row(PORTS_SPANNED)
     written(tmp_path, 3, base)

@@ -9,6 +9,8 @@ from quorate.cluster.data_dir import MARKER
 from quorate.ensembles.kept_options import FILE, KeptOptions
 from quorate.errors import UsageError
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def folder(tmp_path: Path) -> str:

@@ -11,6 +11,8 @@ from tests.support.limits import TIMEOUT_S
 
 import quorate
 
+pytestmark = pytest.mark.slow
+
 
 def run(*words: str) -> tuple[int, str, str]:
     done = subprocess.run(
@@ -33,7 +35,6 @@ def test_help_names_every_command() -> None:
     assert all(name in out for name in ("up", "zookeeper", "status"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "message"),
     [

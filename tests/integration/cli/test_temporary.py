@@ -10,6 +10,8 @@ from tests.support.limits import TIMEOUT_S
 
 from quorate.cluster.start import _temporary
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("name", ["mine", "mine/.", "new/../mine", "new/../mine/.", "new/../.", "link"])
 def test_an_existing_directory_is_refused_under_any_name(tmp_path: Path, name: str) -> None:
@@ -29,7 +31,6 @@ def test_a_directory_that_has_taken_its_place_is_kept(tmp_path: Path) -> None:
     assert path.exists()
 
 
-@pytest.mark.slow
 def test_down_returns_after_the_deletion(tmp_path: Path) -> None:
     path = tmp_path / "parent/data"
     quorate = Commands("--data-dir", str(path))

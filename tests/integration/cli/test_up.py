@@ -349,6 +349,7 @@ def test_sigkill_leaves_no_orphans_and_allows_restart(up: Callable[..., Up], tmp
     assert second.end()[0] == 0
 
 
+@pytest.mark.slow
 def test_second_up_on_same_folder_is_rejected(up: Callable[..., Up], tmp_path: Path) -> None:
     folder = str(tmp_path / "data")
     running = up("--data-dir", folder, "--nodes", "1")

@@ -12,6 +12,8 @@ from quorate.sentinel.config import directives, sentinel_directives
 from quorate.zookeeper.config import parser
 from quorate.zookeeper.config.unsupported_keys import UNSUPPORTED
 
+pytestmark = pytest.mark.slow
+
 SUSPECT = re.compile(r"(file|filename|dir|dirname|path|location|url|command|socket|provider)s?$|script|module", re.I)
 
 

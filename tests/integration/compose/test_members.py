@@ -56,6 +56,7 @@ def address(member: MemberSpec) -> str:
     return member.network.address
 
 
+@pytest.mark.slow
 def test_extends_include_a_second_file_profiles_and_replicas(load: Load) -> None:
     files = {
         ".env": "PARTITIONS=7\n",
@@ -80,6 +81,7 @@ def test_extends_include_a_second_file_profiles_and_replicas(load: Load) -> None
     assert {"num.partitions=7", "broker.rack=last"} <= lines(found["a"])
 
 
+@pytest.mark.slow
 def test_only_brokers_of_one_ensemble_and_chroot_are_translated_together(load: Load) -> None:
     found = load("""
         z1: {image: zookeeper, environment: {ZOO_SERVERS: &all 'server.1=z1:1:2;2181 server.2=z2:1:2;2181'}}
@@ -94,6 +96,7 @@ def test_only_brokers_of_one_ensemble_and_chroot_are_translated_together(load: L
     assert "zookeeper.connect=z1/other" in lines(found["c"])
 
 
+@pytest.mark.slow
 def test_redpanda(load: Load) -> None:
     found = load("""
         a:
@@ -108,6 +111,7 @@ def test_redpanda(load: Load) -> None:
     assert any("voters=0@" in line and ",4@" in line for line in lines(found["b"]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "script",
     [
@@ -144,6 +148,7 @@ def test_no_path_variable_or_switch_of_the_file_reaches_this_machine(load: Load,
         assert not re.search(f"{re.escape(str(tmp_path))}/X|enable.(module|script)", str([member, texts]))
 
 
+@pytest.mark.slow
 def test_consuls_sources_are_merged(load: Load) -> None:
     services = "a: {image: consul, command: agent -join b, volumes: ['./c:/consul/config']}\nb: {image: consul}"
     found = load(services, {"c/web.hcl": 'node_name = "one"\nservice { name = "web"\n tags = ["x"] }'})
@@ -183,6 +188,7 @@ def test_what_needs_a_permission(load: Load, services: str, content: str, place:
     assert "a" in load(services, {"f": content}, Permission(permission))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rest", "line", "message"),
     [
@@ -208,6 +214,7 @@ def test_a_refusal_has_the_line_and_a_way_out(load: Load, rest: str, line: int, 
         load(f"a:\n  {rest}")
 
 
+@pytest.mark.slow
 def test_zookeeper_takes_its_users_from_kafkas_login_module(load: Load) -> None:
     jaas = 'Server { org.apache.kafka.common.security.plain.PlainLoginModule required user_a="b"; };'
     option = "JVMFLAGS=-Djava.security.auth.login.config=/j"
@@ -215,11 +222,13 @@ def test_zookeeper_takes_its_users_from_kafkas_login_module(load: Load) -> None:
     assert f"java.security.auth.login.config={found.folder}/root/j" in lines(found, "zoo.cfg")
 
 
+@pytest.mark.slow
 def test_a_cycle_is_refused(load: Load) -> None:
     with pytest.raises(ConfigError, match=r"compose\.yml:2: .*cycle"):
         load("a: {extends: a}")
 
 
+@pytest.mark.slow
 def test_each_redis_of_one_container_is_a_member(load: Load) -> None:
     script = "redis-server --port 7001 & redis-server --port 7002 --replicaof 127.0.0.1 7001"
     found = load(f"a: {{image: redis, ports: ['8002:7002'], command: sh -c '{script}'}}")
@@ -227,6 +236,7 @@ def test_each_redis_of_one_container_is_a_member(load: Load) -> None:
     assert f"replicaof {address(found['a'])} 7001" in lines(found["a.2"], "redis.conf")
 
 
+@pytest.mark.slow
 def test_an_unknown_image_is_a_server_if_its_program_is_one(load: Load) -> None:
     services = """
         a: {build: ., command: agent -dev}
@@ -253,6 +263,7 @@ def test_alter_system_is_checked_like_any_other_setting(load: Load) -> None:
         load(services, {"f": "\nalter system set archive_command = 'true';"})
 
 
+@pytest.mark.slow
 def test_the_users_of_an_init_job_reach_all_controllers_of_one_cluster(load: Load) -> None:
     found = load("""
         a: &broker {image: confluentinc/cp-kafka, environment: {KAFKA_ZOOKEEPER_CONNECT: z}}
@@ -265,6 +276,7 @@ def test_the_users_of_an_init_job_reach_all_controllers_of_one_cluster(load: Loa
     assert [name for name in found if "alice" in str(lines(found[name], "first-start.json"))] == ["a", "b"]
 
 
+@pytest.mark.slow
 def test_redis_cli_is_refused_only_for_a_server_that_would_start(load: Load) -> None:
     services = MASTER + "a: {image: redis, command: sh -c 'redis-server --cluster-enabled %s & redis-cli set a b'}"
     assert load(services % "yes").keys() == {"master"}
@@ -272,6 +284,7 @@ def test_redis_cli_is_refused_only_for_a_server_that_would_start(load: Load) -> 
         load(services % "no")
 
 
+@pytest.mark.slow
 def test_a_sentinel_may_name_the_published_port_of_its_master(load: Load) -> None:
     services = """
         master: {image: redis, ports: ['7000:6379']}
@@ -281,6 +294,7 @@ def test_a_sentinel_may_name_the_published_port_of_its_master(load: Load) -> Non
     assert f"sentinel monitor m {address(found['master'])} 6379 1" in lines(found["a"], "sentinel.conf")
 
 
+@pytest.mark.slow
 def test_a_script_can_loop_over_the_files_that_it_finds(load: Load) -> None:
     script = "find /p -type f -name '*.part' | sort |\nwhile read -r f; do cat $f >> /c; done; redis-server /c"
     files = {"p/start": script, "p/z.part": "hz 12\n", "p/sub/a.part": "hz 11\n"}

@@ -23,6 +23,8 @@ from tests.support.processes import wait_until
 
 from quorate.testing import RegistryService
 
+pytestmark = pytest.mark.slow
+
 Consuls = list[consul.Consul]
 
 
@@ -107,7 +109,6 @@ def test_sessions_hold_locks(members: Consuls) -> None:
         one.session.renew(session)
 
 
-@pytest.mark.slow
 def test_lock_delay_applies_after_a_session_is_destroyed(members: Consuls) -> None:
     one, two, _ = members
     first, second = one.session.create(lock_delay=5), one.session.create(lock_delay=0)

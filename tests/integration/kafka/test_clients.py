@@ -63,6 +63,7 @@ def test_every_client_reads_what_every_client_wrote(
         assert sorted(found, key=repr) == sorted(written, key=repr), adapter.name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("adapter", [*ADAPTERS, pytest.param(KCAT, marks=NEEDS_KCAT)], ids=lambda adapter: adapter.name)
 def test_producing_auto_creates_the_topic(cluster: Cluster, adapter: ClientAdapter) -> None:
     topic = f"made-for-{adapter.name}"
@@ -143,6 +144,7 @@ def test_kafka_python_and_aiokafka_share_a_group(cluster: Cluster, admin: AdminC
     asyncio.run(both())
 
 
+@pytest.mark.slow
 def test_librdkafka_admin_client(cluster: Cluster, admin: AdminClient) -> None:
     topic = create_topic(cluster, admin, "run", 1, cleanup_policy="compact")
     resource = ConfigResource(ConfigResource.Type.TOPIC, topic)
@@ -153,6 +155,7 @@ def test_librdkafka_admin_client(cluster: Cluster, admin: AdminClient) -> None:
     wait_until(lambda: topic not in admin.list_topics(timeout=TIMEOUT_S).topics, TIMEOUT_S, "the topic is gone")
 
 
+@pytest.mark.slow
 def test_large_record_round_trips(cluster: Cluster, admin: AdminClient) -> None:
     topic = create_topic(cluster, admin, "large", 1, max_message_bytes=str(10 * MIB))
     settings = {"bootstrap.servers": cluster.bootstrap, "message.max.bytes": 9 * MIB}

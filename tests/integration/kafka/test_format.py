@@ -29,6 +29,8 @@ from quorate.node.kafka import directories
 from quorate.node.maintenance import rejoin
 from quorate.node.maintenance.format_kafka import format_kafka, load
 
+pytestmark = pytest.mark.slow
+
 DYNAMIC: dict[str, object] = {"controller.quorum.voters": None, "controller.quorum.bootstrap.servers": "a:1,b:1"}
 DIRECTORY = "abcdefghijklmnopqrstuw"
 
@@ -66,7 +68,6 @@ def keep_umask() -> Iterator[None]:
     os.umask(before)
 
 
-@pytest.mark.slow
 def test_node_refuses_unformatted_directories_and_its_commands_help(tmp_path: Path) -> None:
     cluster = Cluster(OURS, tmp_path)
     [node] = cluster.nodes

@@ -17,6 +17,8 @@ from tests.support.kafka import OURS, java, why_no_apache
 from tests.support.kafka_tokens import PACKAGE, TokenNode
 from tests.support.limits import TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TokenNode]:

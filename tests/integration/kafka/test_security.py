@@ -15,6 +15,8 @@ from tests.support.kafka import format_file
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
+pytestmark = pytest.mark.slow
+
 HOST = "127.0.0.1"
 PLAIN_MODULE = "org.apache.kafka.common.security.plain.PlainLoginModule"
 

@@ -10,6 +10,8 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.raw_batches import framed, record
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(("mode", "malformed"), [("records", (87,)), ("headers", ())])
 def test_timestamps_are_correct_in_both_modes(mode: str, malformed: tuple[int, ...], tmp_path: Path) -> None:

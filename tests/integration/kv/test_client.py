@@ -125,6 +125,7 @@ def test_reading_compacted_revision_raises(kv: Client) -> None:
         next(kv.watch(after=item.modified))
 
 
+@pytest.mark.slow
 def test_large_values_shorten_only_their_own_history(kv: Client) -> None:
     revision = kv.commit([], [put("k", b"1"), put("other", b"1")]).revision
     kv.put("k", b"2")
@@ -144,6 +145,7 @@ def test_large_values_shorten_only_their_own_history(kv: Client) -> None:
     assert [len(item.value) for item in kv.list("other", revision=raised.value.revision)] == [100_000]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reads_again", [True, False])
 @pytest.mark.parametrize(
     "rival", [put("other", b""), put("a", b""), put("absent", b""), put("d/0", b""), delete("d/1")]
@@ -168,6 +170,7 @@ def test_a_compaction_restarts_a_transaction_only_after_a_conflict(
     assert kv.metrics.attempts == (1 if rival.key == b"other" else 2)
 
 
+@pytest.mark.slow
 def test_a_list_starts_again_if_its_revision_is_compacted(
     cluster: KvService, kv: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -192,6 +195,7 @@ def test_a_list_starts_again_if_its_revision_is_compacted(
             kv.list(timeout=0.05)
 
 
+@pytest.mark.slow
 def test_a_new_watch_starts_later_if_its_revision_is_compacted(
     cluster: KvService, kv: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -208,6 +212,7 @@ def test_a_new_watch_starts_later_if_its_revision_is_compacted(
         assert next(kv.watch(key="watched")).key == "watched"
 
 
+@pytest.mark.slow
 def test_manual_compaction(cluster: KvService, kv: Client) -> None:
     kv.put("k", b"1")
     kv.put("k", b"2")
@@ -227,6 +232,7 @@ def test_manual_compaction(cluster: KvService, kv: Client) -> None:
     assert (status, err) == (1, "quorate: compact: the store has no such revision\n")
 
 
+@pytest.mark.slow
 def test_members_expose_prometheus_metrics(cluster: KvService, kv: Client) -> None:
     kv.put("k", b"1")
     leader = steady_leader(cluster)
@@ -256,6 +262,7 @@ def test_members_expose_prometheus_metrics(cluster: KvService, kv: Client) -> No
         assert found["process_resident_memory_bytes"].value > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("staleness", [0.0, 1.0, 1e9])
 def test_every_member_serves_reads(cluster: KvService, kv: Client, staleness: float) -> None:
     kv.put("k", b"v")
@@ -267,6 +274,7 @@ def test_every_member_serves_reads(cluster: KvService, kv: Client, staleness: fl
                 assert item.value == b"v"
 
 
+@pytest.mark.slow
 def test_closed_client_rejects_requests(cluster: KvService) -> None:
     client = Client(cluster.addresses)
     client.close()
@@ -328,6 +336,7 @@ def test_transaction_reads_a_snapshot_and_detects_phantoms(cluster: KvService, k
     assert len(attempts) == 2, "the first attempt must conflict with the concurrent commit"
 
 
+@pytest.mark.slow
 def test_always_conflicting_transaction_fails_at_deadline(cluster: KvService, kv: Client) -> None:
     kv.put("acc", b"0")
     with store_client(cluster) as other:
@@ -441,6 +450,7 @@ def test_lease_lives_as_long_as_its_client(cluster: KvService, kv: Client) -> No
         kv.put("mine", b"", lease=lease)
 
 
+@pytest.mark.slow
 def test_usage_errors_have_clear_messages(cluster: KvService, kv: Client) -> None:
     with pytest.raises(UsageError, match=r"^a key of 0 bytes, expected 1 to 4096$"):
         kv.get("")
@@ -682,6 +692,7 @@ def test_data_and_key_files_are_private_to_owner(tmp_path: Path) -> None:
 # ---- forked processes
 
 
+@pytest.mark.slow
 def test_forked_child_can_use_parent_client(kv: Client) -> None:
     kv.put("k", b"parent")
     item = kv.get("k")
@@ -714,6 +725,7 @@ def test_forked_child_can_use_parent_client(kv: Client) -> None:
     lease.revoke()
 
 
+@pytest.mark.slow
 def test_async_client_created_before_fork_works_in_both_processes(cluster: KvService) -> None:
     shared = AsyncClient(cluster.addresses)
 

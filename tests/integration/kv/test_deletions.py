@@ -5,6 +5,8 @@ from pathlib import Path
 import pytest
 from tests.support.kv_cluster import KvCluster
 
+pytestmark = pytest.mark.slow
+
 
 def test_unfinished_files_are_removed(tmp_path: Path) -> None:
     with KvCluster(tmp_path, 1) as cluster:
@@ -24,7 +26,6 @@ def test_unfinished_files_are_removed(tmp_path: Path) -> None:
         assert not empty_segment.exists() or empty_segment.stat().st_size, "the empty segment must be removed or reused"
 
 
-@pytest.mark.slow
 def test_torn_journal_tail_is_truncated(tmp_path: Path) -> None:
     with KvCluster(tmp_path, 1) as cluster:
         with cluster.client() as store:

@@ -14,6 +14,8 @@ from tests.support.processes import ROOT, free_ports
 
 from quorate.testing import Sentinel
 
+pytestmark = pytest.mark.slow
+
 RULES = ROOT / "deploy/prometheus"
 DASHBOARD = ROOT / "deploy/grafana/quorate.json"
 OF_PROMETHEUS = {"up"}
@@ -47,7 +49,6 @@ def shown() -> set[str]:
         return {name for port in ports for name in names_at(port)}
 
 
-@pytest.mark.slow
 def test_alerts_use_existing_metrics(shown: set[str]) -> None:
     rules = re.findall(r"- alert: (\w+)\n +expr: (.+)\n", (RULES / "alerts.yml").read_text())
     assert len(rules) > 10

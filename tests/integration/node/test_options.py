@@ -16,6 +16,8 @@ from quorate.kv.client.errors import KvError
 from quorate.kv.client.sync import Client
 from quorate.testing import Cluster, Kv, KvService, Registry
 
+pytestmark = pytest.mark.slow
+
 SETTINGS: dict[str, str | int] = {
     "heartbeat_ms": 20,
     "election_timeout_ms": 2000,
@@ -77,7 +79,6 @@ def test_leader_with_lease_reads_without_quorum(store: KvService) -> None:
     wait_until(reads_alone, TIMEOUT_S, "a read within the lease")
 
 
-@pytest.mark.slow
 def test_curator_path_and_spring_payload(cluster: Cluster) -> None:
     body = json.dumps({"Name": "web", "Port": 80, "Meta": {"zone": "a"}}).encode()
     assert status(cluster.registry.consul, "agent/service/register", body) == 200

@@ -14,6 +14,7 @@ from pathlib import Path
 from types import FunctionType, MethodType
 
 import dns.message
+import pytest
 from tests.support.consul_api import ConsulApi
 from tests.support.registry import Member, run_members
 from tests.support.virtual_consul import MEMBERS, VirtualConsul
@@ -25,6 +26,8 @@ from quorate.net.backlog import Backlog
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.persistence.store import StoreSettings
 from quorate.zookeeper.tree.data_tree import DataTree
+
+pytestmark = pytest.mark.slow
 
 
 @contextlib.contextmanager

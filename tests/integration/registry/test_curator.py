@@ -68,6 +68,7 @@ async def settle(client: Client, registry: Registry) -> None:
     await eventually(lambda: len(registry.catalog.instances(name)) == 2)
 
 
+@pytest.mark.slow
 def test_healthy_instances_are_exported(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
@@ -95,6 +96,7 @@ def test_healthy_instances_are_exported(ensemble: str) -> None:
     run(main, ensemble)
 
 
+@pytest.mark.slow
 def test_curator_instances_are_imported(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
@@ -124,6 +126,7 @@ def test_curator_instances_are_imported(ensemble: str) -> None:
     run(main, ensemble)
 
 
+@pytest.mark.slow
 def test_curator_instance_can_be_deregistered(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
@@ -156,6 +159,7 @@ def test_lagging_member_cannot_overwrite_a_curator_znode(ensemble: str) -> None:
     run(main, ensemble)
 
 
+@pytest.mark.slow
 def test_id_registered_by_both_is_one_instance(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
@@ -241,6 +245,7 @@ def test_subtrees_of_other_programs_are_left_alone(
         run(main, own)
 
 
+@pytest.mark.slow
 def test_instances_are_published_in_the_format_of_spring_clients(ensemble: str) -> None:
     spring = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance"
 
@@ -258,6 +263,7 @@ def test_instances_are_published_in_the_format_of_spring_clients(ensemble: str) 
     run(main, ensemble)
 
 
+@pytest.mark.slow
 def test_ssl_port_maps_to_a_secure_instance(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)

@@ -11,6 +11,8 @@ from tests.support.clusters import running_cluster
 from quorate.eureka.instance_info import DATA_CENTER_CLASS
 from quorate.testing import Registry
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[str]:

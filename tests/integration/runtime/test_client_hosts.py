@@ -14,6 +14,8 @@ from quorate.runtime.net.client_hosts import check_client_host
 from quorate.runtime.tls.context import PemSource, Tls, accepting, connecting
 from quorate.security.tls_settings import REQUIRED, PemFiles
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["harness"]
 
 PORT = Tls(PemSource(PemFiles("", "", "")))

@@ -13,6 +13,8 @@ from quorate.consul.config import sockaddr
 from quorate.runtime.net import container, resolver
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
+pytestmark = pytest.mark.slow
+
 
 class Recorder:
     """A handler that notes the addresses of its connections, and closes them."""

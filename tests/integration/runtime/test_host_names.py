@@ -9,6 +9,8 @@ import pytest
 
 from quorate.runtime.net import resolver
 
+pytestmark = pytest.mark.slow
+
 ADDRESSES = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
 
 

@@ -2,11 +2,14 @@
 
 import asyncio
 
+import pytest
 from tests.support.limits import TIMEOUT_S
 
 from quorate.net.http.message import Pending, Request
 from quorate.net.http.server import HttpServer
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+
+pytestmark = pytest.mark.slow
 
 
 def test_disconnect_cancels_pending_response_at_once() -> None:

@@ -30,6 +30,8 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.net.stream import WRITE_HIGH_WATER
 from quorate.runtime.process.scripts import Script
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["harness"]
 
 

@@ -11,6 +11,8 @@ import pytest
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, free_ports
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def manager(tmp_path: Path) -> Iterator[tuple[socket.socket, str]]:

@@ -19,6 +19,8 @@ from quorate.runtime.net import stream, tls_stream
 from quorate.runtime.tls import context
 from quorate.security.tls_settings import REQUIRED, PemFiles
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["harness"]
 
 ACCEPTING, CONNECTING = contexts()

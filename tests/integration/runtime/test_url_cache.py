@@ -14,6 +14,8 @@ from quorate.runtime.net import url_cache
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.net.url_cache import UrlCache
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def env() -> Iterator[AsyncioEnvironment]:

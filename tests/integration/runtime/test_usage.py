@@ -7,8 +7,12 @@ import sys
 import time
 from ast import literal_eval
 
+import pytest
+
 from quorate.common.process_usage import ProcessUsage
 from quorate.runtime.process.usage import host_environment
+
+pytestmark = pytest.mark.slow
 
 GROWING = """
 from quorate.runtime.process.usage import usage

@@ -15,6 +15,8 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 from tests.support.redis import MASTER_NAME, OURS, REDIS, STRICT, VALKEY, DataServer, Fleet, SentinelNode
 
+pytestmark = pytest.mark.slow
+
 
 def status(sentinel: SentinelNode, *options: str) -> subprocess.CompletedProcess[str]:
     words = [sys.executable, "-m", "quorate", "status", "--timeout", "60", *options, f"127.0.0.1:{sentinel.port}"]
@@ -36,7 +38,6 @@ def check_quorum(sentinel: SentinelNode) -> str:
         return str(error)
 
 
-@pytest.mark.slow
 def test_strict_sentinel_that_has_lost_its_state_fails_every_check(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     fleet = Fleet(tmp_path, [STRICT], 1, VALKEY, 1, 60_000, lines=lambda _: [f"sentinel metrics-port {port}"])
@@ -109,7 +110,6 @@ def test_dead_replicas_are_not_healthy(kind: str, tmp_path: Path) -> None:
         until_shown(lambda: get(ui.url + PAGES["masters"]).text, ">replica down<", ">impossible<")
 
 
-@pytest.mark.slow
 def test_master_that_refuses_writes_is_not_healthy(tmp_path: Path) -> None:
     with Fleet(tmp_path, [OURS], 1, VALKEY, 1, 60_000) as fleet:
         (sentinel,), (master, _) = fleet.sentinels, fleet.servers
@@ -120,7 +120,6 @@ def test_master_that_refuses_writes_is_not_healthy(tmp_path: Path) -> None:
         assert [status(sentinel, *options).returncode for options in ([], ["--members-only"])] == [1, 0]
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")
 def test_full_disk_is_reported_without_a_failover_and_clears_by_itself(tmp_path: Path) -> None:
     with Fleet(tmp_path, [OURS], 1, VALKEY, 1, 60_000) as fleet:

@@ -17,6 +17,8 @@ from tests.support.processes import free_ports, wait_until, why_no_namespaces
 from tests.support.redis import MASTER_NAME, OURS, VALKEY, Fleet, SentinelNode
 from tests.support.sockets import is_closed_by_peer, listeners, negotiated, tls_client
 
+pytestmark = pytest.mark.slow
+
 LOCAL3_WARNING = b"<156>"
 """The syslog priority: facility 19, severity 4."""
 

@@ -50,6 +50,7 @@ def test_scripts_are_notified_of_a_failover(tmp_path: Path) -> None:
         )
 
 
+@pytest.mark.slow
 def test_documented_example_runs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     text = snippet("reference/sentinel.md", "from redis.sentinel")
     with Fleet(tmp_path, [OURS] * 3, replicas=1, servers=VALKEY) as fleet:
@@ -173,6 +174,7 @@ def test_tls_for_clients_other_sentinels_and_redis(tmp_path: Path, certificates:
             one.kill()
 
 
+@pytest.mark.slow
 def test_metrics_report_the_masters(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     with Fleet(
@@ -188,6 +190,7 @@ def test_metrics_report_the_masters(tmp_path: Path) -> None:
         assert any(line.startswith("quorate_sentinel_master_address") and f":{master.port}" in line for line in lines)
 
 
+@pytest.mark.slow
 def test_http_parser_is_imported_before_the_first_scrape(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The import would block the event loop, which causes TILT mode on a loaded machine."""
     monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
@@ -199,6 +202,7 @@ def test_http_parser_is_imported_before_the_first_scrape(tmp_path: Path, monkeyp
         node.kill()
 
 
+@pytest.mark.slow
 def test_daemonize_log_rotation_and_shutdown(tmp_path: Path) -> None:
     node = sentinel(tmp_path / "sentinel", "daemonize yes", "pidfile the.pid", "logfile log.txt", "loglevel notice")
     (other,) = free_ports(1)
@@ -220,6 +224,7 @@ def test_daemonize_log_rotation_and_shutdown(tmp_path: Path) -> None:
     wait_until(lambda: not pid.exists(), TIMEOUT_S, "the sentinel has exited")
 
 
+@pytest.mark.slow
 def test_failed_save_is_reported(tmp_path: Path) -> None:
     node = sentinel(tmp_path / "sentinel")
     node.start()

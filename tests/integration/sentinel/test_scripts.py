@@ -14,6 +14,8 @@ from quorate.runtime.process.programs import Programs
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.server.scripts import QUEUED_MAX, RUNNING_MAX, ScriptQueue
 
+pytestmark = pytest.mark.slow
+
 
 class Bench:
     def __init__(self, folder: Path) -> None:
@@ -86,7 +88,6 @@ def test_hanging_script_is_killed_and_dropped_after_ten_attempts(bench: Bench) -
     assert bench.events[-1] == f"-script-error {path} 9 0"
 
 
-@pytest.mark.slow
 def test_concurrency_is_limited_and_a_full_queue_drops_the_oldest(bench: Bench) -> None:
     path = bench.script('while ! [ -e go ]; do sleep 0.01; done; echo "$1" >> said')
     for number in range(QUEUED_MAX + 1):

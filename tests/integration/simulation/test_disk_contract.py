@@ -33,6 +33,8 @@ from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
 from quorate.runtime.disk.file_disk import FileDisk
 
+pytestmark = pytest.mark.slow
+
 MODES: dict[str, dict[str, Any]] = {"kernel": {}, "thread": {"asynchronous": False}, "unsynced": {"sync": False}}
 """The ways in which ``FileDisk`` carries out a batch."""
 
@@ -269,7 +271,6 @@ def populated(mode: str) -> Iterator[Disks]:
         disks.teardown()
 
 
-@pytest.mark.slow
 @pytest.mark.chaos
 @pytest.mark.parametrize(
     "mode", [pytest.param(mode, marks=() if mode == "kernel" else pytest.mark.soak) for mode in MODES]
@@ -286,7 +287,6 @@ def single_operations() -> Iterator[Operation]:
         yield from (Rename(path, target) for target in PATHS)
 
 
-@pytest.mark.slow
 def test_every_single_operation_on_every_kind_of_path() -> None:
     for operation in single_operations():
         with populated("thread") as disks:

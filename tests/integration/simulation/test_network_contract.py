@@ -25,6 +25,8 @@ from quorate.common.time_units import MILLISECOND
 from quorate.errors import UsageError
 from quorate.runtime.net import stream
 
+pytestmark = pytest.mark.slow
+
 Action = tuple[Any, ...]
 """The name of a method of ``Connection`` or of a special case in ``Networks.act``, and its arguments."""
 
@@ -278,7 +280,6 @@ plain_and_tls = pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls
 CLIENT, SERVER = 0, 1
 
 
-@pytest.mark.slow
 @pytest.mark.chaos
 @pytest.mark.parametrize("tls", [False, pytest.param(True, marks=pytest.mark.soak)], ids=["plain", "tls"])
 def test_generated_sequences(folder: Path, tls: bool) -> None:

@@ -18,6 +18,8 @@ from lab.simulation.engine.trace import Event
 from lab.simulation.engine.trace_file import lines
 from lab.simulation.engine.trace_html import fault_events, page
 
+pytestmark = pytest.mark.slow
+
 NODE = shutil.which("node")
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 

@@ -32,6 +32,8 @@ from quorate.testing import Cluster, ClusterError, Kafka, Registry, ZooKeeper
 from quorate.testing.parts import SERVICE_TYPES
 from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Code, Op
 
+pytestmark = pytest.mark.slow
+
 WITH_QUORUM = ("kv", "registry", "zookeeper")
 
 
@@ -63,7 +65,6 @@ def written(client: KazooClient, path: str) -> None:
     client.retry(client.ensure_path, path)
 
 
-@pytest.mark.slow
 def test_a_killed_leader_stays_dead_until_it_is_started(cluster: Cluster, client: KazooClient) -> None:
     zookeeper = cluster.zookeeper
     leader = zookeeper.leader
@@ -77,7 +78,6 @@ def test_a_killed_leader_stays_dead_until_it_is_started(cluster: Cluster, client
     assert leader in zookeeper.followers
 
 
-@pytest.mark.slow
 def test_partitioned_leader_is_replaced(cluster: Cluster, client: KazooClient) -> None:
     zookeeper = cluster.zookeeper
     leader = zookeeper.leader
@@ -95,7 +95,6 @@ def test_partitioned_leader_is_replaced(cluster: Cluster, client: KazooClient) -
     alone.close()
 
 
-@pytest.mark.slow
 def test_delay_applies_until_healed(cluster: Cluster, client: KazooClient) -> None:
     cluster.zookeeper.delay(200)
     began = time.monotonic()
@@ -123,7 +122,6 @@ def test_paused_member_resumes(cluster: Cluster) -> None:
     wait_until(lambda: member.role == "follower", TIMEOUT_S, "the member follows")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["kafka", *[pytest.param(name, marks=pytest.mark.soak) for name in WITH_QUORUM]])
 def test_no_call_waits_for_a_quorum_that_the_test_has_taken_away(cluster: Cluster, name: str) -> None:
     service = getattr(cluster, name)
@@ -152,7 +150,6 @@ def test_a_session_expires(cluster: Cluster, client: KazooClient) -> None:
         cluster.zookeeper.expire((0, b""))
 
 
-@pytest.mark.slow
 def test_advance_expires_znodes_and_sessions(cluster: Cluster, client: KazooClient) -> None:
     zookeeper = cluster.zookeeper
     leader = zookeeper.leader
@@ -177,7 +174,6 @@ def test_advance_expires_znodes_and_sessions(cluster: Cluster, client: KazooClie
     assert zookeeper.leader == leader, "advancing time must not cause an election"
 
 
-@pytest.mark.slow
 def test_advance_expires_leases_and_checks(cluster: Cluster) -> None:
     from quorate.kv.client.sync import Client as Store
     from quorate.registry.client.sync import Client as Services
@@ -200,7 +196,6 @@ def test_advance_expires_leases_and_checks(cluster: Cluster) -> None:
         assert cluster.kv.leader == leader
 
 
-@pytest.mark.slow
 def test_eureka_lease_lasts_twice_and_no_cached_list_survives_an_advance_or_a_reset(cluster: Cluster) -> None:
     registry = cluster.registry
     center = {"@class": DATA_CENTER_CLASS, "name": "MyOwn"}
@@ -215,7 +210,6 @@ def test_eureka_lease_lasts_twice_and_no_cached_list_survives_an_advance_or_a_re
             assert eureka.get("SHOP").status_code == 404
 
 
-@pytest.mark.slow
 def test_an_agents_cache_follows_the_clock_and_a_reset_empties_it(cluster: Cluster) -> None:
     registry = cluster.registry
     get = partial(httpx.get, f"http://{registry.leader.address}/v1/catalog/datacenters?cached", timeout=TIMEOUT_S)
@@ -226,7 +220,6 @@ def test_an_agents_cache_follows_the_clock_and_a_reset_empties_it(cluster: Clust
     assert get().headers["X-Cache"] == "MISS"
 
 
-@pytest.mark.slow
 def test_advance_applies_kafka_retention(cluster: Cluster) -> None:
     from confluent_kafka import Consumer, Producer, TopicPartition
     from confluent_kafka.admin import AdminClient, NewTopic
@@ -263,7 +256,6 @@ def test_reset_empties_every_service(cluster: Cluster, client: KazooClient) -> N
         client.get_children("/some")
 
 
-@pytest.mark.slow
 def test_reset_deletes_a_topic_whose_creation_has_only_begun() -> None:
     with Cluster(kafka=1) as cluster, Wire(*split_host_port(cluster.kafka.hosts)) as wire:
         wire.request("Metadata", 9, topics=[{"name": "automatic"}])
@@ -272,7 +264,6 @@ def test_reset_deletes_a_topic_whose_creation_has_only_begun() -> None:
         assert [topic["name"] for topic in wire.request("Metadata", 9, topics=None)["topics"]] == ["later"]
 
 
-@pytest.mark.slow
 def test_default_limits_are_those_of_the_originals() -> None:
     with Cluster(registry=1) as cluster, contextlib.ExitStack() as opened:
         where, admin = split_host_port(cluster.zookeeper.hosts), cluster.zookeeper[1].ports["admin"]
@@ -297,7 +288,6 @@ def test_default_limits_are_those_of_the_originals() -> None:
         assert 190 <= next(count for count in range(210) if refused()) <= 200
 
 
-@pytest.mark.slow
 def test_reset_distinguishes_instances_from_registry_members() -> None:
     with (
         Cluster(registry=1) as cluster,
@@ -314,7 +304,6 @@ def test_reset_distinguishes_instances_from_registry_members() -> None:
         assert http.get("/service/consul?consistent").json()[0]["Node"] == "node-1"
 
 
-@pytest.mark.slow
 def test_kafka_leader_failover(cluster: Cluster) -> None:
     from confluent_kafka import Producer
     from confluent_kafka.admin import AdminClient, NewTopic
@@ -351,7 +340,6 @@ def fault_at(cluster: Cluster, *words: str) -> str:
     return done.stdout
 
 
-@pytest.mark.slow
 def test_reset_and_expire_from_the_command_line() -> None:
     from quorate.kv.client.sync import Client as Store
 
@@ -390,7 +378,6 @@ def test_every_service_has_a_testing_class() -> None:
     assert all(hasattr(Cluster, name) for name in SERVICE_TYPES if name != "http")  # That one is always upstream.
 
 
-@pytest.mark.slow
 def test_faults_from_the_command_line(cluster: Cluster) -> None:
     fault = partial(fault_at, cluster)
     leader = cluster.zookeeper.leader
@@ -402,7 +389,6 @@ def test_faults_from_the_command_line(cluster: Cluster) -> None:
         fault("pause", "zookeeper/9")
 
 
-@pytest.mark.slow
 def test_client_that_does_not_read_blocks_no_other(cluster: Cluster) -> None:
     with socket.socket(socket.AF_UNIX) as silent:
         silent.connect(Path(cluster.data_dir, ".quorate.control").read_text())
@@ -415,7 +401,6 @@ def test_client_that_does_not_read_blocks_no_other(cluster: Cluster) -> None:
         member.start()
 
 
-@pytest.mark.slow
 def test_the_documented_example_without_pytest() -> None:
     example = snippet("testing/python.md", "with Cluster(zookeeper=3)")
     done = subprocess.run([sys.executable, "-c", example], capture_output=True, text=True, timeout=TIMEOUT_S)
@@ -423,7 +408,6 @@ def test_the_documented_example_without_pytest() -> None:
     assert done.stdout == "True\n"
 
 
-@pytest.mark.slow
 def test_advance_is_unsupported_for_redis_and_sentinel() -> None:
     with Cluster(sentinel=1) as cluster:
         with pytest.raises(
@@ -436,7 +420,6 @@ def test_advance_is_unsupported_for_redis_and_sentinel() -> None:
             cluster.sentinel.advance(1)
 
 
-@pytest.mark.slow
 def test_a_single_member_is_the_leader() -> None:
     with Cluster(zookeeper=1, kafka=1) as cluster:
         for service in (cluster.zookeeper, cluster.kafka):
@@ -454,7 +437,6 @@ def test_only_a_temporary_cluster_omits_fsync(tmp_path: Path, kept: bool, fsync:
         assert "written" in cluster.zookeeper._run(lambda client: client.children("/"))
 
 
-@pytest.mark.slow
 def test_internal_topics_are_small_unless_they_are_configured() -> None:
     with Cluster(kafka=Kafka(config={"transaction.state.log.num.partitions": 2})) as cluster:
         cluster.kafka.coordinator_of("shop")
@@ -466,7 +448,6 @@ def test_internal_topics_are_small_unless_they_are_configured() -> None:
     }
 
 
-@pytest.mark.slow
 def test_asyncio() -> None:
     async def work() -> str:
         async with Cluster(kv=1) as cluster:
@@ -489,7 +470,6 @@ def test_invalid_usage() -> None:
         Cluster(zookeeper=3).zookeeper  # noqa: B018
 
 
-@pytest.mark.slow
 def test_the_fixtures_empty_the_cluster_and_report_its_faults(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\nquorate_nodes = 3\n")
     # The documented pytest example, and a test that fails.
@@ -515,7 +495,6 @@ def test_the_fixtures_empty_the_cluster_and_report_its_faults(tmp_path: Path) ->
     assert "log of zookeeper/1" in done.stdout
 
 
-@pytest.mark.slow
 def test_debug_logs_have_the_protocol_messages_without_their_data() -> None:
     with Cluster(registry=3, log_level="debug") as cluster:
         url = f"http://{cluster.registry.consul.split(',')[0]}/v1"

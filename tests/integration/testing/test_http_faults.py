@@ -14,6 +14,8 @@ from quorate.common.address import split_host_port
 from quorate.faults.protocols.consul import ConsulAdapter
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
@@ -21,7 +23,6 @@ def cluster() -> Iterator[Cluster]:
         yield cluster
 
 
-@pytest.mark.slow
 def test_one_connection_gets_errors_between_other_responses(cluster: Cluster) -> None:
     faults = cluster.registry.faults
     with closing(HTTPConnection(cluster.registry.consul, timeout=TIMEOUT_S)) as http:
@@ -45,7 +46,6 @@ def test_one_connection_gets_errors_between_other_responses(cluster: Cluster) ->
     assert "consul GET path=/v1/kv/b key=b query=token client=shop -> 404" in lines
 
 
-@pytest.mark.slow
 def test_a_client_that_waits_before_it_sends_the_body(cluster: Cluster) -> None:
     address = split_host_port(cluster.registry.consul)
     with (

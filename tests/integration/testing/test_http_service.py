@@ -9,8 +9,9 @@ from quorate.faults.http_recorder import HttpCall, HttpRecorder, HttpResponse
 from quorate.testing import RecordedHttpService
 from quorate.testing.http import serving
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 def test_only_the_executed_calls_are_recorded(http_service: RecordedHttpService) -> None:
     http_service.respond("POST", "/charges", {"id": 7}, status=201)
     with httpx.Client(base_url=http_service.url, timeout=TIMEOUT_S) as client:

@@ -13,8 +13,9 @@ from tests.support.processes import free_ports
 from quorate.errors import ConfigError, UsageError
 from quorate.testing import KafkaContainer
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 def test_life_cycle_with_settings_and_a_fixed_port() -> None:
     (port,) = free_ports(1)
     unused = {
@@ -100,7 +101,6 @@ def test_env_file(tmp_path: Path) -> None:
             KafkaContainer().with_env_file(path)
 
 
-@pytest.mark.slow
 def test_a_rule_that_never_fired_fails_the_block() -> None:
     container = KafkaContainer().start(TIMEOUT_S)
     with pytest.raises(AssertionError, match="never fired"), ExitStack() as block:  # noqa: PT012

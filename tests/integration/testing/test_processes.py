@@ -14,7 +14,7 @@ from quorate.errors import UsageError
 from quorate.faults import processes
 from quorate.runtime.process import syscalls
 
-pytestmark = pytest.mark.skipif("/proc" in syscalls.missing(), reason="needs Linux")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif("/proc" in syscalls.missing(), reason="needs Linux")]
 
 CLIENT = "import socket, sys; held = socket.create_connection(('127.0.0.1', int(sys.argv[1]))); sys.stdin.read()"
 Address = tuple[str, int]

@@ -15,6 +15,8 @@ from quorate.errors import UsageError
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.sync import Coordinator
 
+pytestmark = pytest.mark.slow
+
 PG_OUT = "update accounts set balance = balance - 7 where id = 1"
 MY_IN = "update accounts set balance = balance + 7 where id = 1"
 

@@ -3,6 +3,7 @@
 import asyncio
 from pathlib import Path
 
+import pytest
 from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
@@ -11,6 +12,8 @@ from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.sync import Coordinator
+
+pytestmark = pytest.mark.slow
 
 
 def test_notify_after_commit(bank: Bank, decisions: Path) -> None:

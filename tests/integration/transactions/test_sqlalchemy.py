@@ -38,6 +38,8 @@ from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.sync import Coordinator, Transaction
 
+pytestmark = pytest.mark.slow
+
 BLOCKING = ["pymysql", *(["mysqldb"] if importlib.util.find_spec("MySQLdb") else [])]
 ASYNCHRONOUS = [("psycopg_async", "aiomysql"), ("asyncpg", "asyncmy")]
 OUT = "update accounts set balance = balance - 7 where id = 1"
@@ -189,7 +191,6 @@ def test_exception_rolls_back(shop: Shop) -> None:
     shop.bank.check(moved=0)
 
 
-@pytest.mark.slow
 def test_failed_flush_at_commit_aborts(shop: Shop) -> None:
     with shop.session() as session:
 
@@ -205,7 +206,6 @@ def test_failed_flush_at_commit_aborts(shop: Shop) -> None:
     shop.bank.check(moved=0)
 
 
-@pytest.mark.slow
 def test_engines_connections_and_sessionmakers_are_enlisted(shop: Shop) -> None:
     maker = sessionmaker(binds={In: shop.stock})
     with shop.orders.connect() as connection:
@@ -225,7 +225,6 @@ def test_engines_connections_and_sessionmakers_are_enlisted(shop: Shop) -> None:
     shop.bank.check(moved=14)
 
 
-@pytest.mark.slow
 def test_all_sessions_flush_before_any_prepare(shop: Shop) -> None:
     """One of two sessions writes only in its ``before_commit`` hook. The other rolls back a savepoint."""
     seen: list[str] = []
@@ -275,7 +274,6 @@ def test_direct_commit_is_rejected(shop: Shop) -> None:
     shop.bank.check(moved=0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("misuse", [Session.rollback, Session.close])
 def test_direct_rollback_aborts_the_transaction(shop: Shop, misuse: Callable[[Session], None]) -> None:
     with shop.session() as session:
@@ -291,7 +289,6 @@ def test_direct_rollback_aborts_the_transaction(shop: Shop, misuse: Callable[[Se
     shop.bank.check(moved=0)
 
 
-@pytest.mark.slow
 def test_usage_errors_are_raised_immediately(shop: Shop, bank: Bank, decisions: Path) -> None:
     coordinator = shop.coordinator
     with shop.session() as session, coordinator.transaction() as tx:
@@ -345,7 +342,6 @@ def test_usage_errors_are_raised_immediately(shop: Shop, bank: Bank, decisions: 
     shop.assert_clean()
 
 
-@pytest.mark.slow
 def test_two_connections_of_one_participant_are_rejected(shop: Shop) -> None:
     second = sqlalchemy.create_engine(shop.bank.postgres.url)
     shop.bind()
@@ -360,7 +356,6 @@ def test_two_connections_of_one_participant_are_rejected(shop: Shop) -> None:
     shop.assert_clean()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("then", ["another statement", "the commit"])
 def test_killed_connection_aborts(shop: Shop, then: str) -> None:
     """Both SQLAlchemy and the coordinator notice, and no pool keeps the connection."""
@@ -387,7 +382,6 @@ def test_killed_connection_aborts(shop: Shop, then: str) -> None:
     shop.bank.check(moved=0)
 
 
-@pytest.mark.slow
 @sliced(name=["orders", "stock"], twophase=[False, True])
 def test_server_crash_after_the_decision(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, name: str, twophase: bool
@@ -433,7 +427,6 @@ def test_server_crash_after_the_decision(
     shop.bank.check(moved=7)
 
 
-@pytest.mark.slow
 def test_isolation_levels_are_kept(shop: Shop) -> None:
     serializable = shop.orders.execution_options(isolation_level="SERIALIZABLE")
     with shop.coordinator.transaction() as tx:
@@ -443,7 +436,6 @@ def test_isolation_levels_are_kept(shop: Shop) -> None:
 # ---- SQLAlchemy's two-phase transactions
 
 
-@pytest.mark.slow
 def test_plain_sqlalchemy_loses_atomicity_on_a_lost_response(shop: Shop) -> None:
     """The pitfall: the first branch commits, its response is lost, and the second branch is rolled back."""
     lost: list[str] = []
@@ -465,11 +457,10 @@ def test_plain_sqlalchemy_loses_atomicity_on_a_lost_response(shop: Shop) -> None
     assert sum(shop.bank.sums()) in (2 * 64 * START - 7, 2 * 64 * START + 7)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "lost", ["orders: commit prepared", "stock: xa commit", "orders: prepare transaction", "stock: prepare"]
 )
-@pytest.mark.parametrize("when", [pytest.param("before", marks=pytest.mark.slow), "after"])
+@pytest.mark.parametrize("when", ["before", "after"])
 def test_bound_engines_keep_atomicity_on_a_lost_response(shop: Shop, lost: str, when: str) -> None:
     """The connection breaks just before the server receives the statement, or just after it executes it."""
     broken: list[str] = []
@@ -501,7 +492,6 @@ def test_bound_engines_keep_atomicity_on_a_lost_response(shop: Shop, lost: str, 
     shop.bank.check(moved=7 if "commit" in lost else 0)
 
 
-@pytest.mark.slow
 def test_one_decision_covers_all_connections_of_a_session(shop: Shop) -> None:
     shop.bind()
     with shop.session(twophase=True) as session:
@@ -522,7 +512,6 @@ def test_one_decision_covers_all_connections_of_a_session(shop: Shop) -> None:
     shop.bank.check(moved=14)
 
 
-@pytest.mark.slow
 def test_single_or_read_only_connection_needs_no_decision(shop: Shop) -> None:
     """A single connection commits in one phase, and a read-only connection is not prepared."""
     shop.bind()
@@ -546,7 +535,6 @@ def test_single_or_read_only_connection_needs_no_decision(shop: Shop) -> None:
     shop.bank.check(moved=7)
 
 
-@pytest.mark.slow
 @sliced(end=["commit", "rollback"], alone=[True, False])
 def test_explicit_session_prepare_prepares_the_branches(shop: Shop, end: str, alone: bool) -> None:
     shop.bind()
@@ -599,7 +587,6 @@ def test_fenced_branch_cannot_be_prepared(shop: Shop) -> None:
     shop.bank.check(moved=0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["orders", "stock"])
 def test_core_connections(shop: Shop, name: str) -> None:
     shop.bind()
@@ -629,7 +616,6 @@ def test_core_connections(shop: Shop, name: str) -> None:
     shop.assert_clean()
 
 
-@pytest.mark.slow
 def test_user_supplied_xid_is_left_alone(shop: Shop) -> None:
     shop.bind()
     with shop.orders.connect() as connection:
@@ -643,7 +629,6 @@ def test_user_supplied_xid_is_left_alone(shop: Shop) -> None:
     shop.assert_clean()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["orders", "stock"])
 def test_driver_cursor_used_before_the_branch_begins_is_rejected(shop: Shop, name: str) -> None:
     """The cursor's work would not be part of the branch."""
@@ -660,7 +645,6 @@ def test_driver_cursor_used_before_the_branch_begins_is_rejected(shop: Shop, nam
     shop.bank.check(moved=0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("decision", ["commit", "rollback"])
 def test_manual_decision_applies_to_all_branches(shop: Shop, decision: str) -> None:
     """The session that prepared is gone. A manual decision for one branch applies to all, and is final."""
@@ -693,7 +677,6 @@ def test_manual_decision_applies_to_all_branches(shop: Shop, decision: str) -> N
     shop.bank.check(moved=7 if decision == "commit" else 0)
 
 
-@pytest.mark.slow
 def test_heuristic_outcome_during_manual_commit_is_recorded(shop: Shop) -> None:
     shop.bind()
     session = shop.session(twophase=True)
@@ -720,7 +703,6 @@ def test_heuristic_outcome_during_manual_commit_is_recorded(shop: Shop) -> None:
     shop.bank.check(moved=7)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("prepared", [False, True])
 @pytest.mark.parametrize("name", ["orders", "stock"])
 def test_garbage_collected_connection(shop: Shop, name: str, prepared: bool) -> None:
@@ -744,7 +726,6 @@ def test_garbage_collected_connection(shop: Shop, name: str, prepared: bool) -> 
     shop.bank.check(moved=0)
 
 
-@pytest.mark.slow
 def test_concurrent_sessions(shop: Shop) -> None:
     """Each thread has its own session. Half of them enlist it, and half use ``twophase``. No connection leaks."""
     shop.bind()
@@ -786,7 +767,6 @@ def test_concurrent_sessions(shop: Shop) -> None:
 # ---- Conflicts
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", ["enlisted", "two-phase"])
 def test_conflict_is_retried(shop: Shop, way: str) -> None:
     """Each of two transactions reads what the other writes, and PostgreSQL fails one of them at the prepare."""
@@ -876,7 +856,6 @@ def drivers(request: pytest.FixtureRequest) -> tuple[str, str]:
     return found
 
 
-@pytest.mark.slow
 def test_async_sessions(bank: Bank, decisions: Path, drivers: tuple[str, str]) -> None:
     async def main() -> None:
         shop = AsyncShop(bank, decisions, drivers)
@@ -924,7 +903,6 @@ def test_async_sessions(bank: Bank, decisions: Path, drivers: tuple[str, str]) -
     bank.check(moved=14)
 
 
-@pytest.mark.slow
 def test_async_two_phase(bank: Bank, decisions: Path, drivers: tuple[str, str]) -> None:
     async def main() -> None:
         shop = AsyncShop(bank, decisions, drivers)
@@ -952,7 +930,6 @@ def test_async_two_phase(bank: Bank, decisions: Path, drivers: tuple[str, str]) 
     bank.check(moved=7)
 
 
-@pytest.mark.slow
 @sliced(twophase=[False, True], point=["orders: prepare transaction", "log: decide", "stock: xa commit"])
 def test_cancelled_commit_stays_atomic(
     bank: Bank, decisions: Path, drivers: tuple[str, str], twophase: bool, point: str

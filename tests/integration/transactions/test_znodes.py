@@ -264,6 +264,7 @@ def test_acl_denial_is_reported(client: KazooClient, root: str, coordinator: Coo
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["", "/", "app", "/app/", "//app", "/app/../x", "/a\0b", "/\ud800", b"/app", None])
 def test_invalid_path_is_rejected(coordinator: Coordinator, path: Any) -> None:
     tx = coordinator.transaction()
@@ -278,6 +279,7 @@ def test_invalid_path_is_rejected(coordinator: Coordinator, path: Any) -> None:
             use(path)
 
 
+@pytest.mark.slow
 def test_invalid_operations_are_rejected(root: str, coordinator: Coordinator) -> None:
     tx = coordinator.transaction()
     with pytest.raises(UsageError, match="a znode's value is bytes, not str"):

@@ -37,6 +37,8 @@ from quorate.transactions.protocol.records import Decision, DecisionRecord, Reso
 from quorate.transactions.sync import Coordinator as BlockingCoordinator
 from quorate.zookeeper.protocol.constants import Op
 
+pytestmark = pytest.mark.slow
+
 BEGAN = 1_800_000_000.0
 _spaces = count()
 _random = count(1)

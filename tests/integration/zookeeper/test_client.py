@@ -15,6 +15,8 @@ from quorate.zookeeper.client.aio import AsyncClient, AuthFailedError, NoServerE
 from quorate.zookeeper.protocol.acl import AclEntry
 from quorate.zookeeper.protocol.constants import ALL, Code, Event, KeeperState
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
 def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:

@@ -20,6 +20,8 @@ from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.zookeeper.protocol.constants import EPHEMERAL, Op
 
+pytestmark = pytest.mark.slow
+
 WORKERS = 4
 
 
@@ -343,7 +345,6 @@ def test_a_session_and_its_watches_survive_a_lost_connection(clients: list[Kazoo
     assert clients[0].exists(f"{path}/mine") is not None
 
 
-@pytest.mark.slow
 def test_ephemerals_are_deleted_when_session_expires(
     hosts: str, connect: Callable[..., KazooClient], path: str
 ) -> None:

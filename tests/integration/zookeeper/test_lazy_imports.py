@@ -3,6 +3,10 @@
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.slow
+
 
 def test_the_client_library_is_not_loaded_before_the_first_scrape() -> None:
     code = (

@@ -13,6 +13,8 @@ from tests.support.clusters import running_cluster, zookeeper_spec
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.limits import TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 ROUNDS = 150
 
 

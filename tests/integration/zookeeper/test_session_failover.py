@@ -44,6 +44,7 @@ def wait_readable(client: KazooClient, path: str) -> None:
     wait_until(poll, TIMEOUT_S, f"{path} is read")
 
 
+@pytest.mark.slow
 def test_a_session_outlives_its_member(ensemble: Ensemble, connect: Connect) -> None:
     """The session moves with its ephemeral node and its watch. kazoo reports a lost connection, not a lost session."""
     client, other = connect(), connect()
@@ -101,6 +102,7 @@ def test_sessions_and_data_survive_full_restart(ensemble: Ensemble, connect: Con
     assert {name: client.get(f"/{name}") for name in client.get_children("/") if name != "zookeeper"} == before
 
 
+@pytest.mark.slow
 def test_client_is_notified_when_its_session_is_closed(ensemble: Ensemble, connect: Connect) -> None:
     """Another client closes the session at another member. kazoo is rejected, reports LOST and gets a new session."""
     client = connect()

@@ -15,8 +15,9 @@ from quorate.cli.main import main
 from quorate.common.address import split_host_port
 from quorate.zookeeper.protocol.constants import CONTAINER, PERSISTENT_WITH_TTL, Code, Op
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 def test_leader_serves_no_rejects_clients_at_leader() -> None:
     with running_cluster(zookeeper=zookeeper_spec(3, {"leaderServes": "no"})) as cluster:
         with pytest.raises(ServerClosedError):
@@ -67,7 +68,6 @@ def test_a_port_without_an_address_serves_ipv6_too(tmp_path: Path) -> None:
                 assert client.call(Op.EXISTS, path_watch_body("/"))[-1].err == 0
 
 
-@pytest.mark.slow
 def test_missing_log_directory_is_not_created_without_autocreate(tmp_path: Path) -> None:
     """The directory may be an unmounted volume. A member without its log would vote as if it had lost nothing."""
     folder = tmp_path / "volume"

@@ -13,6 +13,8 @@ from tests.support.virtual_cluster import VirtualCluster
 
 from quorate.common.time_units import SECOND
 
+pytestmark = pytest.mark.slow
+
 ACTIONS = ("split", "heal", "block", "crash", "pause", "slow", "wipe", *("start", "leave", "remove") * 2)
 
 
@@ -69,7 +71,6 @@ def run(seed: int, steps: int) -> VirtualCluster:
     return cluster
 
 
-@pytest.mark.slow
 def test_no_write_is_lost_under_random_faults() -> None:
     assert run(seed=1, steps=20).written
 

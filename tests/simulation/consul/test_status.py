@@ -3,12 +3,15 @@
 import json
 from functools import partial
 
+import pytest
 from tests.support.virtual_cluster import Server, VirtualCluster
 from tests.support.virtual_consul import MEMBERS
 from tests.support.virtual_servers import VirtualServers
 
 from quorate.consul.acl.resolver import AclResolver
 from quorate.net.http.message import Response
+
+pytestmark = pytest.mark.slow
 
 
 def assert_knows_leader(cluster: VirtualCluster, server: Server, checked: list[str], write: Response) -> None:

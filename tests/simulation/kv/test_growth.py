@@ -25,6 +25,8 @@ from quorate.kv.store.mvcc import KeyIndex, MvccStore
 from quorate.kv.store.snapshot import Restorer, snapshot
 from quorate.kv.store.state_machine import KvStateMachine
 
+pytestmark = pytest.mark.slow
+
 REVISIONS = 30_000
 TURN_MAX = 12_000
 

@@ -9,6 +9,8 @@ import pytest
 from lab.simulation.system.kernel import Kernel
 from quorate.node.zookeeper.process import MemberProcess
 
+pytestmark = pytest.mark.slow
+
 
 def _server(folder: Path, port: int = 2181) -> list[str]:
     file = folder / f"{port}.cfg"

@@ -14,6 +14,8 @@ from tests.support.random_operator.model import Operator
 from tests.support.random_operator.store import Store
 from tests.support.random_operator.virtual import VirtualSystem
 
+pytestmark = pytest.mark.slow
+
 SEQUENCES = [
     ("store", "edit; readdress 1; repair"),
     ("store", "grow; restore 2; readdress 2; repair"),
@@ -44,7 +46,6 @@ def test_status_is_red_until_a_replaced_disk_has_the_data(tmp_path: Path) -> Non
     replay("store", "wipe 1; repair", tmp_path)
 
 
-@pytest.mark.slow
 def test_store_is_founded_only_once(tmp_path: Path) -> None:
     store = Store(tmp_path, VirtualSystem())
     with Operator(store) as operator:
@@ -57,7 +58,6 @@ def test_store_is_founded_only_once(tmp_path: Path) -> None:
         assert store.wait(lambda: "the cluster that it joins" in store.output(1))
 
 
-@pytest.mark.slow
 def test_moved_member_learns_of_a_move_that_its_file_lacks(tmp_path: Path) -> None:
     store = Store(tmp_path, VirtualSystem())
     with Operator(store) as operator:
@@ -73,7 +73,6 @@ def test_moved_member_learns_of_a_move_that_its_file_lacks(tmp_path: Path) -> No
         assert store.address(2) in listed.stdout
 
 
-@pytest.mark.slow
 def test_edited_file_is_judged_by_the_cluster(tmp_path: Path) -> None:
     store = Store(tmp_path, VirtualSystem())
     with Operator(store) as operator:
@@ -102,20 +101,17 @@ def test_edited_file_is_judged_by_the_cluster(tmp_path: Path) -> None:
         assert not store.running(1)
 
 
-@pytest.mark.slow
 def test_zookeeper_reports_the_writes_that_a_late_mount_hides(tmp_path: Path) -> None:
     with Operator(CLUSTERS["zookeeper-standalone"](tmp_path, VirtualSystem())) as operator:
         operator.replay("stop 1; unmount 1 log; start 1; write; repair")
         assert operator.repairs[-1].remedies == ["recover"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("cluster", "sequence"), SEQUENCES)
 def test_sequence_of_a_known_fault(cluster: str, sequence: str, tmp_path: Path) -> None:
     replay(cluster, sequence, tmp_path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cluster", "seed"),
     [

@@ -44,6 +44,7 @@ def test_fixed_seeds_violate_no_invariant() -> None:
     assert {"duplicate", "produce: denied", "produce: too large", "produce: timed out"} <= set(probes)
 
 
+@pytest.mark.slow
 def test_busy_key_holds_up_neither_its_topic_nor_another() -> None:
     scenario = Scenario(batch_events=10)
     scenario.world.add([KEY] * 5000 + [NEIGHBOR, OTHER])
@@ -79,6 +80,7 @@ def test_denied_topic_has_a_bounded_share_and_recovers_quickly() -> None:
     assert not scenario.waiting()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["topic_bytes", "total_bytes"])
 def test_bytes_in_flight_are_bounded(limit: str) -> None:
     scenario = Scenario(batch_events=10, **{limit: 20_000})
@@ -88,6 +90,7 @@ def test_bytes_in_flight_are_bounded(limit: str) -> None:
     assert scenario.world.probes["produce: timed out"] == 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("blocked", [False, True])
 def test_polls_read_neither_history_nor_blocked_events(blocked: bool) -> None:
     scenario, events = Scenario(), 10_000
@@ -99,6 +102,7 @@ def test_polls_read_neither_history_nor_blocked_events(blocked: bool) -> None:
     assert scenario.world.database.scanned - before < 3 * events
 
 
+@pytest.mark.slow
 def test_open_transaction_makes_the_polls_rarer_instead_of_endless() -> None:
     scenario = Scenario()
     scenario.world.add([KEY], 60 * SECOND)
@@ -139,6 +143,7 @@ def test_relays_take_turns_with_a_key_that_always_fails() -> None:
     assert scenario.world.longest_wait[OTHER] < SECOND
 
 
+@pytest.mark.slow
 def test_batches_shrink_after_kafka_has_refused_one() -> None:
     """A topic's ``max.message.bytes`` can be smaller than a batch."""
     lanes = Lanes(Limits(), SECOND)
@@ -158,6 +163,7 @@ def test_retries_leave_room_for_the_healthy_keys_of_their_topic() -> None:
     assert 0 < scenario.world.longest_wait[NEIGHBOR] < SECOND
 
 
+@pytest.mark.slow
 def test_stuck_topics_cannot_use_up_the_share_of_another() -> None:
     scenario = Scenario(total_bytes=1)
     scenario.world.faults["unavailable-key", KEY] = 1

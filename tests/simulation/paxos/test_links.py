@@ -13,6 +13,8 @@ from quorate.consensus.paxos import wire
 from quorate.consensus.paxos.handshake import Handshake
 from quorate.consensus.paxos.links import Links
 
+pytestmark = pytest.mark.slow
+
 PORT = 7000
 IDLE = 200 * MILLISECOND
 
@@ -103,7 +105,6 @@ def test_lower_id_waits_before_dialing() -> None:
     pair.assert_connected()
 
 
-@pytest.mark.slow
 def test_higher_id_wins_simultaneous_dial() -> None:
     """The lower member's connection is replaced at most once. The higher member's is never dropped."""
     collisions = 0

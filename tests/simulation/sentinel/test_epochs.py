@@ -8,6 +8,8 @@ from quorate.sentinel.monitor.election import EPOCH_LEAP
 from quorate.sentinel.monitor.epochs import highest_epoch
 from quorate.sentinel.timings import FORCED_VOTE_TIMEOUT
 
+pytestmark = pytest.mark.slow
+
 ALL = (1, 2, 3)
 FIELDS = ("vote", "current", "config")
 
@@ -31,7 +33,6 @@ def saved(scenario: Scenario, sid: int) -> set[int]:
     return {int(line.split()[-1]) for line in lines if b"-epoch " in line}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("field", FIELDS)
 @pytest.mark.parametrize("excess", [1, 1 << 61])
 def test_epoch_above_the_bound_is_rejected(field: str, excess: int, caplog: pytest.LogCaptureFixture) -> None:
@@ -52,7 +53,6 @@ def test_rejected_candidate_gets_a_reply_without_a_vote() -> None:
     assert scenario.execute(1, *request) == [0, b"*", 0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("field", FIELDS)
 @pytest.mark.parametrize("behind_ms", [0, 10_000])
 def test_failover_works_after_an_epoch_at_the_bound(field: str, behind_ms: int) -> None:
@@ -66,7 +66,6 @@ def test_failover_works_after_an_epoch_at_the_bound(field: str, behind_ms: int) 
     assert all(scenario.master(sid).config_epoch > epoch for sid in ALL)
 
 
-@pytest.mark.slow
 def test_forced_failover_without_a_majority_can_leap_from_the_bound() -> None:
     scenario = Scenario(writers=0)
     epoch = bound(scenario)
@@ -96,7 +95,6 @@ def test_reply_above_the_bound_does_not_block_the_election(caplog: pytest.LogCap
     assert "in the reply of '10.0.0.3:26379'" in caplog.text
 
 
-@pytest.mark.slow
 def test_saved_epoch_above_the_bound_is_logged_at_startup(caplog: pytest.LogCaptureFixture) -> None:
     scenario = Scenario(writers=0)
     epoch = 2 * bound(scenario)

@@ -7,6 +7,8 @@ from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor.instances import FORCE_FAILOVER, RECONF_SLAVES
 from quorate.sentinel.protocol.resp import CommandError
 
+pytestmark = pytest.mark.slow
+
 LEADER = [
     "+new-epoch",
     "+try-failover",
@@ -34,7 +36,6 @@ def leader(scenario: Scenario) -> int:
     return next(sid for _, sid, text in scenario.events if text.startswith("+elected-leader"))
 
 
-@pytest.mark.slow
 def test_leader_and_observer_events_after_a_crash() -> None:
     scenario = Scenario()
     died = scenario.now
@@ -49,7 +50,6 @@ def test_leader_and_observer_events_after_a_crash() -> None:
     assert {scenario.master(sid).config_epoch for sid in (1, 2, 3)} == {1}
 
 
-@pytest.mark.slow
 def test_event_texts_name_the_instance_and_its_master() -> None:
     scenario = Scenario()
     scenario.kill(FIRST)
@@ -63,7 +63,6 @@ def test_event_texts_name_the_instance_and_its_master() -> None:
     assert f"+slave slave 10.0.0.{other}:6379 10.0.0.{other} 6379 @ mymaster 10.0.0.{new} 6379" in texts
 
 
-@pytest.mark.slow
 def test_returning_master_is_demoted_quickly() -> None:
     scenario = Scenario()
     scenario.kill(FIRST)
@@ -73,7 +72,6 @@ def test_returning_master_is_demoted_quickly() -> None:
     scenario.until(lambda: not scenario.world.disagreement(), 5 * SECOND)
 
 
-@pytest.mark.slow
 def test_immediate_failure_of_the_new_master_is_handled() -> None:
     scenario = Scenario(replicas=3)
     scenario.kill(FIRST)
@@ -84,7 +82,6 @@ def test_immediate_failure_of_the_new_master_is_handled() -> None:
     scenario.until(lambda: scenario.world.leader() not in (FIRST, second), 3 * SECOND)
 
 
-@pytest.mark.slow
 def test_planned_failover_loses_no_write_and_has_the_same_events() -> None:
     scenario = Scenario(writers=3)
     requested_at = scenario.now
@@ -101,7 +98,6 @@ def test_planned_failover_loses_no_write_and_has_the_same_events() -> None:
     assert [key for key in written if key not in kept] == []
 
 
-@pytest.mark.slow
 def test_no_failover_without_a_good_replica() -> None:
     scenario = Scenario(replicas=1)
     scenario.kill(FIRST + 1)
@@ -110,7 +106,6 @@ def test_no_failover_without_a_good_replica() -> None:
         scenario.monitor(1).failover(scenario.master(1))
 
 
-@pytest.mark.slow
 def test_failover_is_repeated_as_soon_as_a_replica_returns() -> None:
     scenario = Scenario(replicas=1, think=SECOND, down_after=2 * SECOND, failover_timeout=60 * SECOND)
     scenario.world.machines[FIRST + 1].pause(scenario.now + 50 * SECOND)
@@ -120,7 +115,6 @@ def test_failover_is_repeated_as_soon_as_a_replica_returns() -> None:
     scenario.until(lambda: scenario.world.leader() != FIRST, 3 * SECOND)
 
 
-@pytest.mark.slow
 def test_leader_that_hangs_blocks_the_others_for_twice_the_failover_timeout_at_most() -> None:
     scenario = Scenario(writers=0, down_after=2 * SECOND, failover_timeout=2 * SECOND)
     world = scenario.world
@@ -137,7 +131,6 @@ def test_leader_that_hangs_blocks_the_others_for_twice_the_failover_timeout_at_m
     scenario.until(lambda: world.leader() != FIRST, 4 * SECOND)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(2, 4), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(4, 8))])
 def test_one_failure_causes_one_failover(seed: int) -> None:
     scenario = Scenario(seed, sentinels=5, quorum=3, down_after=200 * MILLISECOND) if seed % 2 else Scenario(seed)
@@ -147,7 +140,6 @@ def test_one_failure_causes_one_failover(seed: int) -> None:
     assert len(scenario.world.invariants.addresses) == 2
 
 
-@pytest.mark.slow
 def test_paused_sentinel_enters_tilt_mode() -> None:
     scenario = Scenario()
     scenario.world.machines[1].pause(scenario.now + 3 * SECOND)
@@ -178,7 +170,6 @@ def test_sentinel_votes_once_per_epoch_after_saving() -> None:
     assert replies[2] == (0, second, 5)
 
 
-@pytest.mark.slow
 def test_returning_replica_is_pointed_to_the_new_master() -> None:
     scenario = Scenario()
     scenario.kill(FIRST + 1)
@@ -192,7 +183,6 @@ def test_returning_replica_is_pointed_to_the_new_master() -> None:
     assert "+fix-slave-config" in {text.split()[0] for _, _, text in scenario.events}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("strict", [False, True])
 def test_reset_after_the_promotion_keeps_the_new_master(strict: bool) -> None:
     """The old address with the new config epoch would never be corrected by a hello."""
@@ -222,7 +212,6 @@ def test_leader_that_reconfigures_replicas_adopts_a_newer_configuration_with_the
     assert (master.config_epoch, master.current.ip) == (epoch, former)
 
 
-@pytest.mark.slow
 def test_rejected_demotion_is_repeated_with_a_backoff(caplog: pytest.LogCaptureFixture) -> None:
     scenario = Scenario(replicas=1, writers=0, down_after=2 * SECOND)
     scenario.kill(FIRST)

@@ -18,6 +18,8 @@ from quorate.errors import StorageError
 from quorate.sentinel.protocol.master_health import MasterHealth, parse_health
 from quorate.sentinel.protocol.resp import ReplyError
 
+pytestmark = pytest.mark.slow
+
 LIGHT = {"think": 200 * MILLISECOND, "down_after": SECOND}
 QUORUM_OK = "OK 3 usable Sentinels. Quorum and failover authorization can be reached"
 
@@ -43,7 +45,6 @@ def master_line(scenario: Scenario, sid: int) -> str:
     return text.decode().splitlines()[-1]
 
 
-@pytest.mark.slow
 def test_lost_state_fails_every_check_until_recover() -> None:
     scenario = Strict(1, **LIGHT)
     until_all_say(scenario, "")
@@ -110,7 +111,6 @@ def too_few_sentinels_lose_the_master(scenario: Strict) -> None:
         scenario.world.network.block(machines[FIRST], machines[sid])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("damage", "cause", "text"),
     [
@@ -130,7 +130,6 @@ def test_strict_blocker_is_reported_by_every_sentinel(damage: Callable[[Strict],
     until_all_say(scenario, cause, text)
 
 
-@pytest.mark.slow
 def test_sentinel_that_does_not_monitor_the_master_is_no_part_of_the_quorum() -> None:
     scenario = Strict(1, quorum=3, **LIGHT)
     leader, (follower, removed) = scenario.leading(), scenario.followers()
@@ -153,7 +152,6 @@ def test_default_mode_reports_dead_replicas_and_keeps_the_replies_of_redis() -> 
     assert scenario.execute(1, "SENTINEL", "HEALTH", MASTER, "other") == "ERR No such master with that name"
 
 
-@pytest.mark.slow
 def test_default_mode_reports_tilt_and_a_failed_save(monkeypatch: pytest.MonkeyPatch) -> None:
     scenario = Scenario(1, writers=0, down_after=3 * SECOND)
     for sid in scenario.world.sentinels:
@@ -166,7 +164,6 @@ def test_default_mode_reports_tilt_and_a_failed_save(monkeypatch: pytest.MonkeyP
     assert all(one.unwritable for one in assessments(scenario))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("damage", options.DAMAGES)
 def test_simulation_checks_the_report_after_each_damage(damage: int) -> None:
     calm = {"strict": True, "sentinels": 3, "quorum": 2, "enabled": [], "duration": SECOND, "again": False}
@@ -175,7 +172,6 @@ def test_simulation_checks_the_report_after_each_damage(damage: int) -> None:
     assert any(probe.startswith("a failover is reported as") for probe in result.probes)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["ignores orders", "foreign server"])
 def test_default_mode_reports_a_server_that_responds_but_does_not_replicate(cause: str) -> None:
     scenario = Scenario(1, writers=0, down_after=3 * SECOND)

@@ -8,6 +8,8 @@ from quorate.sentinel.monitor.instances import Following
 from quorate.sentinel.monitor.replicas.selection import candidates
 from quorate.sentinel.protocol.resp import ReplyError
 
+pytestmark = pytest.mark.slow
+
 
 def test_replicas_are_ranked_by_priority_then_offset() -> None:
     scenario = Scenario(replicas=3)
@@ -22,7 +24,6 @@ def test_replicas_are_ranked_by_priority_then_offset() -> None:
     assert candidates(master, monitor.parameters, monitor.env.now()) == [first, second]
 
 
-@pytest.mark.slow
 def test_options_before_an_invalid_one_are_applied() -> None:
     scenario = Scenario()
     replies: list[ReplyError | None] = []
@@ -35,7 +36,6 @@ def test_options_before_an_invalid_one_are_applied() -> None:
     assert (config.quorum, config.parallel_syncs) == (3, 1)
 
 
-@pytest.mark.slow
 def test_malformed_hello_is_ignored() -> None:
     scenario = Scenario()
     monitor = scenario.monitor(1)
@@ -58,7 +58,6 @@ def test_malformed_hello_is_ignored() -> None:
     assert set(scenario.master(1).sentinels) == {*known, id_}
 
 
-@pytest.mark.slow
 def test_reset_ends_the_abstention_after_a_switch() -> None:
     scenario = Scenario()
     scenario.kill(FIRST)
@@ -77,7 +76,6 @@ def test_reset_ends_the_abstention_after_a_switch() -> None:
     assert vote(51) == "a" * 40
 
 
-@pytest.mark.slow
 def test_only_one_candidate_sees_an_abstention() -> None:
     scenario = Scenario()
     scenario.kill(FIRST)

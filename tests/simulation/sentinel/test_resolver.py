@@ -7,6 +7,8 @@ from lab.simulation.sentinel.world import address_of, name_of
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.monitor.instances import S_DOWN
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT = 10 * SECOND
 """The duration of a slow lookup. down-after-milliseconds is 500."""
 
@@ -32,7 +34,6 @@ def suspicions(scenario: Scenario) -> list[str]:
     return [text for _, _, text in scenario.events if text.startswith("+sdown master")]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("failing", [False, True])
 def test_slow_lookup_does_not_delay_reconnection(scenario: Scenario, failing: bool) -> None:
     scenario.world.dns.behave(TIMEOUT, failing)
@@ -44,14 +45,12 @@ def test_slow_lookup_does_not_delay_reconnection(scenario: Scenario, failing: bo
     assert suspicions(scenario) == []
 
 
-@pytest.mark.slow
 def test_dead_master_is_replaced_while_lookups_hang(scenario: Scenario) -> None:
     scenario.world.dns.behave(TIMEOUT, True)
     scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() != FIRST, TIMEOUT // 4)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("failing", [False, True])
 def test_first_lookup_does_not_count_as_down_time(scenario: Scenario, failing: bool) -> None:
     scenario.world.dns.behave(TIMEOUT, failing)
@@ -64,14 +63,12 @@ def test_first_lookup_does_not_count_as_down_time(scenario: Scenario, failing: b
     assert suspicions(scenario) == []
 
 
-@pytest.mark.slow
 def test_master_with_nonexistent_name_is_down(scenario: Scenario) -> None:
     scenario.world.dns.records[name_of(FIRST)] = []
     restart_sentinels(scenario)
     scenario.until(lambda: scenario.master(1).flags & S_DOWN, SECOND)
 
 
-@pytest.mark.slow
 def test_replicas_confirm_failure_of_an_unresolved_master(scenario: Scenario) -> None:
     scenario.world.dns.behave(SECOND, True)
     restart_sentinels(scenario)
@@ -79,7 +76,6 @@ def test_replicas_confirm_failure_of_an_unresolved_master(scenario: Scenario) ->
     scenario.until(lambda: scenario.master(1).flags & S_DOWN)
 
 
-@pytest.mark.slow
 def test_new_address_is_used_when_lookups_recover(scenario: Scenario) -> None:
     """The old address keeps accepting connections, as if another server had taken it over."""
     scenario.world.invariants.stepped = lambda sid, monitor: None  # type: ignore[method-assign]
@@ -91,7 +87,6 @@ def test_new_address_is_used_when_lookups_recover(scenario: Scenario) -> None:
     scenario.until(lambda: any(scenario.master(sid).address.ip == address_of(FIRST + 1) for sid in (1, 2, 3)))
 
 
-@pytest.mark.slow
 def test_working_address_is_kept_if_the_name_has_several(scenario: Scenario) -> None:
     scenario.world.dns.records[name_of(FIRST)].append(address_of(FIRST + 1))
     scenario.world.dns.records[name_of(FIRST)].reverse()

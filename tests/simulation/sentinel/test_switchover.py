@@ -9,6 +9,8 @@ from tests.support.matrices import sliced
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb
 
+pytestmark = pytest.mark.slow
+
 REPLICAS = (FIRST + 1, FIRST + 2)
 
 
@@ -34,7 +36,6 @@ def check_writes(scenario: Scenario) -> None:
     assert [key for writer in writers for key in writer.acknowledged if key not in kept] == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("permissions", ["CLIENT|PAUSE", "CLIENT", "CLIENT|PAUSE CONFIG", "CONFIG", "CLIENT|KILL"])
 def test_missing_permissions_lose_no_write(permissions: str) -> None:
     scenario = without(permissions)
@@ -47,7 +48,6 @@ def test_missing_permissions_lose_no_write(permissions: str) -> None:
         assert scenario.world.redis_disks[FIRST].master == scenario.world.address(new)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("second", [("NO", "ONE"), (f"10.0.0.{REPLICAS[0]}", "6379")])
 def test_detached_servers_are_not_selected(second: tuple[str, str]) -> None:
     scenario = without("")
@@ -60,7 +60,6 @@ def test_detached_servers_are_not_selected(second: tuple[str, str]) -> None:
     assert "-failover-abort-no-good-slave" in scenario.event_names(1)
 
 
-@pytest.mark.slow
 @sliced(fault=["lags", "dies"], permissions=["", "CLIENT|PAUSE"])
 def test_master_stays_if_the_replica_does_not_catch_up(permissions: str, fault: str) -> None:
     scenario = without(permissions)
@@ -81,7 +80,6 @@ def test_master_stays_if_the_replica_does_not_catch_up(permissions: str, fault: 
     assert scenario.world.leader() == FIRST
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("version", "forced"), [("7.0.15", True), ("6.2.14", False)])
 def test_closed_stream_counts_as_complete_only_before_redis_7(version: str, forced: bool) -> None:
     scenario = without("CLIENT|PAUSE")
@@ -98,7 +96,6 @@ def test_closed_stream_counts_as_complete_only_before_redis_7(version: str, forc
     assert ("+failover-forced" in scenario.event_names(1)) == forced
 
 
-@pytest.mark.slow
 def test_master_stays_if_it_can_neither_pause_nor_be_demoted(caplog: pytest.LogCaptureFixture) -> None:
     scenario = without("CLIENT|PAUSE SLAVEOF")
     scenario.monitor(1).failover(scenario.master(1), coordinated=True)
@@ -107,7 +104,6 @@ def test_master_stays_if_it_can_neither_pause_nor_be_demoted(caplog: pytest.LogC
     check_writes(scenario)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("word", "permissions"), [("COORDINATED", ""), ("coordinated", "CLIENT|PAUSE FAILOVER")])
 def test_coordinated_is_a_planned_failover(word: str, permissions: str) -> None:
     scenario = without(permissions)
@@ -118,7 +114,6 @@ def test_coordinated_is_a_planned_failover(word: str, permissions: str) -> None:
     check_writes(scenario)
 
 
-@pytest.mark.slow
 @sliced(older=REPLICAS, version=["7.0.15", "7.2.4"])
 def test_replica_with_the_most_compatible_rdb_version_is_selected(
     older: int, version: str, caplog: pytest.LogCaptureFixture
@@ -143,7 +138,6 @@ def test_unparsable_version_excludes_no_replica(number: str) -> None:
     assert can_load_rdb("redis 6.2.14", f"redis {number}")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, *[pytest.param(seed, marks=pytest.mark.soak) for seed in (2, 3)]])
 def test_lost_offsets_of_a_returning_master_are_logged(seed: int, caplog: pytest.LogCaptureFixture) -> None:
     scenario = Scenario(seed, writers=0)
@@ -164,7 +158,6 @@ def test_lost_offsets_of_a_returning_master_are_logged(seed: int, caplog: pytest
     assert set(re.findall(r"from offset (\d+) to (\d+) are lost", caplog.text)) == {(str(shared + 1), str(last))}
 
 
-@pytest.mark.slow
 def test_connection_loss_during_demotion_leaves_a_master() -> None:
     scenario = without("CLIENT|PAUSE")
     scenario.monitor(1).failover(scenario.master(1))

@@ -11,6 +11,8 @@ from lab.checkers.history import History
 from lab.checkers.table import CHECKERS, Options, check_history, findings
 from lab.commands import main
 
+pytestmark = pytest.mark.slow
+
 EDN = """\
 {:process 0, :type :invoke, :f :write, :value 3}
 {:process 0, :type :ok, :f :write, :value 3}

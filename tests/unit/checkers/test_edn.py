@@ -8,6 +8,8 @@ from lab.checkers.edn import Name, elements, values
 from lab.checkers.values import MAX_DEPTH
 from quorate.errors import UsageError
 
+pytestmark = pytest.mark.slow
+
 
 def read(text: str) -> Any:
     (value, _), *more = values(text, "it.edn")

@@ -9,6 +9,8 @@ import pytest
 
 from lab.checkers.history import NEVER, History
 
+pytestmark = pytest.mark.slow
+
 
 class NotLeaderError(Exception):
     pass

@@ -13,6 +13,8 @@ from lab.checkers.linearizability import check
 from lab.checkers.models import KeyValue, Register
 from quorate.errors import UsageError
 
+pytestmark = pytest.mark.slow
+
 JEPSEN_REGISTER = """\
 {:process 0, :type :invoke, :f :write, :value 3, :time 10, :index 0}
 {:process 1, :type :invoke, :f :read, :value nil, :time 11, :index 1}

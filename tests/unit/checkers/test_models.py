@@ -15,6 +15,8 @@ from lab.checkers.values import ANY
 from lab.checkers.znode import Znode
 from quorate.errors import UsageError
 
+pytestmark = pytest.mark.slow
+
 Line = tuple[Any, ...]
 """(process, name, value, result), followed by the outcome unless it is ok. Lines run sequentially."""
 

@@ -11,6 +11,8 @@ from lab.checkers.linearizability import Failure, check
 from lab.checkers.models import Model, Register
 from lab.checkers.timeline import html_page, text_report
 
+pytestmark = pytest.mark.slow
+
 EXPECTED = """\
 Until c's read → 1 ended there is an order of the operations; up to that end there is none.
 
@@ -102,7 +104,6 @@ def test_history_values_are_escaped() -> None:
     assert "&lt;script&gt;alert(1)" in text
 
 
-@pytest.mark.slow
 def test_long_history_is_cropped_around_the_failure() -> None:
     history = generate("register", 6, operations=4000, clients=10, keys=1, stale=1)
     failure = failed(history, Register())

@@ -7,6 +7,8 @@ import pytest
 from quorate.cli.run_variables import complete
 from quorate.errors import UsageError
 
+pytestmark = pytest.mark.slow
+
 KAFKA = {"KAFKA_BOOTSTRAP_SERVERS": "a:1,b:2"}
 REDIS = {"REDIS_HOSTS": "a:3,b:4"}
 SENTINEL = {**REDIS, "REDIS_SENTINEL_HOSTS": "a:5,b:6", "REDIS_SENTINEL_MASTER": "shop"}

@@ -12,6 +12,8 @@ from quorate.transactions.protocol.records import Decision, DecisionRecord, Reso
 from quorate.transactions.protocol.recovery import SweepReport
 from quorate.transactions.protocol.timings import RESOLVED_RETENTION
 
+pytestmark = pytest.mark.slow
+
 TEXT = "q.shop.01kbn5x0000000000000000000.1e8"
 DEADLINE_AFTER = 1.48
 

@@ -10,6 +10,8 @@ from quorate.cluster.services import SERVICES
 from quorate.cluster.verdict import DISAGREES, NOT_SERVING, SERVING, UNREACHABLE, Verdict, verdict_of
 from quorate.common.health import CLUSTER, LEADER, LOG, MARKER, MEMBERS, TERM, Health
 
+pytestmark = pytest.mark.slow
+
 VIEW = {CLUSTER: "c", LOG: "1", LEADER: "member 1", TERM: "2", MEMBERS: "1, 2, 3"}
 GOOD = Health(view=VIEW)
 

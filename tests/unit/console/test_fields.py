@@ -9,6 +9,8 @@ from quorate.console.forms.fields import data_of, editable, pairs_of
 from quorate.console.query import Query
 from quorate.errors import UsageError
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_value_survives_the_line_breaks_of_a_browser() -> None:
     for parts in product([b"", b"a", b"\r", b"\n", b"\0", b"\xff", "\u2028é".encode()], repeat=4):

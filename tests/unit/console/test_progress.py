@@ -6,6 +6,8 @@ from quorate.cluster.services import SERVICES
 from quorate.cluster.services.table import Progress, Service
 from quorate.console.progress import epoch, lag, progress_of
 
+pytestmark = pytest.mark.slow
+
 ADDRESS = ("10.0.0.1", 1)
 
 

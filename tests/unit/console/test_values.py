@@ -11,6 +11,8 @@ from quorate.console.views.kafka import total_lag
 from quorate.errors import UsageError
 from quorate.inspection.kafka import Group, GroupOffset
 
+pytestmark = pytest.mark.slow
+
 
 def text_of(data: bytes, limit: int = 1000) -> str:
     return "".join(text for _, text in display_of(data, limit).tokens)

@@ -15,6 +15,8 @@ from quorate.consul.endpoints.acl import token_store
 from quorate.consul.endpoints.acl.token_store import ANONYMOUS_ID, GLOBAL_MANAGEMENT_ID, POLICIES, TOKENS, TokenStore
 from quorate.registry.state.replica import Plan
 
+pytestmark = pytest.mark.slow
+
 RULES = {"reader": 'acl = "read"', "nothing": ""}
 """The rules of the tokens that exist besides "root", by secret."""
 READER_ID, ROOT_ID = Authorizer("reader").id, Authorizer(MANAGEMENT).id

@@ -10,6 +10,8 @@ from quorate.consul.acl.resolver import AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules
 from quorate.consul.catalog import query_params
 
+pytestmark = pytest.mark.slow
+
 NAMES = ("shown", "hidden")
 HIDDEN_ID = "11111111-1111-1111-1111-111111111111"
 ALL_NODES = 'node_prefix "" { policy = "read" } '

@@ -12,6 +12,8 @@ from quorate.consul.config.model import AclConfig
 from quorate.consul.errors import HttpError
 from quorate.net.http.message import Pending, Request, Response
 
+pytestmark = pytest.mark.slow
+
 FILE = AclConfig(True, default_token="file")
 PERSISTENT = FILE._replace(enable_token_persistence=True)
 

@@ -20,6 +20,8 @@ from quorate.errors import ConfigError
 from quorate.kv.protocol.commands import COMMAND_MAX, VALUE_MAX
 from quorate.node.consul.log_output import RotatingFile
 
+pytestmark = pytest.mark.slow
+
 LOOPBACK = Interface("lo", ip_interface("127.0.0.1/8"))
 DOCKER = Interface("docker0", ip_interface("172.17.0.1/16"))
 PRIVATE = Interface("eth0", ip_interface("10.1.2.3/24"), default=True)

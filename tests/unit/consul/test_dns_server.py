@@ -11,6 +11,8 @@ from quorate.consul.dns.settings import DnsSettings
 from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
 from quorate.registry.state.records import Instance, Node
 
+pytestmark = pytest.mark.slow
+
 
 def test_responses_choose_among_all_healthy_instances_and_examine_few(monkeypatch: pytest.MonkeyPatch) -> None:
     with VirtualServers() as servers:

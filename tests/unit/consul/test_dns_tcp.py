@@ -1,5 +1,6 @@
 """The DNS server over TCP, with clients that send many queries and read slowly."""
 
+import pytest
 from tests.support.clock import Clock
 from tests.support.fake_connection import FakeConnection
 
@@ -7,6 +8,8 @@ from quorate.common.time_units import MILLISECOND
 from quorate.consul.dns.frontend import Respond
 from quorate.consul.dns.tcp import CONNECTIONS_MAX, IDLE_TIMEOUT, QUERIES_PER_TURN, DnsTcpServer
 from quorate.runtime.net.stream import WRITE_HIGH_WATER
+
+pytestmark = pytest.mark.slow
 
 LONG = 60_000
 QUESTION = (5).to_bytes(2) + b"where"

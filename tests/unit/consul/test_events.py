@@ -5,6 +5,8 @@ from tests.support.virtual_agents import Agent, Cluster
 
 from quorate.consul.endpoints.event import KEPT_MAX
 
+pytestmark = pytest.mark.slow
+
 
 def received(agent: Agent) -> list[str]:
     return [event["Name"] for event in agent.get("/v1/event/list")]
@@ -27,7 +29,6 @@ def test_an_event_reaches_the_agents_that_match_when_it_is_fired() -> None:
         assert web.request("PUT", f"/v1/event/fire/bad?{filters}").status == 500
 
 
-@pytest.mark.slow
 def test_only_the_latest_events_are_kept() -> None:
     agent = Cluster().agent("a")
     for number in range(KEPT_MAX + 2):

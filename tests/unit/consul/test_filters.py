@@ -11,6 +11,8 @@ from quorate.consul.catalog.filters import DEPTH_MAX, LENGTH_MAX, compile_filter
 from quorate.consul.catalog.selectors import INSTANCE
 from quorate.consul.errors import HttpError
 
+pytestmark = pytest.mark.slow
+
 WEB = {
     "Node": {"Node": "n1", "Meta": None},
     "Service": {"ID": "w1", "Service": "web", "Tags": ["a"], "Meta": {"env": "prod"}, "Port": 80},
@@ -99,7 +101,6 @@ def random_pattern(rng: random.Random, depth: int = 0) -> str:
     return inner + random_pattern(rng, depth + 1)
 
 
-@pytest.mark.slow
 def test_regex_agrees_with_python_re() -> None:
     seed = soaking.seed()
     rng = random.Random(seed)

@@ -3,6 +3,8 @@
 import pytest
 from tests.support.virtual_servers import VirtualServers
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("value", ["NaN", "1e999", "9" * 400, "[" * 200 + "]" * 200], ids=lambda value: value[:5])
 def test_a_value_that_others_may_fail_to_decode_is_refused(value: str) -> None:

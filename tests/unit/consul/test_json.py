@@ -12,6 +12,8 @@ from quorate.consul.errors import HttpError
 from quorate.registry.state.hosts import implied_node, node_name
 from quorate.registry.state.records import Instance, Node, pack, unpack_instance
 
+pytestmark = pytest.mark.slow
+
 
 def registered(host: str, body: bytes) -> Instance:
     """Return the instance as it is read back from the ensemble."""

@@ -19,6 +19,8 @@ from quorate.net.backlog import UNREAD_MAX
 from quorate.registry.state import transaction
 from quorate.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Key, Node, pack
 
+pytestmark = pytest.mark.slow
+
 REGISTER = "/v1/agent/service/register"
 WEB = {"Name": "web", "Port": 80, "Check": {"TTL": "1h", "Status": PASSING}}
 FAULTS: dict[str, Callable[[Cluster, Server, Agent], None]] = {
@@ -63,7 +65,6 @@ def members(agent: Agent, token: str = "") -> dict[str, int]:
 # ---- forwarding
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_failed_server_costs_neither_liveness_nor_a_blocking_query(fault: str) -> None:
     cluster, agent = settled()
@@ -106,7 +107,6 @@ def test_a_blocking_query_resumes_on_a_server_that_returns_first() -> None:
     assert [check["Status"] for check in parked.json] == ["warning"]
 
 
-@pytest.mark.slow
 def test_one_hanging_connection_does_not_stop_anti_entropy_for_long() -> None:
     cluster, agent = settled()
     world, server = cluster.world, cluster.server_of(agent)
@@ -179,7 +179,6 @@ def test_a_dns_query_moves_to_another_server() -> None:
     assert dns.PATH in [request.path for server in cluster.others(hung) for request in server.requests]
 
 
-@pytest.mark.slow
 def test_heartbeats_need_no_new_connection_while_queries_take_the_others() -> None:
     cluster, agent = settled()
     world, server = cluster.world, cluster.server_of(agent)
@@ -194,7 +193,6 @@ def test_heartbeats_need_no_new_connection_while_queries_take_the_others() -> No
     assert agent.link.pool.changed_at == chosen
 
 
-@pytest.mark.slow
 def test_a_large_response_waits_until_a_client_that_does_not_read_is_dropped() -> None:
     cluster, agent = settled()
     world, backlog = cluster.world, agent.link.pool.backlog
@@ -272,7 +270,6 @@ def test_an_agent_remembers_its_servers_and_refuses_another_cluster() -> None:
     cluster.world.until(lambda: agent.link.pool.healthy)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("restored", [False, True])
 def test_an_agent_returns_to_servers_that_have_lost_their_data(restored: bool) -> None:
     cluster, agent = settled()
@@ -290,7 +287,6 @@ def test_an_agent_returns_to_servers_that_have_lost_their_data(restored: bool) -
     assert {"web", "later"} <= set(agent.get("/v1/catalog/services"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("join", ["consul join", "retry_join"])
 def test_an_agent_enters_a_cluster_at_other_addresses_only_by_a_join(join: str) -> None:
     cluster = Cluster()
@@ -318,7 +314,6 @@ def test_an_agent_looks_up_its_join_name_until_one_address_serves() -> None:
     cluster.world.until(lambda: agent.link.pool.healthy, 10)
 
 
-@pytest.mark.slow
 def test_earlier_failures_of_its_servers_do_not_make_an_agent_change_its_cluster() -> None:
     cluster, agent = settled()
     neighbor = Cluster(cluster.world, 2)
@@ -432,7 +427,6 @@ def test_a_full_sync_repairs_the_catalog_and_adopts_overridden_tags() -> None:
     assert checks == {SERF_HEALTH: "", "disk": "ttl", "service:db": "ttl", "service:web": "ttl"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("service", ["", "web"])
 def test_a_check_fails_in_the_catalog_however_much_output_its_siblings_have(service: str) -> None:
     cluster, agent = settled(check_output_max_size=1 << 20, check_update_interval=0.0)
@@ -469,7 +463,6 @@ def test_an_agent_rejects_a_definition_that_would_keep_a_failure_from_the_catalo
     cluster.world.until(lambda: (found := web(cluster.leader)) and found.health == CRITICAL, 5)
 
 
-@pytest.mark.slow
 def test_a_refused_item_is_sent_again_and_blocks_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, agent = settled()
     with monkeypatch.context() as patch:
@@ -491,7 +484,6 @@ def test_output_is_deferred_and_an_idle_agent_writes_nothing() -> None:
     cluster.world.until(lambda: (found := web(server)) and found.checks[0].output == "later", 14)
 
 
-@pytest.mark.slow
 def test_an_agent_survives_an_outage_of_all_servers() -> None:
     cluster, agent = settled()
     cluster.kill()
@@ -545,7 +537,6 @@ def test_a_name_is_taken_until_its_agent_has_failed() -> None:
     assert server.get("/v1/catalog/node/a")["Node"]["Address"] == second.address
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "change", [{"Address": "10.9.9.9"}, {"SkipNodeUpdate": True, "Check": {"Name": SERF_HEALTH, "Status": PASSING}}]
 )
@@ -577,7 +568,6 @@ def test_no_agent_gets_the_node_of_an_address() -> None:
     assert (agent.request("GET", "/v1/catalog/nodes").status, serf(server, "addr-10-1-0-5")) == (500, "")
 
 
-@pytest.mark.slow
 def test_leave_force_leave_and_reaping() -> None:
     cluster = Cluster()
     for server in cluster.servers:
@@ -599,7 +589,6 @@ def test_leave_force_leave_and_reaping() -> None:
     assert members(a) == {"a": 1, "b": 1, "c": 3}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("step", range(-4, 5))
 def test_a_service_that_is_registered_while_its_agent_leaves_is_on_no_stale_node(step: int) -> None:
     cluster, agent = settled()

@@ -37,6 +37,8 @@ from quorate.zookeeper.client import requests
 from quorate.zookeeper.protocol.acl import AclEntry, intern_acl
 from quorate.zookeeper.protocol.constants import ALL, READ
 
+pytestmark = pytest.mark.slow
+
 A, B, PROXY = "10.1.0.5", "10.1.0.6", "10.1.0.9"
 NODE_A, NODE_B = "addr-10-1-0-5", "addr-10-1-0-6"
 MEMBERS = ("s11", "s12", "s13")
@@ -263,7 +265,6 @@ def test_consul_instance_that_a_peer_sends_back_is_not_listed_twice(cluster: Clu
     assert cluster.healthy() == [A]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("meanwhile", ["nothing", "refusal", "foreign data", "maintenance"])
 def test_new_curator_znodes_are_batched(cluster: Cluster, meanwhile: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A batch reflects what happened while it waited, and a refused znode does not hold up the others."""

@@ -1,7 +1,10 @@
 """The prepared queries that Consul 1.8.7 refuses. The clusters are simulated."""
 
+import pytest
 from tests.support.virtual_consul import MEMBERS
 from tests.support.virtual_servers import VirtualServers
+
+pytestmark = pytest.mark.slow
 
 QUERY = {"Name": "template", "Service": {"Service": "web"}}
 CATCH_ALL = {**QUERY, "Name": "", "Template": {"Type": "name_prefix_match"}}

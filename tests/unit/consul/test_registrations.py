@@ -5,6 +5,8 @@ from collections.abc import Iterator
 import pytest
 from tests.support.virtual_servers import VirtualServers
 
+pytestmark = pytest.mark.slow
+
 NODE = {"Node": "n", "Address": "10.9.9.9"}
 UP = {"CheckID": "up", "Status": "passing"}
 

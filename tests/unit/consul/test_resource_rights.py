@@ -14,6 +14,8 @@ from quorate.consul.dns import protocol
 from quorate.consul.errors import HttpError
 from quorate.net.http.message import Request
 
+pytestmark = pytest.mark.slow
+
 QUERY = {"Name": "find", "Service": {"Service": "web"}}
 
 

@@ -15,6 +15,8 @@ from quorate.consul.http.router import Endpoint
 from quorate.kv.server.barrier import HOLD_TIMEOUT
 from quorate.net.http.message import Pending, Request, Response
 
+pytestmark = pytest.mark.slow
+
 
 class Catalog:
     """A minimal catalog that maps the service names of one member to ports."""

@@ -6,6 +6,8 @@ import pytest
 
 from quorate.consul.acl.rules import Rules, parse
 
+pytestmark = pytest.mark.slow
+
 TEXT = """
 // from the narrowest to the widest
 key "a/b" { policy = "deny" }   # not even that

@@ -8,6 +8,8 @@ from tests.support.virtual_servers import VirtualServers
 
 from quorate.consul.endpoints.query.templates import TemplateError, render
 
+pytestmark = pytest.mark.slow
+
 
 def template(service: str, pattern: str = "") -> dict[str, Any]:
     return {

@@ -11,6 +11,8 @@ from quorate.consul.config import AgentConfig
 from quorate.consul.config.model import AclConfig
 from quorate.net.http.message import Pending, Request
 
+pytestmark = pytest.mark.slow
+
 WEB = "/v1/agent/service/web"
 WEB_IDENTITY = {"ServiceIdentities": [{"ServiceName": "web"}]}
 TTL = 0.2

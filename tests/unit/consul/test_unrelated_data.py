@@ -17,6 +17,8 @@ from quorate.kv.protocol.items import StoredItem, StoredLease
 from quorate.kv.store.mvcc import MvccStore
 from quorate.registry.state.records import Instance, Node
 
+pytestmark = pytest.mark.slow
+
 OTHERS = 60
 
 

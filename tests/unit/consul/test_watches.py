@@ -12,6 +12,8 @@ from quorate.consul.config import load
 from quorate.consul.config.model import WatchConfig
 from quorate.errors import ConfigError
 
+pytestmark = pytest.mark.slow
+
 
 def parse(*watches: str) -> tuple[WatchConfig, ...]:
     return load(["-dev", f"-hcl=watches = [{', '.join(f'{{ {one} }}' for one in watches)}]"]).watches

@@ -13,6 +13,8 @@ from quorate.common.text_table import table
 from quorate.demos import narration
 from quorate.demos.narration import CheckFailedError, Demo
 
+pytestmark = pytest.mark.slow
+
 FOLDER = Path(demos.__file__).parent
 CHINESE = tomllib.loads((FOLDER / "zh.toml").read_text(encoding="utf-8"))
 TEXT_POSITIONS = dict.fromkeys(("part", "say", "Mechanism"), 0) | dict.fromkeys(

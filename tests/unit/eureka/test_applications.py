@@ -22,6 +22,8 @@ from quorate.registry.state.catalog import Catalog
 from quorate.registry.state.records import OUT_OF_SERVICE, Instance, Key
 from quorate.registry.timings import DELTA_RETENTION
 
+pytestmark = pytest.mark.slow
+
 FORMATS = [Format(*choice) for choice in product((JSON, XML), (False, True), (False, True))]
 Row = tuple[str, str, int, str]
 """An instance's application, ID, port and status."""

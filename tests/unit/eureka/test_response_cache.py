@@ -15,6 +15,8 @@ from quorate.net.backlog import Backlog
 from quorate.net.http.message import Response
 from quorate.registry.state.records import Instance
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("safeguards", [True, False])
 def test_only_the_safeguards_list_a_new_instance_at_once(safeguards: bool) -> None:

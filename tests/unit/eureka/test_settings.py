@@ -6,6 +6,8 @@ from quorate.consul.config import load
 from quorate.errors import ConfigError
 from quorate.eureka.settings import Peer, peer_of
 
+pytestmark = pytest.mark.slow
+
 AGENT = ["-dev", "-bind=127.0.0.1"]
 
 

@@ -11,6 +11,8 @@ from quorate.eureka.statuses import SOURCE
 from quorate.eureka.xml_codec import CLASS, DEPTH_MAX, ENABLED, TEXT, element, parse
 from quorate.registry.state.records import Instance
 
+pytestmark = pytest.mark.slow
+
 
 def test_round_trip() -> None:
     value = {

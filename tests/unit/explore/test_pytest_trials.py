@@ -13,6 +13,8 @@ from quorate.explore.under_pytest.single_run import ending_of
 from quorate.explore.under_pytest.trials import PytestOptions, PytestSearch
 from quorate.faults.request_log import LoggedRequest
 
+pytestmark = pytest.mark.slow
+
 POP = LoggedRequest(0, "redis", "redis/1", 1, "", "LPOP", {"key": ["jobs"]}, True, "", "")
 PASSED = PytestRun(Ending.PASSED, requests=[POP], fired=True, pid=1)
 FAILED = PASSED._replace(ending=Ending.ASSERTION_FAILED, failure="AssertionError: 2")

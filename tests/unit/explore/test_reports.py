@@ -11,6 +11,8 @@ from quorate.explore.data import Change, ChangeKind, DataEntry, Difference, Entr
 from quorate.explore.findings import ANY_APP, ActionResult, Event, Result, Trial, Verdict
 from quorate.explore.reports import html, junit, text
 
+pytestmark = pytest.mark.slow
+
 ORDER = DataEntry(EntryKind.ROW, "orders", {"id": "1", "paid": "false"}, ("id",))
 STALE = Change(ChangeKind.STALE, ORDER, replace(ORDER, fields={"id": "1", "paid": "true"}))
 DOUBLED = Change(ChangeKind.DOUBLED, ORDER)

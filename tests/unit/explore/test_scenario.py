@@ -9,6 +9,8 @@ from quorate.errors import UsageError
 from quorate.explore.plan import Kind, Point, Step, experiments, without_final_reads
 from quorate.explore.scenario import TEMPLATE, load
 
+pytestmark = pytest.mark.slow
+
 VALID = {"services": "['redis']", "apps": "{web = 'serve $PORT'}", "actions": "{pay = 'true'}"}
 
 

@@ -5,6 +5,8 @@ from pathlib import Path
 import pytest
 from scripts import conventions
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("files", "message"),

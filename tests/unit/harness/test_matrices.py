@@ -1,6 +1,9 @@
 """The slice of a matrix that stays in CI has each value of each dimension."""
 
+import pytest
 from tests.support.matrices import sliced
+
+pytestmark = pytest.mark.slow
 
 
 def test_diagonal_stays_and_all_other_cases_are_marked_soak() -> None:

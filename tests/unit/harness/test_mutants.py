@@ -8,6 +8,8 @@ import pytest
 from tests.support.mutants import switch
 from tests.support.mutants.operators import SWITCH_MODULE, Mutant, instrument
 
+pytestmark = pytest.mark.slow
+
 SOURCE = '''
 """A docstring."""
 from __future__ import annotations

@@ -29,6 +29,8 @@ from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, build
 from quorate.kafka.replication.log_dirs import ReplicaMove
 
+pytestmark = pytest.mark.slow
+
 
 def move(nodes: Nodes, node: int, name: str, path: str, expected: ErrorCode = ErrorCode.NONE) -> None:
     moves = [{"path": path, "topics": [{"name": name, "partitions": [0]}]}]
@@ -50,7 +52,6 @@ def switches(monkeypatch: pytest.MonkeyPatch) -> list[ReplicaMove]:
     return waiting
 
 
-@pytest.mark.slow
 def test_setting_that_changes_during_a_move_applies(
     switches: list[ReplicaMove], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -152,7 +153,6 @@ def test_enabling_eligible_replicas_removes_a_brokers_own_min_isr() -> None:
     assert produce(Client(nodes, 1), "t", batch("new"))["error_code"] == ErrorCode.NOT_ENOUGH_REPLICAS
 
 
-@pytest.mark.slow
 def test_partition_without_a_leader_gets_one_after_eligible_replicas_are_disabled() -> None:
     nodes = start_cluster(1, brokers=2)
     create_filled_topic(nodes, [2, 3])
@@ -230,7 +230,6 @@ def test_log_that_moved_while_it_was_empty_is_not_recreated() -> None:
     assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] != 0
 
 
-@pytest.mark.slow
 def test_log_does_not_move_again_before_the_controller_knows_where_it_is() -> None:
     nodes = start_cluster(1, brokers=1, log_dirs=("one", "two"))
     create_filled_topic(nodes, [2])
@@ -255,7 +254,6 @@ def records_without(nodes: Nodes, directory: str) -> list[str]:
     return read_records(nodes)
 
 
-@pytest.mark.slow
 def test_log_that_moved_to_a_removed_directory_is_lost() -> None:
     assert records_without(moved_unreported([2, 3]), "two") == RECORDS
 
@@ -296,7 +294,6 @@ def test_longer_copy_of_an_older_epoch_does_not_replace_the_log(switches: list[R
     assert read_records(nodes) == [*RECORDS, "new"]
 
 
-@pytest.mark.slow
 def test_partition_gets_a_leader_after_its_last_one_was_removed_by_a_cancellation() -> None:
     nodes = start_cluster(1, brokers=3, min_insync_replicas=2)
     create_filled_topic(nodes, [2])
@@ -312,7 +309,6 @@ def test_partition_gets_a_leader_after_its_last_one_was_removed_by_a_cancellatio
     assert partition_state(nodes).leader == 2
 
 
-@pytest.mark.slow
 def test_partition_without_a_leader_gets_one_after_eligible_replicas_are_enabled() -> None:
     nodes = start_cluster(1, brokers=1)
     create_filled_topic(nodes, [2])
@@ -384,7 +380,6 @@ def test_writes_that_wait_for_a_move_fail_if_the_leader_changes(
     ] * 2
 
 
-@pytest.mark.slow
 def test_isr_change_that_outlasts_a_move_wakes_the_coordinator() -> None:
     """The coordinator reloads after the move, once the high watermark has reached the log end offset."""
     nodes = start_cluster(1, brokers=2, log_dirs=("one", "two"), replica_lag_time_max_ms=1000)
@@ -412,7 +407,6 @@ def test_isr_change_that_outlasts_a_move_wakes_the_coordinator() -> None:
     assert client.request(Api.OFFSET_COMMIT, 8, **commit)["topics"][0]["partitions"][0]["error_code"] == 0
 
 
-@pytest.mark.slow
 def test_transactional_write_that_waits_for_its_coordinator_outlasts_a_move() -> None:
     nodes = start_cluster(1, brokers=2, log_dirs=("one", "two"))
     create_filled_topic(nodes, [2])
@@ -479,7 +473,6 @@ def test_writes_that_wait_for_a_move_fail_if_the_topic_is_deleted(
     assert not created_again or read_records(nodes) == []
 
 
-@pytest.mark.slow
 def test_directory_of_a_moved_log_is_reported_again_after_a_failure() -> None:
     nodes = start_cluster(1, brokers=1, log_dirs=("one", "two"))
     create_filled_topic(nodes, [2])

@@ -11,6 +11,8 @@ from lab.simulation.engine.disk import device
 from quorate.errors import TooManyOpenFilesError
 from quorate.kafka.protocol import Api
 
+pytestmark = pytest.mark.slow
+
 PARTITIONS = 12
 
 

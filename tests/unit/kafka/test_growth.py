@@ -28,6 +28,8 @@ from quorate.kafka.protocol.batches import Record, build
 from quorate.kafka.protocol.record_loops import STEP
 from quorate.kafka.replication import replica_manager
 
+pytestmark = pytest.mark.slow
+
 LOGS = 20
 Spy = Callable[[Any, str], list[tuple[Any, ...]]]
 

@@ -7,6 +7,8 @@ from tests.unit.kafka.client_requests import batch, create, fetch, leader_of, pr
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.replication.replica_manager import ReplicaManager
 
+pytestmark = pytest.mark.slow
+
 
 def test_single_node_produces_and_fetches() -> None:
     nodes = Nodes()

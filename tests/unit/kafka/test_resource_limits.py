@@ -26,6 +26,8 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message, batches
 from quorate.kafka.protocol.batches import Record, build, read_batch, records
 from quorate.kafka.protocol.compression import GZIP
 
+pytestmark = pytest.mark.slow
+
 LONG = "x" * 32_768
 
 

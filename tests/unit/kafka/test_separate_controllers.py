@@ -14,6 +14,8 @@ from quorate.kafka.protocol.batches import Record, build
 from quorate.kafka.quorum import kraft_import
 from quorate.kafka.storage_format import FormatPlan
 
+pytestmark = pytest.mark.slow
+
 FEATURES = {"metadata.version": 30, ELR_FEATURE: 1, "transaction.version": 1}
 USER = {"name": "app", "mechanism": 2, "salt": b"s", "stored_key": b"k", "server_key": b"v", "iterations": 4096}
 
@@ -58,7 +60,6 @@ def test_broker_knows_a_topic_that_it_has_created() -> None:
         assert f"t{number}" in nodes.nodes[broker].metadata.image.topics
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1, 7))
 def test_brokers_follow_a_controller_failover_at_once(seed: int) -> None:
     """With some seeds, the new controller is elected while a broker has no fetch waiting."""

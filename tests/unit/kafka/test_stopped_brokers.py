@@ -11,6 +11,8 @@ from tests.unit.kafka.cluster_operations import RECORDS, create_filled_topic, lo
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC
 from quorate.kafka.protocol import Api, ErrorCode
 
+pytestmark = pytest.mark.slow
+
 
 def started(brokers: int, log_dirs: Sequence[str] = ("data",)) -> Nodes:
     nodes = Nodes(
@@ -79,7 +81,6 @@ def reassign(nodes: Nodes, replicas: list[int]) -> None:
     nodes.advance(2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after", "waits"),
     [

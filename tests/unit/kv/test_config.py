@@ -8,6 +8,8 @@ from quorate.errors import ConfigError
 from quorate.node.store import config as node_config
 from quorate.node.store.config import KvConfig
 
+pytestmark = pytest.mark.slow
+
 GOOD = """
 [node]
 id = 2

@@ -2,7 +2,11 @@
 
 from functools import partial
 
+import pytest
+
 from quorate.kv.server.fair_queue import TURN_TIME, WAITING_MAX, FairQueue
+
+pytestmark = pytest.mark.slow
 
 
 def test_turns_on_a_key_are_granted_in_request_order() -> None:

@@ -12,6 +12,8 @@ from quorate.kv.store.mvcc import MvccStore
 from quorate.kv.store.snapshot import Restorer, snapshot
 from quorate.kv.store.state_machine import KvStateMachine
 
+pytestmark = pytest.mark.slow
+
 LIMIT = 1 << 20
 LARGE = bytes(LIMIT // 64)
 

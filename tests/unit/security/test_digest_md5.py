@@ -7,6 +7,8 @@ import pytest
 
 from quorate.security.digest_md5 import DigestClient, DigestServer, Service
 
+pytestmark = pytest.mark.slow
+
 IMAP = Service("imap", "elwood.innosoft.com")
 CHALLENGE = b'realm="elwood.innosoft.com",nonce="OA6MG9tEQGm2hh",qop="auth",algorithm=md5-sess,charset=utf-8'
 RESPONSE = (

@@ -7,6 +7,8 @@ import pytest
 from quorate.errors import ConfigError
 from quorate.security import jaas
 
+pytestmark = pytest.mark.slow
+
 MODULE = jaas.DIGEST
 
 

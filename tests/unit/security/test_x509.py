@@ -10,6 +10,8 @@ from cryptography.x509.oid import NameOID
 
 from quorate.security.x509 import is_name, subject
 
+pytestmark = pytest.mark.slow
+
 KEY = ec.generate_private_key(ec.SECP256R1())
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 

@@ -2,10 +2,13 @@
 
 from random import Random
 
+import pytest
 from tests.unit.simulation.worlds import TwoMachines
 
 from lab.simulation.engine.scheduler import Clock
 from quorate.common.time_units import MILLISECOND, SECOND
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_clock_drifts_and_jumps_but_never_goes_back() -> None:

@@ -10,6 +10,8 @@ from lab.simulation.engine.scheduler import RandomStream
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 
+pytestmark = pytest.mark.slow
+
 
 def blob(size: int) -> bytes:
     return bytes(i * 31 % 251 for i in range(size))

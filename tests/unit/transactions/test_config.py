@@ -9,6 +9,8 @@ from quorate.errors import ConfigError, UsageError
 from quorate.transactions import config
 from quorate.transactions.sync import Coordinator
 
+pytestmark = pytest.mark.slow
+
 GOOD = """
 [transactions]
 space = "shop"

@@ -7,6 +7,8 @@ from quorate.errors import UsageError
 from quorate.transactions import gtid as gtids
 from quorate.transactions.gtid import new, parse
 
+pytestmark = pytest.mark.slow
+
 NOW = 1_700_000_000.125
 
 

@@ -10,6 +10,8 @@ from quorate import transactions
 from quorate.errors import ConfigError, UsageError
 from quorate.transactions import config
 
+pytestmark = pytest.mark.slow
+
 SECRET = "hunter2"
 TLS = {"security_protocol": "SSL"}
 PLAIN = {

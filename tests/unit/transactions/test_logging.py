@@ -15,6 +15,8 @@ from quorate.transactions.protocol import recovery
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.sync import Coordinator
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def lines(caplog: pytest.LogCaptureFixture) -> Iterator[pytest.LogCaptureFixture]:

@@ -12,6 +12,8 @@ from quorate.transactions.metrics import BOUNDS, Metrics
 from quorate.transactions.protocol.recovery import SweepReport
 from quorate.transactions.sync import Coordinator
 
+pytestmark = pytest.mark.slow
+
 PREFIX = "quorate_transactions_"
 
 

@@ -11,6 +11,8 @@ import trustme
 from quorate.transactions.drivers.pymysql import unopened
 from quorate.transactions.errors import ConnectionBrokenError
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,6 +14,8 @@ from tests.unit.transactions.fake_participant import NO, FakeParticipant
 from quorate import transactions
 from quorate.transactions import AbortedError, Vote, sync, tracing
 
+pytestmark = pytest.mark.slow
+
 EXPORTER = InMemorySpanExporter()
 
 

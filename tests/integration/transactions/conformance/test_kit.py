@@ -26,6 +26,8 @@ from quorate.transactions import Branch, Outcome, Prepared, UnknownBranchError, 
 from quorate.transactions.gtid import new, parse
 from quorate.transactions.protocol.flow import Flow, call
 
+pytestmark = pytest.mark.slow
+
 FOREIGN = "somebody-elses"
 
 
@@ -104,7 +106,6 @@ class TestFolder(Conformance):
     harness = FolderHarness
 
 
-@pytest.mark.slow
 class TestFolderOnAnEventLoop(TestFolder):
     asynchronous = True
 
@@ -149,7 +150,6 @@ class TestFlows(Conformance):
     harness = FlowHarness
 
 
-@pytest.mark.slow
 class TestFlowsOnAnEventLoop(TestFlows):
     asynchronous = True
 
@@ -570,7 +570,6 @@ def harness_of(kind: type[Folder]) -> type[FolderHarness]:
 
 
 @pytest.mark.parametrize(("kind", "rule"), DEFECTS, ids=lambda value: getattr(value, "__name__", value))
-@pytest.mark.slow
 def test_defect_is_detected(kind: type[Folder], rule: str) -> None:
     (found,) = [one for one in RULES if one.name == rule]
     with pytest.raises(BrokenRuleError) as raised:
@@ -651,7 +650,6 @@ def test_excluded_rules_have_no_test() -> None:
         type("TestMistaken", (TestFolder,), {"without": ["rollback"]})
 
 
-@pytest.mark.slow
 def test_conformance_kit_works_without_pytest_from_another_folder(tmp_path: Path) -> None:
     program = (
         "import sys; sys.modules['pytest'] = None; from lab.checkers.conformance import broken, Harness\n"

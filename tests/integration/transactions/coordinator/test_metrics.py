@@ -7,6 +7,8 @@ import pytest
 
 from quorate.transactions.metrics import Metrics
 
+pytestmark = pytest.mark.slow
+
 
 class Yielding(str):
     """A string that yields to other threads whenever it is hashed, which is when an update could be lost."""

@@ -16,6 +16,8 @@ from quorate.transactions.errors import ConnectionBrokenError, StepTimeoutError
 from quorate.transactions.executors import aio, blocking
 from quorate.transactions.protocol.flow import Done, Failed, Flow, call, gather, now, sleep
 
+pytestmark = pytest.mark.slow
+
 Run = Callable[..., Any]
 """Runs a flow. The optional ``watch`` argument is the executor's step hook."""
 TIMEOUT_S = 30.0

@@ -34,6 +34,8 @@ from tests.support.outboxes import Database
 from quorate import outbox, transactions
 from quorate.errors import UsageError
 
+pytestmark = pytest.mark.slow
+
 PAYLOAD = "100% :p1 $1 %s '\\ 订单 🍎"
 EVENT = ("order", 1, "created", "event")
 CHANGE = "insert into quorate_inbox (consumer, id) values ('the', 'change')"
@@ -195,7 +197,6 @@ def test_rows_share_the_outcome_of_the_transaction(kind: str, database: Database
     assert database.received() == committed
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ALL)
 def test_binary_payloads_and_headers(kind: str, database: Database) -> None:
     payloads = [bytes(range(256)), bytearray(b"\xff"), memoryview(b"\0"), b"", None]
@@ -215,7 +216,6 @@ def test_binary_payloads_and_headers(kind: str, database: Database) -> None:
     assert [json.loads(text) for text in database.run("select distinct headers from quorate_outbox")] == [headers]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", [kind for kind in [*DRIVERS, *SQLALCHEMY] if kind != "psycopg2"])
 def test_event_behind_the_last_commit_is_logged(
     kind: str, database: Database, caplog: pytest.LogCaptureFixture
@@ -283,7 +283,6 @@ def test_forgotten_await_commits_nothing(kind: str, database: Database) -> None:
     assert (database.payloads(), database.received()) == (["awaited in a task"], [])
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 def test_async_session_block_reports_mistakes_but_keeps_an_exception(postgres: Database) -> None:
     """SQLAlchemy closes the session in another task."""
@@ -303,7 +302,6 @@ def test_async_session_block_reports_mistakes_but_keeps_an_exception(postgres: D
             asyncio.run(request(error))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("api", ["Session", "Connection"])
 def test_event_in_a_savepoint_behind_the_last_commit_is_reported(postgres: Database, api: str) -> None:
     engine = sqlalchemy.create_engine(postgres.url, poolclass=sqlalchemy.NullPool)
@@ -315,7 +313,6 @@ def test_event_in_a_savepoint_behind_the_last_commit_is_reported(postgres: Datab
         outbox.add(connection, *EVENT)
 
 
-@pytest.mark.slow
 def test_psycopg2_refuses_an_event_behind_a_commit(postgres: Database) -> None:
     with closing(psycopg2.connect(postgres.url.replace("+psycopg", ""))) as connection:
         connection.cursor().execute(CHANGE)
@@ -324,7 +321,6 @@ def test_psycopg2_refuses_an_event_behind_a_commit(postgres: Database) -> None:
             outbox.add(connection, *EVENT)
 
 
-@pytest.mark.slow
 def test_aiomysql_pool_reports_an_uncommitted_event(mysql: Database, caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         options = {"host": "127.0.0.1", "port": mysql.server.port, "user": "tester", "db": "test"}
@@ -335,7 +331,6 @@ def test_aiomysql_pool_reports_an_uncommitted_event(mysql: Database, caplog: pyt
     assert "closed without a commit" in caplog.text
 
 
-@pytest.mark.slow
 def test_correct_programs_are_not_reported(postgres: Database, caplog: pytest.LogCaptureFixture) -> None:
     engine = sqlalchemy.create_engine(postgres.url, poolclass=sqlalchemy.NullPool)
     with engine.begin() as outer, orm.Session(outer) as session:
@@ -350,7 +345,6 @@ def test_correct_programs_are_not_reported(postgres: Database, caplog: pytest.Lo
     assert "closed without a commit" not in caplog.text
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("scope", "status"), [(None, 200), ("function", 500)])
 def test_fastapi_response_to_an_uncommitted_event(postgres: Database, scope: Any, status: int) -> None:
     app = fastapi.FastAPI()
@@ -371,7 +365,6 @@ def test_fastapi_response_to_an_uncommitted_event(postgres: Database, scope: Any
         TestClient(app).post("/mistake")
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize(
     "kind", ["psycopg async", *ASYNCPG, "sqlalchemy asyncpg AsyncConnection", "sqlalchemy asyncpg AsyncSession"]
@@ -399,7 +392,6 @@ def test_two_phase_commit_needs_the_await(kind: str, database: Database, tmp_pat
     assert (database.payloads(), database.received()) == (["event"], ["change"])
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 def test_psycopg_does_not_prepare_without_the_await(postgres: Database) -> None:
     async def main() -> None:
@@ -415,7 +407,6 @@ def test_psycopg_does_not_prepare_without_the_await(postgres: Database) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("kind", ["psycopg async", "aiomysql"])
 def test_forgotten_await_on_an_idle_connection_spares_the_next_borrower(kind: str, database: Database) -> None:
@@ -437,13 +428,11 @@ def test_forgotten_await_on_an_idle_connection_spares_the_next_borrower(kind: st
     assert database.received() == ["change"]
 
 
-@pytest.mark.slow
 def test_blocking_connection_is_refused_without_an_await() -> None:
     with pytest.raises(TypeError, match="is blocking; call add"):
         _ = outbox.add_async(orm.Session(), "order", 1, "created", None)
 
 
-@pytest.mark.slow
 def test_guard_does_not_keep_a_connection_open(mysql: Database) -> None:
     connection = mysql.connect().thing
     outbox.add(connection, "order", 1, "created", None)
@@ -452,7 +441,6 @@ def test_guard_does_not_keep_a_connection_open(mysql: Database) -> None:
     assert reference() is None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("api", ["sqlite3", "Session", "AsyncSession", "Connection with BEGIN"])
 def test_sqlite(api: str, tmp_path: Path) -> None:
     path = tmp_path / "shop.db"
@@ -497,7 +485,6 @@ def stored(columns: str, payload: object = None, headers: Any = None) -> Any:
         return connection.execute(f"select {columns} from quorate_outbox").fetchone()
 
 
-@pytest.mark.slow
 def test_json_has_strings_for_uuids_dates_and_decimals() -> None:
     values = {
         "00000000-0000-0000-0000-000000000001": UUID(int=1),
@@ -509,7 +496,6 @@ def test_json_has_strings_for_uuids_dates_and_decimals() -> None:
     assert json.loads(stored("payload", values)[0]) == {text: text for text in values}
 
 
-@pytest.mark.slow
 def test_trace_context_is_that_of_the_current_span_unless_it_is_passed() -> None:
     columns = "traceparent, tracestate, headers"
     assert stored(columns) == (None, None, None)
@@ -538,7 +524,6 @@ def test_invalid_headers_are_refused(headers: object, message: str) -> None:
         stored("id", headers=headers)
 
 
-@pytest.mark.slow
 def test_session_is_flushed_first(postgres: Database) -> None:
     """The pending changes must lock their rows before the event gets its number."""
 
@@ -557,7 +542,6 @@ def test_session_is_flushed_first(postgres: Database) -> None:
         session.rollback()
 
 
-@pytest.mark.slow
 def test_other_connections_are_refused(postgres: Database) -> None:
     engine = sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool)
     with postgres.connect() as connection:
@@ -586,7 +570,6 @@ def test_invalid_events_are_refused_before_any_statement(mysql: Database) -> Non
     assert mysql.payloads() == ["longest"]
 
 
-@pytest.mark.slow
 def test_django_with_its_migration(postgres: Database, mysql: Database, tmp_path: Path) -> None:
     """Django has one configuration for each process, and ``test_django`` has taken that of this one."""
     postgres.drop()
@@ -607,7 +590,6 @@ def test_django_with_its_migration(postgres: Database, mysql: Database, tmp_path
         assert database.received() == ["committed 100%", "later"]
 
 
-@pytest.mark.slow
 def test_session_with_several_databases_is_refused() -> None:
     first, second = sqlalchemy.create_engine("sqlite://"), sqlalchemy.create_engine("sqlite://")
     session = orm.Session(first, binds={sqlalchemy.Table("orders", sqlalchemy.MetaData()): second})

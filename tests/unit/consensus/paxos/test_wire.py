@@ -30,6 +30,8 @@ from quorate.consensus.paxos.messages import (
 )
 from quorate.errors import RemoteProtocolError, UsageError
 
+pytestmark = pytest.mark.slow
+
 numbers = st.integers(0, (1 << 64) - 1)
 entries = st.lists(st.builds(PaxosEntry, st.integers(0, 2), st.binary(max_size=50)), max_size=4).map(tuple)
 messages: st.SearchStrategy[Message] = st.one_of(

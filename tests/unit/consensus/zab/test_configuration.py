@@ -14,6 +14,8 @@ from quorate.consensus.zab.configuration import (
     version_of,
 )
 
+pytestmark = pytest.mark.slow
+
 
 def listed(*sids: int, more: str = "") -> Configuration:
     return parse(("".join(f"server.{sid}=zk{sid}:2888:3888\n" for sid in sids) + more).encode())

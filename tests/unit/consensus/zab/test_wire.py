@@ -33,6 +33,8 @@ from quorate.consensus.zab.messages import (
 )
 from quorate.errors import RemoteProtocolError
 
+pytestmark = pytest.mark.slow
+
 
 def entry(zxid: int, body: bytes = b"") -> ZabEntry:
     return ZabEntry(zxid, struct.pack(">qiqqi", 1, 2, zxid, 3, 5) + body)

@@ -19,6 +19,8 @@ from tests.unit.kafka.client_requests import (
 from quorate.kafka.log.reader import FileSlice
 from quorate.kafka.protocol import Api, ErrorCode, Message
 
+pytestmark = pytest.mark.slow
+
 
 def values_by_topic(response: Message) -> dict[str, list[str]]:
     """Return the record values of a response, by topic."""

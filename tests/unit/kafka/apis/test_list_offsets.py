@@ -8,6 +8,8 @@ from tests.unit.kafka.client_requests import batch, create, produce
 
 from quorate.kafka.protocol import Api, ErrorCode
 
+pytestmark = pytest.mark.slow
+
 START = 1_700_000_000_000
 
 

@@ -18,6 +18,8 @@ from quorate.kafka.network.socket_server import SocketServer
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
 from quorate.kafka.protocol.messages import complete_response
 
+pytestmark = pytest.mark.slow
+
 LISTENERS = ("INSIDE", "OUTSIDE")
 BROKERS = (1, 2, 3)
 DIRECTORIES = (b"a" * 16, b"b" * 16)
@@ -96,7 +98,6 @@ class Bench:
                 self.image.replace_with(self.image.copy())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(14))
 def test_cached_partitions_equal_those_of_describe_topic_partitions(seed: int) -> None:
     """That API has no cache. No listener is notified here, so the cache must notice each change by itself."""

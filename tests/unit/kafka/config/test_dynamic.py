@@ -14,6 +14,8 @@ from quorate.kafka.config.supported import SUPPORTED_SETTINGS
 from quorate.kafka.metadata.image import BROKER, CLIENT_METRICS, GROUP, MetadataDelta, MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode
 
+pytestmark = pytest.mark.slow
+
 FILE = """process.roles=broker,controller
 node.id=1
 controller.quorum.voters=1@a:9093

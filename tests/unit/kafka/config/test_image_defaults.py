@@ -6,6 +6,8 @@ from quorate.common.settings import IgnoredSettings
 from quorate.errors import ConfigError
 from quorate.kafka.config import variables
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("image_name", ["", "quay.io/debezium/kafka"])
 def test_debeziums_variables_select_the_role_and_the_id(image_name: str) -> None:

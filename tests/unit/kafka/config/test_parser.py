@@ -7,6 +7,8 @@ from quorate.errors import ConfigError
 from quorate.kafka.config.parser import build, parse
 from quorate.kafka.config.server import ServerConfig
 
+pytestmark = pytest.mark.slow
+
 SMALL = """\
 process.roles=broker,controller
 node.id=1

@@ -14,6 +14,8 @@ from quorate.kafka.config.tls import tls_settings
 from quorate.kafka.security.login import Login
 from quorate.security.tls_settings import StoreFile, TlsSettings
 
+pytestmark = pytest.mark.slow
+
 PACKAGE = "org.apache.kafka.common.security"
 PLAIN = f"{PACKAGE}.plain.PlainLoginModule required"
 BASE = """\

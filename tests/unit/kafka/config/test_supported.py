@@ -1,10 +1,13 @@
 """The page of settings, and the tables from which it and the warnings are made."""
 
+import pytest
 from scripts import kafka_settings
 
 from quorate.kafka.apis.admin.config_descriptions import DESCRIPTIONS, describe
 from quorate.kafka.config import definitions, groups
 from quorate.kafka.config.supported import NO_EFFECT
+
+pytestmark = pytest.mark.slow
 
 
 def test_page_of_settings_is_current() -> None:

@@ -10,6 +10,8 @@ from quorate.errors import ConfigError
 from quorate.kafka.config import bitnami, parser, variables
 from quorate.kafka.config.server import ServerConfig
 
+pytestmark = pytest.mark.slow
+
 NODE = {
     "PROCESS_ROLES": "broker,controller",
     "NODE_ID": "1",

@@ -11,6 +11,8 @@ from quorate.kafka.config import bitnami, parser, script_variables, variables, z
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.config.zookeeper_mode import ZooKeeperSettings
 
+pytestmark = pytest.mark.slow
+
 CONNECT = {"KAFKA_ZOOKEEPER_CONNECT": "zk:2181"}
 LOGIN = 'org.apache.kafka.common.security.plain.PlainLoginModule required username="a" password="b" user_a="b";'
 

@@ -18,6 +18,8 @@ from quorate.kafka.log.manifest import (
 from quorate.kafka.log.meta_properties import PROPERTIES, id_text, read_clean_shutdown, read_meta_properties
 from quorate.kafka.log.settings import LogConfig
 
+pytestmark = pytest.mark.slow
+
 ID = bytes(range(16))
 
 

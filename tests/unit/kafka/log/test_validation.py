@@ -28,6 +28,8 @@ from quorate.kafka.protocol.batches import (
 from quorate.kafka.protocol.compression import COMPRESSION_STEP, GZIP, ZSTD
 from quorate.kafka.protocol.record_loops import STEP
 
+pytestmark = pytest.mark.slow
+
 CODECS = range(5)
 MANY = b"".join(record(delta) for delta in range(5 * STEP))
 
@@ -94,7 +96,6 @@ HEADERS = st.lists(st.tuples(st.sampled_from(["", "a", "\udcff", "n" * 70]), FIE
 RECORDS = st.lists(st.builds(Record, FIELD, FIELD, st.integers(START_MS - 20_000, START_MS), HEADERS), min_size=1)
 
 
-@pytest.mark.slow
 @given(RECORDS, st.sampled_from(CODECS))
 def test_valid_batches_are_stored_unchanged(records: list[Record], codec: int) -> None:
     data = build(records, attributes=codec)

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 
+import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, leader_of, produce
 
@@ -10,6 +11,8 @@ from quorate.kafka.metrics.endpoint import MetricsEndpoint
 from quorate.kafka.network.counters import BrokerTopicStats
 from quorate.kafka.protocol import Api
 from quorate.net.http.message import Pending, Request, Response
+
+pytestmark = pytest.mark.slow
 
 USAGE = ProcessUsage(1, 1, 1.0, 1.0, 1, 1)
 UNCLEAN = "kafka_controller_controllerstats_uncleanleaderelections_total"

@@ -2,12 +2,15 @@
 
 from typing import Any
 
+import pytest
 from tests.support.clock import Clock
 from tests.unit.kafka.network.fake_client import Client
 
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.network.connection_quotas import ConnectionQuotas
 from quorate.kafka.network.socket_server import SocketServer
+
+pytestmark = pytest.mark.slow
 
 
 def config(values: dict[str, Any]) -> ServerConfig:

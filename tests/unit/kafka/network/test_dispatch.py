@@ -16,6 +16,8 @@ from quorate.kafka.network.dispatch import Dispatcher
 from quorate.kafka.network.socket_server import SocketServer
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
 
+pytestmark = pytest.mark.slow
+
 SETTINGS = {
     "queued.max.request.bytes": -1,
     "socket.request.max.bytes": 100_000,

@@ -13,7 +13,7 @@ from quorate.kafka.protocol import Api, Message
 from quorate.kafka.protocol.messages import schemas_of
 from quorate.kafka.protocol.schema import Field
 
-pytestmark = pytest.mark.planted_bugs
+pytestmark = [pytest.mark.slow, pytest.mark.planted_bugs]
 
 UNNAMED = (Api.CREATE_ACLS, Api.DELETE_ACLS, Api.DESCRIBE_LOG_DIRS)
 """APIs whose response rows do not repeat a name from the request."""
@@ -35,7 +35,6 @@ def sample(fields: list[Field], version: int) -> Message:
     return message
 
 
-@pytest.mark.slow
 def test_every_api_and_version_reports_a_handler_error() -> None:
     nodes, client = one_node()
     broker = nodes.nodes[1].broker

@@ -1,9 +1,12 @@
 """Tests for client quotas: a client that exceeds its byte rate gets a throttle time, and the broker enforces it."""
 
+import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, begin_produce, create, fetch, produce, set_quota, values
 
 from quorate.kafka.protocol import Api
+
+pytestmark = pytest.mark.slow
 
 
 def one_node() -> tuple[Nodes, Client]:

@@ -12,6 +12,8 @@ from quorate.kafka.network.request import Request
 from quorate.kafka.network.socket_server import SocketServer
 from quorate.kafka.protocol import Api
 
+pytestmark = pytest.mark.slow
+
 SETTINGS = {
     "socket.request.max.bytes": 1000,
     "queued.max.request.bytes": -1,

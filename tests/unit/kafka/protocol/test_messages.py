@@ -28,6 +28,8 @@ from quorate.kafka.protocol.messages import complete_request, pack_metadata, unp
 from quorate.kafka.protocol.schema import schema
 from quorate.kafka.protocol.schemas import AREAS
 
+pytestmark = pytest.mark.slow
+
 
 def names() -> list[str]:
     return [
@@ -50,7 +52,6 @@ def test_version_table_matches_the_schemas() -> None:
             assert response.last >= versions[1], name
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", names())
 def test_message_round_trip(name: str) -> None:
     random = Random(name)

@@ -14,6 +14,8 @@ from quorate.kafka.protocol.header import RequestHeader
 from quorate.kafka.protocol.messages import decode_request
 from quorate.kafka.protocol.produce import ProducePartition, read_produce_request, write_produce_response
 
+pytestmark = pytest.mark.slow
+
 PRODUCE = range(3, 14)
 FETCH = range(4, 19)
 NODES = [(1, "one.example", 9092, None), (2, "two.example", 9093, "rack")]

@@ -28,6 +28,8 @@ from quorate.kafka.protocol.batches import (
 from quorate.kafka.protocol.record_loops import STEP, OffsetMap, check_records, verify_batches
 from quorate.kafka.protocol.varints import pack_varint
 
+pytestmark = pytest.mark.slow
+
 LIMIT = 1 << 26
 SIZES = (0, 1, 1, 2, 5, 63, 64, 200, 8191, 8192)
 TIMES = (0, 0, 0, 1, -1, 63, 64, -65, 8192, -(1 << 20), -(1 << 35), -START_MS - 1, -(1 << 56), -(1 << 62))
@@ -94,7 +96,6 @@ def validated(data: bytes, topic: dict[str, object]) -> object:
         return error.code, error.message, getattr(error, "record_errors", None)
 
 
-@pytest.mark.slow
 @SEEDS
 @pytest.mark.patches
 def test_validation_has_the_same_result_without_the_fast_path(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -137,7 +138,6 @@ def read_with_cursor(data: bytes, batch: BatchHeader) -> Iterator[tuple[int, int
         raise cursor_error(batch, error) from None
 
 
-@pytest.mark.slow
 @SEEDS
 def test_cursor_reads_what_the_decoder_reads(seeds: range) -> None:
     def compare(data: bytes) -> bool:

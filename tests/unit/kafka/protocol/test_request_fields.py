@@ -9,10 +9,14 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
+
 from quorate import kafka
 from quorate.kafka.protocol import Api
 from quorate.kafka.protocol.messages import schemas_of
 from quorate.kafka.protocol.schema import Field
+
+pytestmark = pytest.mark.slow
 
 UNREAD = {
     "AddRaftVoterRequest.ack_when_committed": "The response always follows the commit.",

@@ -13,6 +13,8 @@ from quorate.kafka.protocol.batches import Record, build
 from quorate.kafka.protocol.messages import pack_metadata
 from quorate.kafka.quorum import kraft_import
 
+pytestmark = pytest.mark.slow
+
 FOLDER = f"data/{kraft_import.FOLDER}"
 SEGMENT = f"{0:020}.log"
 ALL = (1, 2, 3)
@@ -68,7 +70,6 @@ class Stopped(Nodes):
             assert [*node.metadata.image.topics] == [f"t{number + 1}" for number in range(topics)]
 
 
-@pytest.mark.slow
 def test_controllers_may_start_alone_and_apache_may_run_in_between() -> None:
     nodes = Stopped()
     for topics in (1, 2):
@@ -80,7 +81,6 @@ def test_controllers_may_start_alone_and_apache_may_run_in_between() -> None:
     nodes.assert_serves(2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("steps", range(0, 200, 20))
 def test_import_may_be_killed(steps: int) -> None:
     nodes = Stopped()
@@ -119,7 +119,6 @@ def test_only_copy_is_imported_once_all_controllers_run() -> None:
     nodes.assert_serves(1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("node", ALL)
 def test_new_cluster_asks_all_running_controllers(node: int) -> None:
     nodes = Stopped()
@@ -171,7 +170,6 @@ def test_broker_keeps_apaches_partitions_from_a_new_cluster() -> None:
     assert "t1-0" in nodes.files(4).list("")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("topics", "voted", "continues"), [(40, 0, True), (2, 50, False)], ids=["newer", "shorter"])
 def test_broker_follows_an_import_that_continues_its_metadata(topics: int, voted: int, continues: bool) -> None:
     nodes = Stopped(brokers=1)

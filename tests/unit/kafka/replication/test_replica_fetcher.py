@@ -14,6 +14,8 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 from quorate.kafka.protocol.replica_fetch import write_request
 from quorate.kafka.replication import replica_fetcher
 
+pytestmark = pytest.mark.slow
+
 
 def three_nodes() -> tuple[Nodes, Client]:
     nodes = Nodes(3, default_replication_factor=3, min_insync_replicas=2)
@@ -34,7 +36,6 @@ def test_new_partition_is_replicated_while_the_others_are_idle() -> None:
         assert nodes.scheduler.now - begun < 50 * MILLISECOND
 
 
-@pytest.mark.slow
 def test_idle_followers_stay_in_sync() -> None:
     nodes, _ = three_nodes()
     leader = nodes.nodes[leader_of(nodes, "first")]

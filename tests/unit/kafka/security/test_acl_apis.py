@@ -28,6 +28,8 @@ from quorate.kafka.metadata.acls import (
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, Message
 
+pytestmark = pytest.mark.slow
+
 ENTRY = acl("topic", READ)
 ENTRIES = [
     ENTRY,

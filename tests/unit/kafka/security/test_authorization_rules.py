@@ -39,6 +39,8 @@ from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request, deco
 from quorate.kafka.protocol.messages import complete_response
 from quorate.kafka.security.authorizer import Authorizer
 
+pytestmark = pytest.mark.slow
+
 NO_TOPIC, NO_GROUP = ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.GROUP_AUTHORIZATION_FAILED
 NO_CLUSTER, NO_TXN = ErrorCode.CLUSTER_AUTHORIZATION_FAILED, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
 IDS = {"ok": b"o" * 16, "no": b"n" * 16}

@@ -39,6 +39,8 @@ from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.security.authorizer import Authorizer
 from quorate.kafka.security.principals import SslPrincipalMapper
 
+pytestmark = pytest.mark.slow
+
 SECURED = 9095
 ALICE = "User:alice"
 

@@ -13,6 +13,8 @@ from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, enc
 from quorate.kafka.protocol.apis import VERSIONS
 from quorate.kafka.protocol.messages import pack
 
+pytestmark = pytest.mark.slow
+
 DENIED = ErrorCode.CLUSTER_AUTHORIZATION_FAILED
 AS_NODE = acl(CLUSTER_NAME, CLUSTER_ACTION, type=CLUSTER)
 USERS = (

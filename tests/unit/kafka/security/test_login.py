@@ -10,6 +10,8 @@ from quorate.kafka.config.security import SecurityConfig
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.protocol import Api
 
+pytestmark = pytest.mark.slow
+
 INTERNAL_PORT = 9094
 
 

@@ -17,6 +17,8 @@ from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.security.oauthbearer import ExpectedClaims, JwksValidator, TokenError, UnsecuredValidator
 from quorate.node.kafka.process import open_ports
 
+pytestmark = pytest.mark.slow
+
 NOW = 1_800_000_000
 MODULE = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required"
 HANDLER = "org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler"

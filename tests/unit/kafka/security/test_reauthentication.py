@@ -12,6 +12,8 @@ from quorate.kafka.config.security import AUTHORIZER, SecurityConfig
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.protocol import Api, ErrorCode, Message, encode_request
 
+pytestmark = pytest.mark.slow
+
 SECURED = 9094
 PACKAGE = "org.apache.kafka.common.security"
 PLAIN = f'{PACKAGE}.plain.PlainLoginModule required username="node" password="n" user_node="n" user_bob="b";'
@@ -148,7 +150,6 @@ def test_controller_closes_a_connection_whose_token_has_expired() -> None:
     nodes.until(lambda: bool(client.close_reason), seconds=2.1)
 
 
-@pytest.mark.slow
 @pytest.mark.setting("connections.max.reauth.ms", "sasl.mechanism.inter.broker.protocol")
 def test_nodes_keep_their_connections(controllers: int, caplog: pytest.LogCaptureFixture) -> None:
     nodes = SecuredNodes(controllers)
@@ -168,7 +169,6 @@ def test_nodes_keep_their_connections(controllers: int, caplog: pytest.LogCaptur
     assert {len(state.isr) for state in nodes.nodes[1].metadata.image.topics["t"].partitions} == {3}
 
 
-@pytest.mark.slow
 def test_brokers_stay_registered_while_their_scram_sessions_with_the_controller_end() -> None:
     texts = {
         "sasl.mechanism.controller.protocol": "SCRAM-SHA-256",
@@ -193,7 +193,6 @@ def test_brokers_stay_registered_while_their_scram_sessions_with_the_controller_
     assert not nodes.stopped
 
 
-@pytest.mark.slow
 def test_failed_login_to_a_peer_is_logged_and_then_warned_of_once(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     nodes = SecuredNodes(1, listener_name_controller_sasl_enabled_mechanisms="OAUTHBEARER")
@@ -206,7 +205,6 @@ def test_failed_login_to_a_peer_is_logged_and_then_warned_of_once(caplog: pytest
     assert sorted(levels) == ["INFO"] * len(nodes.brokers) + ["WARNING"] * len(nodes.brokers)
 
 
-@pytest.mark.slow
 def test_broker_that_the_controller_does_not_authorize_says_so(caplog: pytest.LogCaptureFixture) -> None:
     SecuredNodes(1, AUTHORIZER).advance(10)
     assert caplog.text.count(f"at 10.0.0.1:{CONTROLLER_PORT} does not authorize this broker") == 3, "once for each"

@@ -1,10 +1,13 @@
 """The fast parser either agrees with h11 or leaves the request to it."""
 
 import h11
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
 from quorate.net.http.fast_parser import HeadCache, target
+
+pytestmark = pytest.mark.slow
 
 PARTS = [
     b"GET ", b"PUT ", b"get ", b"OPTIONS ", b"/", b"/a%20b?x=1&y", b"?", b"*", b"http://h/", b" HTTP/1.1\r\n",

@@ -17,6 +17,8 @@ from quorate.net.http.parser import MAX_HEADER_BYTES
 from quorate.net.http.server import HttpServer
 from quorate.net.http.server_state import IDLE_TIMEOUT, MAX_BODY_BYTES, MAX_UNHANDLED_BYTES
 
+pytestmark = pytest.mark.slow
+
 WALL = 1795430524000
 
 
@@ -344,7 +346,6 @@ def test_on_oversize_can_accept_or_reject_large_bodies() -> None:
     assert client.receive()[::2] == (413, b"too large: 11")
 
 
-@pytest.mark.slow
 def test_one_accepted_body_at_a_time_may_exceed_the_budget() -> None:
     server = HttpServer(World(), lambda request: Response(200), on_oversize=lambda request, size: None)
     body = bytes(MAX_UNHANDLED_BYTES + 1)
@@ -505,7 +506,6 @@ def test_error_response_bodies() -> None:
     assert error_response(599).body == b"599\n"
 
 
-@pytest.mark.slow
 def test_burst_from_many_clients_does_not_delay_timers() -> None:
     """Each request takes a millisecond, as on a busy machine. A heartbeat becomes due during the burst."""
     world = World()
@@ -534,7 +534,6 @@ def test_burst_from_many_clients_does_not_delay_timers() -> None:
 CHUNKED = "GET /{} HTTP/1.1\r\nHost: here\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("request_", ["GET /{} HTTP/1.1\r\nHost: here\r\n\r\n", CHUNKED], ids=["plain", "parsed"])
 def test_pipelined_burst_does_not_delay_timers(request_: str) -> None:
     """The requests arrive in one read, followed by more. A leader that served them all at once would lose

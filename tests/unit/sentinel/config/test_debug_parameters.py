@@ -5,6 +5,8 @@ import pytest
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.protocol.resp import CommandError
 
+pytestmark = pytest.mark.slow
+
 
 def test_parameters_are_set_from_left_to_right() -> None:
     parameters = DebugParameters()

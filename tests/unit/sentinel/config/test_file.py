@@ -12,6 +12,8 @@ from quorate.sentinel.config.file import ConfigFile, load
 from quorate.sentinel.config.model import Address, KnownSentinel, MasterConfig
 from quorate.sentinel.protocol.split_args import quoted, words
 
+pytestmark = pytest.mark.slow
+
 ID = "0123456789abcdef0123456789abcdef01234567"
 
 
@@ -29,7 +31,6 @@ def directives(text: str) -> set[str]:
     return {line for line in text.splitlines() if line and not line.startswith("#")}
 
 
-@pytest.mark.slow
 @given(st.lists(st.text(st.characters(exclude_categories=["Cs"])), max_size=5))
 def test_quoted_words_round_trip(values: list[str]) -> None:
     line = " ".join(map(quoted, values))
@@ -197,7 +198,6 @@ def test_any_line_round_trips_or_is_rejected(tmp_path: Path, name: str, values: 
     assert again.users == file.config.users
 
 
-@pytest.mark.slow
 @given(seed=st.integers(0, 1 << 32))
 @settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_random_changes_round_trip(tmp_path: Path, seed: int) -> None:

@@ -11,6 +11,8 @@ from quorate.sentinel.config.model import MasterConfig, SentinelConfig
 from quorate.sentinel.protocol.resp import ReplyError, Value, command
 from quorate.sentinel.protocol.split_args import quoted
 
+pytestmark = pytest.mark.slow
+
 ID = "a" * 40
 MONITOR = "sentinel monitor m 10.0.0.1 6379 2"
 

@@ -4,6 +4,8 @@ import pytest
 
 from quorate.sentinel.protocol.glob import GlobPattern
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("pattern", "yes", "no"),

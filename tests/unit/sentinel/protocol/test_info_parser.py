@@ -4,6 +4,8 @@ import pytest
 
 from quorate.sentinel.protocol.info_parser import ParsedInfo
 
+pytestmark = pytest.mark.slow
+
 REPLICA = """# Server\r
 redis_version:7.0.15\r
 run_id:0123456789012345678901234567890123456789\r

@@ -5,6 +5,8 @@ import pytest
 from quorate.sentinel.protocol.requests import BYTES_MAX, RequestParser
 from quorate.sentinel.protocol.resp import ProtocolError, command
 
+pytestmark = pytest.mark.slow
+
 
 def feed(parser: RequestParser, data: bytes) -> list[list[bytes]]:
     parser.add(data)

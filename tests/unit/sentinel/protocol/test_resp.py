@@ -14,6 +14,8 @@ from quorate.sentinel.protocol.resp import (
     encode,
 )
 
+pytestmark = pytest.mark.slow
+
 VALUES: list[tuple[Value, bytes, bytes]] = [
     ("OK", b"+OK\r\n", b"+OK\r\n"),
     (ReplyError("ERR no\r\nsuch"), b"-ERR no  such\r\n", b"-ERR no  such\r\n"),

@@ -13,6 +13,8 @@ from quorate.sentinel.server.acl import RuleError, User
 from quorate.sentinel.server.command_table import ALL
 from quorate.sentinel.server.users import Users
 
+pytestmark = pytest.mark.slow
+
 
 def user(rules: str) -> User:
     acl_user = Users(SentinelConfig()).change("u", rules.split())

@@ -9,6 +9,8 @@ from quorate.sentinel.protocol.resp import ReplyError, Value
 from quorate.sentinel.server.acl import password_hash
 from quorate.sentinel.server.process import ServerProcess
 
+pytestmark = pytest.mark.slow
+
 HASH = password_hash(b"p").encode()
 USER_LINE = b"user u on #%b resetchannels &a &b* -@all +subscribe +psubscribe" % HASH
 WRONG_ARGUMENTS = "ERR unknown subcommand or wrong number of arguments"

@@ -1,10 +1,13 @@
 """The command table is complete and consistent with the handlers."""
 
+import pytest
 from tests.unit.sentinel.client_bench import Bench
 
 from quorate.sentinel.commands.dispatch import HANDLERS
 from quorate.sentinel.protocol.resp import ReplyError
 from quorate.sentinel.server.command_table import ALL, COMMANDS
+
+pytestmark = pytest.mark.slow
 
 
 def test_every_command_has_a_handler() -> None:

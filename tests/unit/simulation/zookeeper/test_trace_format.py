@@ -40,6 +40,8 @@ from quorate.zookeeper.protocol.txns import Create, CreateSession, Error, Multi,
 from quorate.zookeeper.tree.data_tree import DataTree
 from quorate.zookeeper.tree.watches import event_frame
 
+pytestmark = pytest.mark.slow
+
 E1 = 1 << 32
 SESSION = 0x1000000000A0001
 
@@ -185,7 +187,6 @@ def test_garbage_never_raises(kind: PortKind, toward_server: bool, chunks: list[
         assert formatter.feed(chunk)
 
 
-@pytest.mark.slow
 @given(st.integers(0, 400), st.integers(0, 255), st.integers(1, 60))
 def test_one_wrong_byte_never_raises(at: int, value: int, cut: int) -> None:
     data = bytearray(b"".join(encode(message) for message, _ in QUORUM))
@@ -194,7 +195,6 @@ def test_one_wrong_byte_never_raises(at: int, value: int, cut: int) -> None:
     assert all(formatter.feed(bytes(data[n : n + cut])) for n in range(0, len(data), cut))
 
 
-@pytest.mark.slow
 @given(st.data())
 def test_output_is_independent_of_chunk_boundaries(data: st.DataObject) -> None:
     messages = [message for message, _ in QUORUM]

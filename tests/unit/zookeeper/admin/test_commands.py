@@ -11,6 +11,8 @@ from quorate.net.http.message import Request, Response
 from quorate.zookeeper.admin.commands import COMMANDS, PRIVILEGED_METHODS, AdminCommands, run
 from quorate.zookeeper.server.status import Phase, Role
 
+pytestmark = pytest.mark.slow
+
 VERSION = f"3.10.0-quorate-{__version__}-{builds.running()}, built on 11/23/2026 00:00 UTC"
 SIZES = {"last_buffer_size": -1, "min_buffer_size": -1, "max_buffer_size": -1}
 

@@ -13,6 +13,8 @@ from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.protocol.constants import FOUR_LETTER_WORDS
 from quorate.zookeeper.server.status import Phase, Role
 
+pytestmark = pytest.mark.slow
+
 TESTDATA = Path(__file__).parent / "testdata"
 
 EVERY = frozenset([word.decode() for word in FOUR_LETTER_WORDS])

@@ -2,6 +2,7 @@
 
 import math
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.unit.zookeeper.admin.fake_member import Member
 
@@ -10,6 +11,8 @@ from quorate.net.http.message import Request
 from quorate.zookeeper.admin.metrics import MetricsEndpoint, exposition
 from quorate.zookeeper.server.stats import COUNTERS
 from quorate.zookeeper.server.status import Phase, Role
+
+pytestmark = pytest.mark.slow
 
 Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
 

@@ -12,6 +12,8 @@ from quorate.zookeeper.config import environment
 from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.config.sasl import SASL_PROVIDER
 
+pytestmark = pytest.mark.slow
+
 SERVERS = "server.1=a:2888:3888;2181 server.2=0.0.0.0:2888:3888;2181\nserver.3=c:2888:3888;2181"
 JAAS = 'Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_bob="secret"; };'
 BITNAMI = {"ALLOW_ANONYMOUS_LOGIN": "yes"}

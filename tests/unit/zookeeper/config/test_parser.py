@@ -28,6 +28,8 @@ from quorate.zookeeper.config.unsupported_keys import (
 )
 from quorate.zookeeper.protocol.constants import FOUR_LETTER_WORDS
 
+pytestmark = pytest.mark.slow
+
 THREE = """
 server.1=a:2888:3888
 server.2=b:2888:3888:participant
@@ -717,7 +719,6 @@ def test_apache_sample_config(tmp_path: Path) -> None:
 # Documentation
 
 
-@pytest.mark.slow
 def test_every_field_is_used_by_the_server() -> None:
     """A supported key whose field is never read would be silently ignored."""
     root = Path(parser.__file__).parents[2]

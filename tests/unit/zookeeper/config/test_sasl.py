@@ -8,6 +8,8 @@ from quorate.zookeeper.config import parser
 from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.config.sasl import BUILT_IN, SASL_PROVIDER, ClientSasl, Logins
 
+pytestmark = pytest.mark.slow
+
 MODULE = jaas.DIGEST
 
 

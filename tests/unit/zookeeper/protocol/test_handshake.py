@@ -16,6 +16,8 @@ from quorate.zookeeper.protocol.handshake import (
 )
 from quorate.zookeeper.protocol.session_password import session_password
 
+pytestmark = pytest.mark.slow
+
 FROM_APACHE = [
     (0x100001C91150002, "7bb24134da68041afdac48e14c6d09f4"),
     (0x100001C91150005, "009a18343a7a1ffcb1811b11152b998f"),

@@ -6,6 +6,8 @@ from hypothesis import strategies as st
 
 from quorate.zookeeper.protocol.paths import parent_path, valid_name, valid_path
 
+pytestmark = pytest.mark.slow
+
 
 def java_rule(path: str) -> bool:
     """A port of PathUtils.validatePath that iterates over UTF-16 code units."""

@@ -28,6 +28,8 @@ from quorate.zookeeper.protocol.txns import (
     unpack_txn,
 )
 
+pytestmark = pytest.mark.slow
+
 ints = st.integers(-(1 << 31), (1 << 31) - 1)
 longs = st.integers(-(1 << 63), (1 << 63) - 1)
 texts = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)

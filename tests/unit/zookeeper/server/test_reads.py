@@ -18,6 +18,8 @@ from quorate.zookeeper.server.reads import READS
 from quorate.zookeeper.tree.data_tree import DataTree
 from quorate.zookeeper.tree.watches import event_frame
 
+pytestmark = pytest.mark.slow
+
 LOCAL = Id("ip", "127.0.0.1")
 ALICE = Id("digest", digest_id("alice:secret"))
 

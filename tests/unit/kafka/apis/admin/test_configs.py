@@ -30,6 +30,8 @@ from quorate.kafka.network.dispatch import Dispatcher
 from quorate.kafka.network.socket_server import SocketServer
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message, decode_response, encode_request
 
+pytestmark = pytest.mark.slow
+
 SET, DELETE, APPEND = 0, 1, 2
 TOPIC_SET, BROKER_SET, CLUSTER_SET, FILE, DEFAULT = 1, 2, 3, 4, 5
 

@@ -28,6 +28,8 @@ from quorate.kafka.coordinator.group.consumer.topics import TopicResolver, match
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage, TopicImage
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
+pytestmark = pytest.mark.slow
+
 SESSION = 45_000
 
 
@@ -194,7 +196,6 @@ class Bench:
             self.apply(changes)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 def test_partitions_never_have_two_owners_and_are_eventually_assigned(seed: int) -> None:
     bench = Bench(seed, interval=seed % 3 * 2_500)

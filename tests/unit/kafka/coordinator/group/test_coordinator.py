@@ -19,6 +19,8 @@ from tests.unit.kafka.coordinator.group.group_requests import (
 from quorate.kafka.coordinator.internal_topics import partition_of
 from quorate.kafka.protocol import Api, ErrorCode
 
+pytestmark = pytest.mark.slow
+
 
 def test_group_joins_commits_and_keeps_offsets_after_leaving() -> None:
     nodes = Nodes()
@@ -47,7 +49,6 @@ def test_group_joins_commits_and_keeps_offsets_after_leaving() -> None:
     assert committed(client, "g") == {0: 8, 1: 6}
 
 
-@pytest.mark.slow
 def test_group_rebalances_when_a_member_stops_heartbeating() -> None:
     nodes = Nodes(group_initial_rebalance_delay_ms=3000)
     nodes.serve()
@@ -82,7 +83,6 @@ def test_group_rebalances_when_a_member_stops_heartbeating() -> None:
     assert [len((response() or {})["members"]) for response in waiting] == [2, 0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("clean", [True, False])
 def test_groups_and_offsets_survive_a_restart(clean: bool) -> None:
     nodes = Nodes()

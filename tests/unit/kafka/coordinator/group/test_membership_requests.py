@@ -20,6 +20,8 @@ from tests.unit.kafka.coordinator.group.group_calls import (
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC
 from quorate.kafka.protocol import Api, ErrorCode
 
+pytestmark = pytest.mark.slow
+
 
 def describe(*names: str, version: int = 6, **more: Any) -> Call:
     return Call(Api.DESCRIBE_GROUPS, version, {"groups": list(names), **more})

@@ -12,6 +12,8 @@ from quorate.kafka.coordinator.group.subscription import all_subscribed_topics, 
 from quorate.kafka.coordinator.internal_topics import partition_of
 from quorate.kafka.protocol import pack
 
+pytestmark = pytest.mark.slow
+
 
 def test_offset_records_match_the_schema() -> None:
     key = ("gruppe ü", "topic", 7)

@@ -16,6 +16,8 @@ from quorate.kafka.protocol.batches import batches, records
 from quorate.kafka.replication.partition import Partition
 from quorate.kafka.timings import VERIFICATION_BACKOFF
 
+pytestmark = pytest.mark.slow
+
 
 def start(bumps_epoch: bool = False, safeguards: bool = True) -> tuple[Nodes, Producer, Client, int]:
     """Return a producer with an open transaction, a client of its partition's leader, and that partition's follower."""
