@@ -43,9 +43,10 @@ schema = "python manage.py migrate"  # runs before the apps start
 # accept = []  # harmless differences; each finding prints its line
 # outside = ["*:9200"]  # other servers that the apps may use; their data is neither restored nor compared
 
-# The search starts, kills and restarts these. One that uses $PORT is a server: $WEB is the URL of `web`.
+# The search starts, kills and restarts these. A command containing $PORT is a server: $WEB is the URL of `web`.
 [apps]
 web = "gunicorn shop.wsgi -b 127.0.0.1:$PORT"
+# api = "PORT=$PORT npm start"  # a server that reads its port from the environment
 # worker = "celery -A shop worker"
 
 # Actions get no faults. Exit status 0 means that the action reported success.
