@@ -7,6 +7,7 @@ from typing import Any
 import psycopg
 import pymysql
 from tests.support.databases import Postgres, XaServer
+from tests.support.limits import TIMEOUT_S
 
 from quorate import transactions
 
@@ -134,7 +135,7 @@ class Bank:
             assert my - self.accounts * START == moved, (pg, my)
 
 
-def until(condition: Any, what: str, seconds: float = 30.0, pause: float = 0.01) -> None:
+def until(condition: Any, what: str, seconds: float = TIMEOUT_S, pause: float = 0.01) -> None:
     """Poll ``condition`` every ``pause`` seconds until it holds. Use INNODB_SECONDS to poll InnoDB's tables."""
     deadline = time.monotonic() + seconds
     while not condition():

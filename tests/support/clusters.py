@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.ensembles import OURS, SETTINGS, Ensemble
-from tests.support.kv_status import TIMEOUT_S, agreed_leader
+from tests.support.kv_status import agreed_leader
+from tests.support.limits import TIMEOUT_S
 
 from quorate.cluster.child import DOWN
 from quorate.cluster.control_client import ControlClient

@@ -95,13 +95,13 @@ async def _fill(at: Mapping[str, str]) -> None:
         await zookeeper.create(f"/shop/{HOSTILE}", HUGE)
         await zookeeper.create("/shop/queue")
         await asyncio.gather(*[zookeeper.create(f"/shop/queue/job-{number:03}") for number in range(60)])
-    async with KvClient(at["kv"], timeout=60) as store:
+    async with KvClient(at["kv"], timeout=TIMEOUT_S) as store:
         for value in (b"first", b"\0\1\2", DOCUMENT):
             await store.put("shop/config", value)
         await store.put(f"shop/{HOSTILE}", HUGE)
         await store.put(b"binary/\xff\0", b"behind a binary key")
         await asyncio.gather(*[store.put(f"shop/stock/{number:03}", b"1") for number in range(60)])
-    consul = ConsulInspector(at["consul"], timeout=60)
+    consul = ConsulInspector(at["consul"], timeout=TIMEOUT_S)
     for path in ("shop/config", "shop/stock/001"):
         await consul.put(path, DOCUMENT, 0, 0)
     # Consul refuses unprintable characters in a path.
@@ -131,7 +131,7 @@ def get(
 
 def shown(target: str, status: int = 200, headers: Mapping[str, str] | None = None) -> str:
     """Return a page once it has this status. On a stalled machine, a query may time out first."""
-    deadline = time.monotonic() + 60
+    deadline = time.monotonic() + TIMEOUT_S
     while (found := get(target, headers)).status != status or "Some records are missing" in found.text:
         assert found.status in (status, 502) and time.monotonic() < deadline, found  # noqa: PT018
         time.sleep(0.2)

@@ -28,11 +28,11 @@ from typing import Any, Self
 
 import psycopg
 import pymysql
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports
 
 from quorate import transactions
 
-LONG_TIMEOUT = 60.0
 INSTALLED = Path(__file__).resolve().parents[2] / ".deps/databases"
 TEMPLATES = Path(__file__).resolve().parents[2] / "build/databases"
 MYSQL_LTS, MYSQL_NEWEST, POSTGRES_NEWEST = VERSIONS = ("mysql-8.4", "mysql-9", "postgresql-18")
@@ -180,12 +180,12 @@ class Server:
 
     def run(self, command: Sequence[str]) -> None:
         process = self.spawn(command)
-        if process.wait(LONG_TIMEOUT):
+        if process.wait(TIMEOUT_S):
             raise AssertionError(f"{command[0]}: {self.log.read_text()[-2000:]}")
 
     def start(self) -> None:
         self.process = self.spawn(self.command())
-        deadline = time.monotonic() + LONG_TIMEOUT
+        deadline = time.monotonic() + TIMEOUT_S
         while True:
             try:
                 self.ping()
@@ -209,7 +209,7 @@ class Server:
             return
         process.send_signal(number)
         try:
-            process.wait(LONG_TIMEOUT)
+            process.wait(TIMEOUT_S)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()

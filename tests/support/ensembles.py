@@ -34,7 +34,6 @@ THEIRS_IN_COMPAT = [OURS, pytest.param(THEIRS, marks=pytest.mark.compat)]
 THEIRS_IN_SOAK = [OURS, pytest.param(THEIRS, marks=pytest.mark.soak)]
 """Parameters for a fixture whose tests are too slow to run twice in CI."""
 
-START_SECONDS = 60.0
 
 SETTINGS = {"tickTime": "2000", "initLimit": "10", "syncLimit": "5", "4lw.commands.whitelist": "*"}
 
@@ -111,7 +110,7 @@ class Member:
                 raise AssertionError(f"member {self.sid} ({self.kind}) exited:\n{self.process.output()[-2000:]}")
             return bool(self.mode)
 
-        wait_until(poll, START_SECONDS, f"member {self.sid} ({self.kind}) serves")
+        wait_until(poll, TIMEOUT_S, f"member {self.sid} ({self.kind}) serves")
 
 
 class Ensemble:
@@ -221,7 +220,7 @@ class Ensemble:
         wait_until(poll, TIMEOUT_S, "a leader")
         return found[0]
 
-    def wait_converged(self, seconds: float = 60) -> None:
+    def wait_converged(self, seconds: float = TIMEOUT_S) -> None:
         """Wait until all running members serve and have applied the same last zxid."""
         wait_until(
             lambda: (

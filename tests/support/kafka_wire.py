@@ -14,8 +14,7 @@ from types import TracebackType
 from typing import Any
 
 import kafka.protocol
-
-TIMEOUT_S = 30.0
+from tests.support.limits import TIMEOUT_S
 
 Fields = dict[str, Any]
 

@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import Any
 
 from tests.support.kv_status import agreed_leader, group_status
+from tests.support.limits import TIMEOUT_S
 from tests.support.namespaces import Network
 from tests.support.processes import free_ports, wait_until
 
@@ -23,7 +24,6 @@ from quorate.kv.client.sync import Client
 from quorate.kv.protocol import coordinator_auth, wire
 from quorate.node.store import config, directory
 
-TIMEOUT_S = 30.0
 KEY = "0123456789abcdef" * 4
 """The cluster key. Each member has its own copy in a file."""
 

@@ -6,9 +6,8 @@ from collections.abc import Mapping
 from contextlib import closing
 from typing import Any
 
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
-
-TIMEOUT_S = 30.0
 
 
 def group_status(address: str) -> dict[str, Any] | None:

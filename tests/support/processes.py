@@ -15,6 +15,8 @@ from functools import cache
 from itertools import cycle, islice
 from pathlib import Path
 
+from tests.support.limits import TIMEOUT_S
+
 import quorate
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -51,7 +53,6 @@ DEBIAN_JARS = (
 )
 
 
-FORKED_SECONDS = 60.0
 EXIT_TIMEOUT_S = 60.0
 """Seconds that a server may take to exit after a signal."""
 
@@ -62,7 +63,7 @@ def in_a_child(work: Callable[[], None]) -> None:
     """
     child = multiprocessing.get_context("fork").Process(target=work)
     child.start()
-    child.join(FORKED_SECONDS)
+    child.join(TIMEOUT_S)
     if child.exitcode is None:
         child.kill()
         child.join()

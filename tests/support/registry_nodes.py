@@ -9,11 +9,10 @@ from types import TracebackType
 from typing import Any
 
 from tests.support.consul_agents import QUORATE, Agent
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, wait_until
 
 from quorate.cluster.services.consul import STATUS_PATH
-
-START_SECONDS = 60
 
 
 class RegistryNode:
@@ -38,7 +37,7 @@ class RegistryNode:
         self.wait_serving()
 
     def wait_serving(self) -> None:
-        wait_until(lambda: bool(self.role()), START_SECONDS, f"{self.address} serves")
+        wait_until(lambda: bool(self.role()), TIMEOUT_S, f"{self.address} serves")
 
     def role(self) -> str:
         """Return "leader", "follower", or "" while the server is not serving."""
@@ -115,7 +114,7 @@ class RegistryNodes:
             roles.update({node: node.role() for node in self.nodes if node.process.alive})
             return all(roles.values()) and list(roles.values()).count("leader") == 1
 
-        wait_until(agreed, START_SECONDS, "all servers agree on the leader")
+        wait_until(agreed, TIMEOUT_S, "all servers agree on the leader")
         return next(node for node, role in roles.items() if role == "leader")
 
     def close(self) -> None:
@@ -130,4 +129,4 @@ def create_token(address: str, management: str, secret: str, rules: str) -> None
     for path, body in (("policy", policy), ("token", {"SecretID": secret, "Policies": [{"Name": policy["Name"]}]})):
         url, headers = f"http://{address}/v1/acl/{path}", {"X-Consul-Token": management}
         request = urllib.request.Request(url, json.dumps(body).encode(), headers, method="PUT")
-        urllib.request.urlopen(request, timeout=START_SECONDS).close()
+        urllib.request.urlopen(request, timeout=TIMEOUT_S).close()

@@ -14,12 +14,12 @@ import pymysql
 from tests.support.bank import until
 from tests.support.databases import INSTALLED, MariaDB, MySQL, Postgres, Server, XaServer
 from tests.support.dropping_proxy import DroppingProxy
+from tests.support.limits import TIMEOUT_S
 
 from quorate import transactions
 
 SYNCHRONOUS, ASYNCHRONOUS, POINT_IN_TIME, SNAPSHOT, RESTART = "sync", "async", "point in time", "snapshot", "restart"
 LOSSY = (ASYNCHRONOUS, POINT_IN_TIME, SNAPSHOT)
-WAIT_SECONDS = 120.0
 
 
 def query(server: Server, statement: str) -> list[tuple[Any, ...]]:
@@ -70,7 +70,7 @@ class Replicated(ABC):
             beat = f"select 1 from beats where id = {self._beats}"
             return bool(query(self._successor, tables) and query(self._successor, beat))
 
-        until(has_arrived, "the replica has caught up", WAIT_SECONDS, 0.05)
+        until(has_arrived, "the replica has caught up", TIMEOUT_S, 0.05)
 
     def fail_over(self) -> None:
         self._replace()
@@ -124,7 +124,7 @@ class ReplicatedPostgres(Replicated):
             self.query("alter system set synchronous_standby_names = '*'")
             self.query("select pg_reload_conf()")
             state = "select sync_state from pg_stat_replication"
-            until(lambda: self.query(state) == [("sync",)], "the standby is synchronous", WAIT_SECONDS)
+            until(lambda: self.query(state) == [("sync",)], "the standby is synchronous", TIMEOUT_S)
             # The checkpointer activates the setting, after it has read it.
             self.query("checkpoint")
 
@@ -164,7 +164,7 @@ class ReplicatedPostgres(Replicated):
         else:
             self._stack.enter_context(self._successor)
         recovering = "select pg_is_in_recovery()"
-        until(lambda: query(self._successor, recovering) == [(False,)], "the server is promoted", WAIT_SECONDS, 0.05)
+        until(lambda: query(self._successor, recovering) == [(False,)], "the server is promoted", TIMEOUT_S, 0.05)
         # Other clients use the lost xids again, and write beyond the lost WAL.
         with psycopg.connect(self.standby.conninfo, autocommit=True) as connection:
             connection.execute("set synchronous_commit = off")
@@ -249,7 +249,7 @@ class ReplicatedXa(Replicated):
         if self.mode == POINT_IN_TIME:
             position = f"{self._source}_log_file = '{self._file}', {self._source}_log_pos = {self._offset}"
             self._successor.query(f"start replica until {position}")
-            until(lambda: self._has_applied(self._offset), "the binary log is replayed", WAIT_SECONDS, 0.05)
+            until(lambda: self._has_applied(self._offset), "the binary log is replayed", TIMEOUT_S, 0.05)
         self.server.kill()
         if self.mode == SNAPSHOT:
             shutil.rmtree(self.server.folder / "data")
@@ -259,6 +259,6 @@ class ReplicatedXa(Replicated):
             return
         if self.mode != POINT_IN_TIME:
             self._successor.query("stop replica io_thread")
-            until(self._has_applied, "the relay log is applied", WAIT_SECONDS, 0.05)
+            until(self._has_applied, "the relay log is applied", TIMEOUT_S, 0.05)
         for statement in ("stop replica", "reset replica all", "set global read_only = 0"):
             self._successor.query(statement)

@@ -90,7 +90,7 @@ class Session:
         if service == "consul":
             response = httpx.get(self._consul_url(name), params={"raw": ""}, timeout=TIMEOUT_S)
             return None if response.status_code == 404 else response.content
-        with Client(self.at["kv"], timeout=60) as store:
+        with Client(self.at["kv"], timeout=TIMEOUT_S) as store:
             item = store.get(name)
             return None if item is None else item.value
 
@@ -112,7 +112,7 @@ class Session:
             if value is not None:
                 httpx.put(self._consul_url(name), content=value, timeout=TIMEOUT_S).raise_for_status()
             return
-        with Client(self.at["kv"], timeout=60) as store:
+        with Client(self.at["kv"], timeout=TIMEOUT_S) as store:
             store.delete(name)
             if value is not None:
                 store.put(name, value)
@@ -403,7 +403,7 @@ def test_create_edit_and_delete_check_the_version(user: Session, service: str) -
 
 def test_another_value_with_the_same_revision_is_a_conflict(user: Session) -> None:
     """Two keys of one commit stand for one key in two clusters that were filled by the same script."""
-    with Client(user.at["kv"], timeout=60) as store:
+    with Client(user.at["kv"], timeout=TIMEOUT_S) as store:
         store.commit([], [put("twin/1", b"seen"), put("twin/2", b"never seen")])
     user.open("kv/edit", name="twin/1")
     user.page.until(f"byId('form') && (byId('form').action = '{url('kv/edit', name='twin/2')}')")
@@ -449,7 +449,7 @@ def test_an_edit_keeps_the_lease_the_flags_and_the_lock(user: Session) -> None:
         assert submit(page_of(user.console, url("consul/edit", name="locked")), value="edited").status == 303
         (entry,) = consul.get("/kv/locked").json()
         assert (entry["Session"], entry["Flags"]) == (session, 2**64 - 1)
-    with Client(user.at["kv"], timeout=60) as store, store.lease(600) as lease:
+    with Client(user.at["kv"], timeout=TIMEOUT_S) as store, store.lease(600) as lease:
         store.put("leased", b"", lease=lease)
         assert submit(page_of(user.console, url("kv/edit", name="leased")), value="edited").status == 303
         item = store.get("leased")
@@ -492,7 +492,9 @@ def test_a_repeated_write_that_was_overwritten_is_not_denied(user: Session, monk
 
     async def create() -> Any:
         with closing(AsyncioEnvironment(asyncio.get_running_loop())) as env:
-            sources = Sources(env, {}, writers=Sources(env, {}, consul=ConsulInspector(user.at["consul"], timeout=60)))
+            sources = Sources(
+                env, {}, writers=Sources(env, {}, consul=ConsulInspector(user.at["consul"], timeout=TIMEOUT_S))
+            )
             fields = Query("", {"name": "contended", "value": "mine", "value_format": "text"}.items())
             return await editor.FORMS["consul/create"].submit(sources, Query("", ()), fields)
 

@@ -20,13 +20,13 @@ import pytest
 from tests.support import consul
 from tests.support.clusters import running_cluster
 from tests.support.consul_agents import QUORATE, Agents, Consul
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.recordings import Recording
 from tests.support.registry_nodes import RegistryNodes
 
 from quorate.testing import Registry
 
-TIMEOUT = 120
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"
 SETTINGS = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "agent": ROOT}}}
 NO_ID = "11111111-1111-1111-1111-111111111111"
@@ -179,7 +179,7 @@ class Observer:
     def __init__(self, address: str, timeout: float) -> None:
         self._timeout = timeout
         self._address = address
-        self._main = Connection(address, timeout=TIMEOUT)
+        self._main = Connection(address, timeout=TIMEOUT_S)
         self._ids = {"me": self._main.call("GET", "agent/self").content["Config"]["NodeName"]}
         self._parked: dict[str, tuple[Connection, Result]] = {}
 
@@ -196,13 +196,13 @@ class Observer:
             # Only these have no index while their object does not exist, or because Consul's coordinates are off.
             assert result.position or path.startswith(("agent/", "acl/token/", "query/")) or result.status == 401, query
             if result.position:
-                connection = Connection(self._address, timeout=TIMEOUT)
+                connection = Connection(self._address, timeout=TIMEOUT_S)
                 connection.start("GET", f"{path}{'&' if '?' in path else '?'}{result.position}&wait=10m")
                 self._parked[query] = connection, result
 
     def _settle(self) -> None:
         """Wait until Quorate has handled all earlier requests. It has one thread and serves reads in order."""
-        with closing(Connection(self._address, timeout=TIMEOUT)) as last:
+        with closing(Connection(self._address, timeout=TIMEOUT_S)) as last:
             for path in ("kv/?keys", "catalog/nodes", "query") * 2:
                 last.call("GET", path)
 
@@ -223,7 +223,9 @@ class Observer:
             self._ids[name] = done.content.get("AccessorID") or done.content["ID"]
         if target.startswith("event/"):
             # Consul's agent receives its own event a moment later.
-            wait_until(lambda: done.content["ID"] in str(main.call("GET", "event/list")), TIMEOUT, "the event arrives")
+            wait_until(
+                lambda: done.content["ID"] in str(main.call("GET", "event/list")), TIMEOUT_S, "the event arrives"
+            )
         self._settle()
         outcome = Outcome(set(), {query for query in self._parked if self._has_response(query, 0)}, set(), set())
         for query, (connection, before) in list(self._parked.items()):
@@ -254,9 +256,9 @@ def observe_consul(folder: Path) -> list[tuple[str, list[str], list[str]]]:
     # Coordinates would change at random times.
     settings = {**SETTINGS, "disable_coordinates": True, "limits": {"http_max_conns_per_client": 10_000}}
     with Consul(folder, settings=settings, token=ROOT) as original:
-        with closing(Connection(original.http, timeout=TIMEOUT)) as first:
+        with closing(Connection(original.http, timeout=TIMEOUT_S)) as first:
             # The agent's first sync changes its node.
-            wait_until(lambda: first.call("GET", "catalog/nodes").content[0]["Meta"], TIMEOUT, "the agent has synced")
+            wait_until(lambda: first.call("GET", "catalog/nodes").content[0]["Meta"], TIMEOUT_S, "the agent has synced")
         # Consul itself misses a change now and then, so the test does not wait for it.
         with closing(Observer(original.http, 0)) as queries:
             outcomes = [(f"{row[1]} {row[2]}", queries.observe(*row)) for row in CHANGES]
@@ -266,7 +268,7 @@ def observe_consul(folder: Path) -> list[tuple[str, list[str], list[str]]]:
 def test_the_same_queries_wake_as_in_consul(ours: str, recording: Recording, tmp_path: Path) -> None:
     theirs = recording.responses(lambda: observe_consul(tmp_path / "consul"))
     differences = []
-    with closing(Observer(ours, TIMEOUT)) as queries:
+    with closing(Observer(ours, TIMEOUT_S)) as queries:
         for row, (_, changed, advanced) in zip(CHANGES, theirs, strict=True):
             found = queries.observe(*row)
             # Spring Cloud Consul watches its prefixes in turn, so one without keys must wake for a key of another.
@@ -285,7 +287,7 @@ def test_queries_wake_through_a_client_agent(tmp_path: Path) -> None:
     with Agents(tmp_path, QUORATE) as agents:
         server = agents.server("server", settings=settings, token=ROOT)
         client = agents.client("client", server, settings=settings, token=ROOT)
-        with closing(Observer(client.http, TIMEOUT)) as queries:
+        with closing(Observer(client.http, TIMEOUT_S)) as queries:
             for row in CHANGES:
                 assert not queries.observe(*row).missed, row
 
@@ -298,12 +300,12 @@ def test_consul_watch_hands_over_each_event_once(ours: str, tmp_path: Path) -> N
     command = [consul.program(), "watch", "-type=event", "-name=deploy", f"cat >> {output}"]
     env = {**os.environ, "CONSUL_HTTP_ADDR": ours, "CONSUL_HTTP_TOKEN": ROOT}
     fired: list[str] = []
-    with subprocess.Popen(command, env=env) as watch, closing(Connection(ours, timeout=TIMEOUT)) as connection:
+    with subprocess.Popen(command, env=env) as watch, closing(Connection(ours, timeout=TIMEOUT_S)) as connection:
         try:
             for _ in range(3):
                 connection.call("PUT", "event/fire/other")
                 fired.append(connection.call("PUT", "event/fire/deploy").content["ID"])
-                wait_until(lambda: fired[-1] in output.read_text(), TIMEOUT, "the handler receives the event")
+                wait_until(lambda: fired[-1] in output.read_text(), TIMEOUT_S, "the handler receives the event")
         finally:
             watch.terminate()
     assert [output.read_text().count(id_) for id_ in fired] == [1, 1, 1]
@@ -312,8 +314,8 @@ def test_consul_watch_hands_over_each_event_once(ours: str, tmp_path: Path) -> N
 def test_members_have_the_same_indexes(tmp_path: Path) -> None:
     queries = [query for query in QUERIES if query.startswith(("catalog", "health", "event")) or query == "query"]
     with RegistryNodes(tmp_path, 3) as nodes, ExitStack() as stack:
-        members = [stack.enter_context(closing(Connection(address, timeout=TIMEOUT))) for address in nodes.http]
-        wait_until(lambda: len(members[0].call("GET", "catalog/nodes").content) == 3, TIMEOUT, "all are nodes")
+        members = [stack.enter_context(closing(Connection(address, timeout=TIMEOUT_S))) for address in nodes.http]
+        wait_until(lambda: len(members[0].call("GET", "catalog/nodes").content) == 3, TIMEOUT_S, "all are nodes")
         assert int(members[0].call("GET", "catalog/nodes").position.removeprefix("index=")) >= 2
         for number, (_, method, path, body) in enumerate(CHANGES):
             if path.startswith(("catalog/register", "event")) or path == "query":
@@ -327,4 +329,4 @@ def test_members_have_the_same_indexes(tmp_path: Path) -> None:
         members[leader].start("GET", f"health/service/consul?{before.position}&wait=10m")
         nodes.nodes[leader - 1].request("PUT", "/v1/agent/leave")
         assert members[leader].result().position != before.position
-        wait_until(lambda: len(members[leader].call("GET", "health/service/consul").content) == 2, TIMEOUT, "it left")
+        wait_until(lambda: len(members[leader].call("GET", "health/service/consul").content) == 2, TIMEOUT_S, "it left")

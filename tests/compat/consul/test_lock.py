@@ -14,6 +14,7 @@ import pytest
 from tests.support.clusters import http_addresses, running_cluster
 from tests.support.consul import program, why_no_consul
 from tests.support.consul_agents import Consul
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.registry.client.aio import Client as AsyncClient
@@ -21,7 +22,6 @@ from quorate.registry.client.errors import LockTimeoutError, RequestRejectedErro
 from quorate.registry.client.sync import Client
 from quorate.testing import Registry, RegistryService
 
-TIMEOUT = 30.0
 NEEDS_CONSUL = pytest.mark.skipif(bool(why_no_consul()), reason=why_no_consul() or "-")
 
 
@@ -47,7 +47,7 @@ def start_lock(addresses: str, *words: str) -> subprocess.Popen[str]:
 
 
 def wait_for_exit(process: subprocess.Popen[str]) -> tuple[int, str, str]:
-    output, errors = process.communicate(timeout=TIMEOUT)
+    output, errors = process.communicate(timeout=TIMEOUT_S)
     return process.returncode, output, errors
 
 
@@ -97,7 +97,9 @@ def test_held_lock_times_out_or_waits_for_release(addresses: str) -> None:
             with pytest.raises(LockTimeoutError):
                 client.lock("held", wait=0.2)
             waiting = start_lock(addresses, "held", "echo", "mine")
-            wait_until(lambda: len(_consul(addresses).session.list()[1]) == 2, TIMEOUT, "the second client is waiting")
+            wait_until(
+                lambda: len(_consul(addresses).session.list()[1]) == 2, TIMEOUT_S, "the second client is waiting"
+            )
             assert not lock.lost
         assert wait_for_exit(waiting) == (0, "mine\n", "")
 
@@ -113,7 +115,7 @@ def test_semaphore_admits_two_holders(addresses: str, tmp_path: Path) -> None:
             with pytest.raises(RequestRejectedError, match="exists but is not a lock"):
                 client.lock("two", wait=1)
             waiting = start_lock(addresses, "--limit", "2", "two", "echo", "mine")
-            wait_until(lambda: len(_consul(addresses).session.list()[1]) == 3, TIMEOUT, "the third client is waiting")
+            wait_until(lambda: len(_consul(addresses).session.list()[1]) == 3, TIMEOUT_S, "the third client is waiting")
             second.release()
             assert wait_for_exit(waiting) == (0, "mine\n", "")
             assert client.holders("two") == ["a"]
@@ -128,7 +130,7 @@ def test_semaphore_slot_is_freed_when_its_holder_dies(addresses: str) -> None:
     with Client(addresses) as client, client.lock("places", limit=2):
         dying.kill()
         dying.communicate()
-        with client.lock("places", limit=2, wait=TIMEOUT):
+        with client.lock("places", limit=2, wait=TIMEOUT_S):
             assert len(client.holders("places")) == 2
 
 
@@ -162,7 +164,7 @@ def test_semaphore_interoperates_with_consul_lock(addresses: str) -> None:
 def test_signal_while_waiting_destroys_the_session(addresses: str, number: signal.Signals) -> None:
     with Client(addresses) as client, client.lock("signalled"):
         waiting = start_lock(addresses, "signalled", "echo", "never")
-        wait_until(lambda: len(_consul(addresses).session.list()[1]) == 2, TIMEOUT, "the second client is waiting")
+        wait_until(lambda: len(_consul(addresses).session.list()[1]) == 2, TIMEOUT_S, "the second client is waiting")
         waiting.send_signal(number)
         assert wait_for_exit(waiting) == (128 + number, "", "")
         assert len(_consul(addresses).session.list()[1]) == 1
@@ -209,7 +211,7 @@ def test_terminal_shows_the_holder_while_waiting(addresses: str) -> None:
             waiting = subprocess.Popen(command, stderr=inner)
             os.close(inner)
             assert os.read(terminal, 1000) == b"quorate: waiting for lock told, held by host1:42\r\n"
-        assert waiting.wait(TIMEOUT) == 0
+        assert waiting.wait(TIMEOUT_S) == 0
     os.close(terminal)
 
 
@@ -260,7 +262,7 @@ def test_disconnected_holder_reports_its_lock_as_lost(cluster: RegistryService) 
             lock = await client.lock("cut", ttl=6.0)
             cluster[2].pause()
             try:
-                await asyncio.wait_for(lock.lost.wait(), TIMEOUT)
+                await asyncio.wait_for(lock.lost.wait(), TIMEOUT_S)
                 with pytest.raises(LockTimeoutError):
                     await other.lock("cut", wait=1.0)
             finally:
@@ -280,7 +282,7 @@ def test_lock_is_mutually_exclusive_with_consul_lock(addresses: str, tmp_path: P
                 [*consul_lock, "-timeout=1s", "shared", "echo no"],
                 capture_output=True,
                 text=True,
-                timeout=60,
+                timeout=TIMEOUT_S,
                 check=False,
             )
             assert "no\n" not in found.stdout
@@ -295,8 +297,8 @@ def test_lock_is_mutually_exclusive_with_consul_lock(addresses: str, tmp_path: P
                 client.lock("shared", wait=0.3)
         finally:
             release.touch()
-        with client.lock("shared", wait=TIMEOUT):
-            assert theirs.wait(TIMEOUT) == 0
+        with client.lock("shared", wait=TIMEOUT_S):
+            assert theirs.wait(TIMEOUT_S) == 0
         theirs.stdout.close()
 
 

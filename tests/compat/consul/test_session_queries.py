@@ -9,17 +9,17 @@ from pathlib import Path
 
 from tests.support.clusters import running_cluster
 from tests.support.consul_agents import Consul
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.recordings import Recording
 
 UNKNOWN_ID = "11111111-1111-1111-1111-111111111111"
 WEB = {"Service": {"Service": "web"}}
-TIMEOUT = 60
 
 
 class Server:
     def __init__(self, address: str) -> None:
-        self._connection = http.client.HTTPConnection(address, timeout=30)
+        self._connection = http.client.HTTPConnection(address, timeout=TIMEOUT_S)
         self.session = json.loads(self.send("PUT", "session/create")[1])["ID"]
 
     def close(self) -> None:
@@ -60,7 +60,7 @@ class Server:
         yield 0, str(len(json.loads(self.send("GET", "query")[1])))
         yield self.send("PUT", f"session/destroy/{self.session}")
         wait_until(
-            lambda: len(json.loads(self.send("GET", "query")[1])) == 1, TIMEOUT, "the session's queries are deleted"
+            lambda: len(json.loads(self.send("GET", "query")[1])) == 1, TIMEOUT_S, "the session's queries are deleted"
         )
         yield self.send("GET", "query")
         yield self.send("GET", f"query/{ids[2]}")

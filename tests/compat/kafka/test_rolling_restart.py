@@ -111,7 +111,7 @@ class Load:
 
 def wait_for_controller(node: Node) -> None:
     def responds() -> bool:
-        with suppress(OSError), Wire(node.host, node.controller_port) as wire:
+        with suppress(OSError), Wire(node.host, node.controller_port, 30) as wire:
             return bool(wire.request("ApiVersions", 2))
         return False
 

@@ -11,7 +11,7 @@ from quorate.kv.client.sync import Client
 
 
 def test_reads_leave_a_partitioned_leader() -> None:
-    with running_cluster(kv=3) as cluster, Client(cluster.kv.hosts, timeout=60) as store:
+    with running_cluster(kv=3) as cluster, Client(cluster.kv.hosts, timeout=TIMEOUT_S) as store:
         store.put("key", b"value")
         leader = cluster.kv.leader
         leader.cut()

@@ -18,6 +18,7 @@ from tests.compat.zookeeper import differential_scripts as d
 from tests.compat.zookeeper.script_runner import Step
 from tests.support.ensembles import OURS, THEIRS, THEIRS_IN_SOAK, Ensemble, Member
 from tests.support.key_stores import PASSWORD, Holder, java_name
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, free_ports, wait_until
 from tests.support.recordings import Original, Recording
 from tests.support.zookeeper_trees import metrics
@@ -61,9 +62,9 @@ class Server(NamedTuple):
 
     def command(self, name: str, body: bytes | None = None, authorization: str | None = OWNER) -> Result:
         """Run an admin command, with POST if it has a body."""
-        connection = http.client.HTTPConnection("127.0.0.1", self.admin_port, timeout=60)
+        connection = http.client.HTTPConnection("127.0.0.1", self.admin_port, timeout=TIMEOUT_S)
         if self.tls is not None:
-            connection = http.client.HTTPSConnection("127.0.0.1", self.admin_port, timeout=60, context=self.tls)
+            connection = http.client.HTTPSConnection("127.0.0.1", self.admin_port, timeout=TIMEOUT_S, context=self.tls)
         try:
             headers = {} if authorization is None else {"Authorization": authorization}
             connection.request("GET" if body is None else "POST", f"/commands/{name}", body, headers)

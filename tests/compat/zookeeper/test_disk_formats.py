@@ -73,7 +73,7 @@ def apache(folder: Path, **properties: str) -> Iterator[tuple[KazooClient, "subp
         )
     client = KazooClient(f"127.0.0.1:{port}", timeout=20, connection_retry=KazooRetry(max_tries=-1, max_delay=0.2))
     try:
-        deadline = time.monotonic() + 60
+        deadline = time.monotonic() + TIMEOUT_S
         while four_letter_word(port, "ruok") != "imok":
             assert server.poll() is None, output.read_text()
             assert time.monotonic() < deadline, "the server does not respond"

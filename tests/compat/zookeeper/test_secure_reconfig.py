@@ -23,7 +23,7 @@ HOSTS = {1: "127.0.0.1", 2: "127.0.0.2", 3: "127.0.0.3", 4: "localhost", 5: "127
 
 
 def add(member: Member, line: str) -> None:
-    with RawClient(member.host, member.client_port, timeout=60) as client:
+    with RawClient(member.host, member.client_port, timeout=TIMEOUT_S) as client:
         assert client.call(Op.RECONFIG, Change(joining=line).body)[-1].err == 0
 
 

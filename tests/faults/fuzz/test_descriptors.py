@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 from tests.support.ensembles import OURS, Ensemble
-from tests.support.kv_cluster import TIMEOUT_S, KvCluster
+from tests.support.kv_cluster import KvCluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient, create_body, set_body
 

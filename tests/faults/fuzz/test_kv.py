@@ -14,7 +14,8 @@ import pytest
 from tests.faults.fuzz.commands import command, restore
 from tests.faults.fuzz.health import MEBIBYTE
 from tests.support import soaking
-from tests.support.kv_cluster import KEY, TIMEOUT_S, KvCluster, prove
+from tests.support.kv_cluster import KEY, KvCluster, prove
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from lab.simulation.paxos.digest import digest_of

@@ -17,12 +17,12 @@ from typing import Any
 import pytest
 from tests.support.bank import Bank, until
 from tests.support.deadlines import SLACK, Clock, coordinator_clock
+from tests.support.limits import TIMEOUT_S
 
 from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.transactions import AbortedError, InDoubtError, TransactionError, aio, sync
 from quorate.transactions.executors.aio import StepHook, no_hook
 
-LONG_TIMEOUT = 60.0
 SHORT_TIMEOUT = 2.0
 """The time that a transaction has left when its participant stops responding."""
 WRITE = "update accounts set balance = balance + 1 where id = {}"
@@ -109,7 +109,7 @@ def run_with_both_coordinators(bank: Bank, folder: Path, body: Body, watch: Step
         for thread in threads:
             thread.start()
         for thread in threads:
-            thread.join(LONG_TIMEOUT)
+            thread.join(TIMEOUT_S)
     # The first error is the cause. The other coordinator may only have waited for the failed one.
     for result in found.copy().values():
         if isinstance(result, Exception):
@@ -237,7 +237,7 @@ def test_missing_synchronous_standby_leaves_the_commit_in_doubt(bank: Bank, tmp_
     async def body(program: Program) -> Any:
         tx = program.coordinator.transaction()
         await program.write(tx, "orders")
-        await asyncio.to_thread(ready.wait, LONG_TIMEOUT)
+        await asyncio.to_thread(ready.wait, TIMEOUT_S)
         return await program.outcome(tx, tx.commit)
 
     try:
@@ -260,14 +260,14 @@ def test_stopped_mariadb_server(bank: Bank, tmp_path: Path, at: str) -> None:
         tx = program.coordinator.transaction()
         if not at.startswith("enlist"):
             await program.write(tx, "stock")
-        await asyncio.to_thread(halt.wait, LONG_TIMEOUT)
+        await asyncio.to_thread(halt.wait, TIMEOUT_S)
         try:
             step = (lambda: tx.enlist("stock")) if at.startswith("enlist") else getattr(tx, at)
             found = await program.outcome(tx, step)
             if at.startswith("enlist"):
                 await maybe_await(tx.rollback())
         finally:
-            await asyncio.to_thread(resume.wait, LONG_TIMEOUT)
+            await asyncio.to_thread(resume.wait, TIMEOUT_S)
         # The participant is usable again.
         await program.warm_up("stock")
         return found

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 from tests.faults.operations.matrix import CONFLICT
 from tests.integration.cli.test_backup import connected, quorate
-from tests.support.ensembles import OURS, START_SECONDS, THEIRS, Ensemble
+from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 
@@ -43,7 +44,7 @@ def test_members_with_different_backups_refuse_until_one_rejoins(tmp_path: Path)
     with closing(with_different_backups(tmp_path, (OURS, OURS))) as ensemble:
         for member in ensemble.members:
             member.start()
-        wait_until(lambda: not all(member.process.alive for member in ensemble.members), START_SECONDS, "one refuses")
+        wait_until(lambda: not all(member.process.alive for member in ensemble.members), TIMEOUT_S, "one refuses")
         assert any(re.search(CONFLICT, member.process.output()) for member in ensemble.members)
     quorate("rejoin", "zookeeper", ensemble.member(2).config)
     assert list(ensemble.member(2).folder.glob("set-aside-1/version-2/snapshot.*"))

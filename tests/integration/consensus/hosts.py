@@ -5,6 +5,7 @@ import json
 from collections.abc import Callable, Hashable, Iterator
 from pathlib import Path
 
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports
 
 from quorate.common.environment import Environment
@@ -159,7 +160,7 @@ class Hosts:
         assert isinstance(service, RecordingService)
         return service
 
-    async def until(self, condition: Callable[[], bool], seconds: float = 20.0) -> None:
+    async def until(self, condition: Callable[[], bool], seconds: float = TIMEOUT_S) -> None:
         async with asyncio.timeout(seconds):
             while not condition():
                 assert not self.failures, self.failures

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 from tests.integration.registry.acl import send_request
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import START_SECONDS, RegistryNode, RegistryNodes
+from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +39,7 @@ def send_all(node: RegistryNode, calls: Sequence[Call]) -> list[tuple[int, bytes
 
 def succeed(node: RegistryNode, method: str, path: str, body: object = None) -> None:
     """Repeat an idempotent request until no election fails it."""
-    wait_until(lambda: send_all(node, [(method, path, body)])[0][0] == 200, START_SECONDS, f"{method} {path}")
+    wait_until(lambda: send_all(node, [(method, path, body)])[0][0] == 200, TIMEOUT_S, f"{method} {path}")
 
 
 def instances(node: RegistryNode, path: str) -> list[str] | None:
@@ -69,10 +70,10 @@ def test_outdated_member_without_a_leader_acknowledges_nothing(tmp_path: Path) -
         ]
         with paused([leader, other]):
             outdated.process.start()
-            wait_until(lambda: serves(outdated), START_SECONDS, "the member listens")
+            wait_until(lambda: serves(outdated), TIMEOUT_S, "the member listens")
             assert send_all(outdated, calls) == [NO_LEADER] * len(calls)
         wait_until(
-            lambda: instances(outdated, "/v1/query/db/execute?consistent") == ["new"], START_SECONDS, "it is current"
+            lambda: instances(outdated, "/v1/query/db/execute?consistent") == ["new"], TIMEOUT_S, "it is current"
         )
         succeed(outdated, *calls[0])
         assert [instances(node, "/v1/query/db/execute?consistent") for node in nodes.nodes] == [[]] * 3

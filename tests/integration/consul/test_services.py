@@ -180,7 +180,9 @@ def test_stale_reads_work_without_a_leader(tmp_path: Path) -> None:
         nodes.nodes[1].process.kill()
 
         def known_leader() -> str:
-            with urllib.request.urlopen(f"http://{nodes.http[0]}/v1/health/service/left?stale", timeout=30) as response:
+            with urllib.request.urlopen(
+                f"http://{nodes.http[0]}/v1/health/service/left?stale", timeout=TIMEOUT_S
+            ) as response:
                 assert len(json.loads(response.read())) == 1
                 return str(response.headers["X-Consul-KnownLeader"])
 

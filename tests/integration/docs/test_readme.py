@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from tests.support import snippets
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, free_ports
 
 from quorate.demos import MECHANISMS
@@ -20,7 +21,6 @@ README, CHINESE = (ROOT / name for name in ("README.md", "README.zh-CN.md"))
 SHOP = ROOT / "examples/shop"
 GETTING_STARTED = ROOT / "docs/tutorial.md"
 CONSISTENCY = [ROOT / "docs" / name for name in ("consistency.md", "consistency.zh-CN.md")]
-TIMEOUT_S = 60
 ADDRESSES = "127.0.0.1:31101,127.0.0.1:31102,127.0.0.1:31103"
 """The addresses that the docs use."""
 
@@ -78,7 +78,7 @@ def test_the_commands_run_twice(up: Up) -> None:
     (up.folder / ".venv").symlink_to(sys.prefix)
     for _ in range(2):
         done = subprocess.run(
-            ["sh", "-e", "-c", example], cwd=up.folder, capture_output=True, text=True, timeout=4 * TIMEOUT_S
+            ["sh", "-e", "-c", example], cwd=up.folder, capture_output=True, text=True, timeout=TIMEOUT_S
         )
         assert done.returncode == 0, done.stdout + done.stderr
         assert done.stdout.splitlines()[-1] == "apples"
@@ -116,7 +116,7 @@ def run_transcript(mark: str, folder: Path, page: str) -> tuple[str, list[str]]:
     command, *shown = snippets.snippet(page, mark, "text").rpartition("$ ")[2].splitlines()
     environment = {**os.environ, "PATH": os.pathsep.join((os.path.dirname(sys.executable), os.environ["PATH"]))}
     done = subprocess.run(
-        command.split(), cwd=folder, env=environment, stdout=subprocess.PIPE, text=True, timeout=4 * TIMEOUT_S
+        command.split(), cwd=folder, env=environment, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_S
     )
     return done.stdout, shown
 
@@ -175,8 +175,8 @@ def test_the_first_example_of_kafka() -> None:
     example = (ROOT / "docs/reference/kafka.md").read_text().partition("```python\n")[2].partition("```")[0]
     with Cluster(kafka=1) as cluster:
         code = example.replace("127.0.0.1:31201,127.0.0.1:31202,127.0.0.1:31203", cluster.kafka.hosts)
-        code = code.replace("poll(10)", f"poll({2 * TIMEOUT_S})")  # for a busy machine
-        done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=4 * TIMEOUT_S)
+        code = code.replace("poll(10)", f"poll({TIMEOUT_S})")  # for a busy machine
+        done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=TIMEOUT_S)
     assert (done.returncode, done.stdout) == (0, "b'apples'\n"), done.stderr
 
 

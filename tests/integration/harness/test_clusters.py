@@ -5,7 +5,7 @@ import signal
 
 import pytest
 from tests.support.clusters import running_cluster
-from tests.support.kv_status import TIMEOUT_S
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.slow

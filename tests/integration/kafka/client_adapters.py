@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 import aiokafka
 import confluent_kafka
 import kafka
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-TIMEOUT_S = 60
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 
 Record = tuple[bytes, bytes, dict[str, bytes]]

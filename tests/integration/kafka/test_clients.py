@@ -13,8 +13,9 @@ import confluent_kafka
 import kafka
 import pytest
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
-from tests.integration.kafka.client_adapters import ADAPTERS, CODECS, KCAT, TIMEOUT_S, ClientAdapter, Record
+from tests.integration.kafka.client_adapters import ADAPTERS, CODECS, KCAT, ClientAdapter, Record
 from tests.support.kafka import OURS, Cluster, Tools, why_no_apache
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 MIB = 1 << 20
@@ -44,7 +45,7 @@ def records_of(writer: str, codec: str) -> list[Record]:
     return [(f"{writer}-{n}".encode(), f"{codec} {n} ".encode() * 20, {"by": writer.encode()}) for n in range(10)]
 
 
-@pytest.mark.parametrize("codec", CODECS)
+@pytest.mark.parametrize("codec", [CODECS[0], *(pytest.param(codec, marks=pytest.mark.slow) for codec in CODECS[1:])])
 @pytest.mark.parametrize(
     "clients", [ADAPTERS, pytest.param((*ADAPTERS, KCAT), marks=NEEDS_KCAT)], ids=["python", "all"]
 )

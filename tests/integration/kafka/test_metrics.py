@@ -8,6 +8,7 @@ import confluent_kafka
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.support.clusters import running_cluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.testing import Kafka, KafkaService, Member
@@ -17,7 +18,6 @@ pytestmark = pytest.mark.slow
 TOPIC, GROUP = "fruit", "shop"
 RECORDS = 50
 SIZE = 100
-TIMEOUT_S = 60
 
 
 class Served:
@@ -90,7 +90,7 @@ def test_requests_are_timed(served: Served) -> None:
     for request in ("Produce", "FetchConsumer", "FetchFollower", "Fetch", "JoinGroup"):
         assert served.sum(f"{name}_count", request=request) >= 1, request
         assert served.sum(name, request=request, quantile="0.99") > 0, request
-    assert served.sum(f"{name}_sum", request="Produce") < TIMEOUT_S * 1000
+    assert served.sum(f"{name}_sum", request="Produce") < 60_000
 
 
 def test_log_and_group_metrics(served: Served) -> None:

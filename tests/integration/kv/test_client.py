@@ -14,8 +14,9 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.support.clusters import http_addresses, running_cluster, steady_leader, store_client
-from tests.support.kv_cluster import KEY, TIMEOUT_S, KvCluster, format_store
+from tests.support.kv_cluster import KEY, KvCluster, format_store
 from tests.support.kv_status import group_status
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, in_a_child, wait_until
 
 from quorate.errors import UsageError
@@ -522,7 +523,7 @@ def quorate(cluster: KvService | KvCluster, *words: str, text: str = "", http: b
         capture_output=True,
         text=True,
         env=environment,
-        timeout=60,
+        timeout=TIMEOUT_S,
     )
     return done.returncode, done.stdout, done.stderr
 

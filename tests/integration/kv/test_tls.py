@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 import trustme
 from tests.support.certificates import issue
-from tests.support.kv_cluster import TIMEOUT_S, KvCluster
+from tests.support.kv_cluster import KvCluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.kv.client.errors import KvError

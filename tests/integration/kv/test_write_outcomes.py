@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 from tests.support.flaky_proxy import FlakyProxy
-from tests.support.kv_cluster import TIMEOUT_S, KvCluster
+from tests.support.kv_cluster import KvCluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.common.time_units import SECOND

@@ -89,7 +89,7 @@ def test_kafka(platform: Platform) -> None:
 
 def test_zookeeper(platform: Platform) -> None:
     """The last failing read waits behind a write, and runs while that write is applied."""
-    with RawClient(HOST, platform.port("zookeeper"), timeout=60) as client:
+    with RawClient(HOST, platform.port("zookeeper"), timeout=TIMEOUT_S) as client:
         for _ in range(2):
             assert client.call(GET_DATA, path_watch_body("/bug"))[-1].err == -5
         client.send(CREATE, create_body("/a", b""))

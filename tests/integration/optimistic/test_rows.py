@@ -25,6 +25,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, declarative_base, m
 from sqlalchemy.orm.exc import StaleDataError
 from tests.integration.optimistic.deadlock import swallow_a_deadlock
 from tests.support import databases
+from tests.support.limits import TIMEOUT_S
 
 from quorate import optimistic, outbox
 from quorate.errors import UsageError
@@ -464,7 +465,7 @@ def test_a_deadlock_in_a_savepoint_is_retried(shop: Shop) -> None:
         with Session(shop.engine) as session, session.begin(), session.begin_nested():
             session.execute(take, {"id": first})
             locked[first].set()
-            assert locked[second].wait(60)
+            assert locked[second].wait(TIMEOUT_S)
             session.execute(take, {"id": second})
 
     with ThreadPoolExecutor(2) as threads:
@@ -476,7 +477,7 @@ def test_a_deadlock_in_a_savepoint_is_retried(shop: Shop) -> None:
 def test_django(shop: Shop) -> None:
     url = shop.rival.url.render_as_string(hide_password=False)
     command = [sys.executable, "-m", "tests.integration.optimistic.django_rows", url]
-    subprocess.run(command, cwd=Path(__file__).parents[3], check=True, timeout=120)
+    subprocess.run(command, cwd=Path(__file__).parents[3], check=True, timeout=TIMEOUT_S)
     assert shop.state() == (3, 5, 2)
 
 

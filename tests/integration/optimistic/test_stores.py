@@ -83,7 +83,9 @@ class Store:
         hosts = f"127.0.0.1:{self.server.port}" if "original" in self.traits else self.server.hosts
         if self.service == "kv":
             return (
-                aio.Client(hosts, timeout=60) if awaited else self._stack.enter_context(sync.Client(hosts, timeout=60))
+                aio.Client(hosts, timeout=TIMEOUT_S)
+                if awaited
+                else self._stack.enter_context(sync.Client(hosts, timeout=TIMEOUT_S))
             )
         if self.service == "consul":
             if awaited:

@@ -9,6 +9,7 @@ from typing import Any
 
 import psutil
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 
 from quorate.net.http.message import Request, Response
@@ -21,7 +22,6 @@ from quorate.runtime.tls.health_checks import health_check_context
 
 pytestmark = pytest.mark.slow
 
-TIMEOUT = 30
 KEY = Key("web", "w1", "n1")
 
 
@@ -45,7 +45,7 @@ def results(check: Check, count: int, serve: Callable[[AsyncioEnvironment], Any]
             listener.close()
         return reports
 
-    return asyncio.run(asyncio.wait_for(main(), TIMEOUT))
+    return asyncio.run(asyncio.wait_for(main(), TIMEOUT_S))
 
 
 def http(port: int, respond: Callable[[Request], Response]) -> Callable[[AsyncioEnvironment], Any]:
@@ -166,7 +166,7 @@ def test_script_timeout_kills_its_child_processes(tmp_path: Path) -> None:
     program = f"sleep 600 & echo $! > {pids}; echo begun; wait"
     check = Check("c", kind=SCRIPT, timeout_ms=500, definition={"args": ["sh", "-c", program]})
     assert results(check, 1, lambda env: None) == [(CRITICAL, "Timed out (500ms) running check\n\nbegun\n")]
-    wait_until(lambda: not psutil.pid_exists(int(pids.read_text())), TIMEOUT, "the program's child is gone")
+    wait_until(lambda: not psutil.pid_exists(int(pids.read_text())), TIMEOUT_S, "the program's child is gone")
 
 
 def test_missing_script_is_reported() -> None:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 from tests.integration.registry.acl import ROOT, WEB, create_tokens, send_request
 from tests.support.clusters import running_cluster
+from tests.support.limits import TIMEOUT_S
 
 from quorate.eureka.instance_info import DATA_CENTER_CLASS
 from quorate.testing import Registry
@@ -41,7 +42,7 @@ def test_vip_address_requires_permission_for_its_name(node: str, field: str, vip
     center = {"@class": DATA_CENTER_CLASS, "name": "MyOwn"}
     instance = {"app": "WEB", "hostName": "h", "ipAddr": "10.0.0.5", "dataCenterInfo": center, field: vip}
     headers = {"X-Consul-Token": WEB, "Content-Type": "application/json"}
-    connection = http.client.HTTPConnection(node, timeout=60)
+    connection = http.client.HTTPConnection(node, timeout=TIMEOUT_S)
     try:
         connection.request("POST", "/eureka/apps/WEB", json.dumps({"instance": instance}), headers)
         assert connection.getresponse().status == status

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 import pytest
 import trustme
 import uvloop
+from tests.support.limits import TIMEOUT_S
 
 from quorate.common.environment import Connection, Environment
 from quorate.common.time_units import SECOND
@@ -38,7 +39,7 @@ class Harness:
         self.env: Environment = self.real
 
     def until(self, condition: Callable[[], object]) -> None:
-        deadline = time.monotonic() + 20
+        deadline = time.monotonic() + TIMEOUT_S
         while not condition():
             assert time.monotonic() < deadline, "timed out waiting for the condition"
             self.loop.run_until_complete(asyncio.sleep(0.001))

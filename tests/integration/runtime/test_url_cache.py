@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 import uvloop
+from tests.support.limits import TIMEOUT_S
 
 from quorate.errors import UsageError
 from quorate.runtime.net import url_cache
@@ -25,7 +26,7 @@ def env() -> Iterator[AsyncioEnvironment]:
 
 
 def until(env: AsyncioEnvironment, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
+    deadline = time.monotonic() + TIMEOUT_S
     while not condition():
         assert time.monotonic() < deadline, "timed out waiting for the condition"
         env.loop.run_until_complete(asyncio.sleep(0.001))

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 import uvloop
+from tests.support.limits import TIMEOUT_S
 
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.programs import Programs
@@ -38,7 +39,7 @@ class Bench:
         return str(path)
 
     def until(self, condition: Callable[[], object]) -> None:
-        deadline = time.monotonic() + 60
+        deadline = time.monotonic() + TIMEOUT_S
         while not condition():
             assert time.monotonic() < deadline, self.events
             self.loop.run_until_complete(asyncio.sleep(0.002))

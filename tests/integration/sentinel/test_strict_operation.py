@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 import redis
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.redis import MASTER_NAME, REDIS, REDIS_8, STRICT, VALKEY, DataServer, Fleet
 
@@ -22,8 +23,6 @@ pytestmark = pytest.mark.parametrize(
     ],
 )
 
-TIMEOUT_S = 120
-"""A sentinel that the machine has stalled is in TILT mode for 30 s."""
 NEVER_MS = 120_000
 SNAPSHOTS = {"save": "3600 1"}
 

@@ -7,8 +7,7 @@ from collections.abc import Callable
 from hypothesis import Phase, settings
 from hypothesis.stateful import RuleBasedStateMachine, run_state_machine_as_test
 from tests.support import soaking
-
-TIMEOUT_S = 20.0
+from tests.support.limits import TIMEOUT_S
 
 
 def check(machine: Callable[[], RuleBasedStateMachine], examples: int, shrink: bool = True) -> None:

@@ -165,7 +165,7 @@ def test_large_messages_and_notifications_pass(server: PostgresService) -> None:
             assert connection.execute("select %s", [value]).fetchall() == [(value,)]
             with psycopg.connect(server.url) as other:
                 other.execute("notify news")
-            assert len(list(connection.notifies(timeout=60, stop_after=1))) == 1
+            assert len(list(connection.notifies(timeout=TIMEOUT_S, stop_after=1))) == 1
             connection.execute(INSERT)
 
     seen = observed("postgres", server.addresses[0], client)

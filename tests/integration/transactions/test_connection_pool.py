@@ -13,9 +13,10 @@ from typing import Any
 import psycopg
 import pytest
 from psycopg.rows import dict_row
-from tests.support.bank import Bank
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.support.databases import ON_MYSQL, why_no_postgres
 from tests.support.databases import Postgres as Server
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports
 
 from quorate.common.time_units import MINUTE
@@ -26,22 +27,20 @@ from quorate.transactions.sync import Coordinator
 
 pytestmark = pytest.mark.slow
 
-LONG_TIMEOUT = 60.0
-
 
 async def maybe_await(found: Any) -> Any:
     return await found if isawaitable(found) else found
 
 
 def transfer(coordinator: Coordinator, account: int) -> None:
-    with coordinator.transaction(timeout=LONG_TIMEOUT) as tx:
+    with coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx:
         tx.enlist("orders").execute(f"update accounts set balance = balance - 1 where id = {account}")
         with tx.enlist("stock").cursor() as cursor:
             cursor.execute(f"update accounts set balance = balance + 1 where id = {account}")
 
 
 async def transfer_async(coordinator: aio.Coordinator, account: int) -> None:
-    async with coordinator.transaction(timeout=LONG_TIMEOUT) as tx:
+    async with coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx:
         await (await tx.enlist("orders")).execute(f"update accounts set balance = balance - 1 where id = {account}")
         async with (await tx.enlist("stock")).cursor() as cursor:
             await cursor.execute(f"update accounts set balance = balance + 1 where id = {account}")
@@ -67,7 +66,7 @@ def test_connections_closed_by_the_server_fail_no_transaction(bank: Bank, decisi
         barrier = threading.Barrier(4)
 
         def work(account: int) -> None:
-            barrier.wait(LONG_TIMEOUT)
+            barrier.wait(TIMEOUT_S)
             transfer(coordinator, account)
 
         for _ in range(3):
@@ -96,7 +95,7 @@ def test_concurrent_first_transactions_check_the_servers_once(bank: Bank, decisi
     coordinator = Coordinator(decisions, bank.participants(), sweep_every=None, watch=watch)
 
     def work(account: int) -> None:
-        barrier.wait(LONG_TIMEOUT)
+        barrier.wait(TIMEOUT_S)
         transfer(coordinator, account)
 
     with ThreadPoolExecutor(12) as threads:
@@ -187,7 +186,7 @@ def test_pooled_connection_is_reset_between_transactions(
     ]
 
     async def main() -> None:
-        coordinator = kind(decisions, participants, sweep_every=None, timeout=LONG_TIMEOUT)
+        coordinator = kind(decisions, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT)
 
         async def transact(*statements: str) -> Any:
             """Run the statements in one transaction and return the rows of the last one."""
@@ -225,7 +224,7 @@ def test_application_may_deallocate_all_statements(bank: Bank, decisions: Path) 
     """This includes Quorate's statements, which the vote and the next transaction would use."""
     orders = Postgres("orders", bank.postgres.conninfo, max_open=1)
     with Coordinator(
-        decisions, [orders, bank.participants()[1]], sweep_every=None, timeout=LONG_TIMEOUT
+        decisions, [orders, bank.participants()[1]], sweep_every=None, timeout=TRANSACTION_TIMEOUT
     ) as coordinator:
         for _ in range(2):
             with coordinator.transaction() as tx:
@@ -243,7 +242,7 @@ def test_savepoint_rollback_after_a_prepared_statement(bank: Bank, decisions: Pa
     """psycopg then deallocates all statements without going through a cursor."""
     orders = Postgres("orders", bank.postgres.conninfo, max_open=1)
     with Coordinator(
-        decisions, [orders, bank.participants()[1]], sweep_every=None, timeout=LONG_TIMEOUT
+        decisions, [orders, bank.participants()[1]], sweep_every=None, timeout=TRANSACTION_TIMEOUT
     ) as coordinator:
         for _ in range(2):
             with coordinator.transaction() as tx:
@@ -290,7 +289,7 @@ def test_request_burst_waits_for_connections_and_slots(small: Server, tmp_path: 
     def participants() -> list[Postgres]:
         return [Postgres(name, f"{small.conninfo} dbname={name}", max_open=max_open) for name in ("one", "two")]
 
-    with Coordinator(tmp_path / "decisions", participants(), timeout=LONG_TIMEOUT) as coordinator:
+    with Coordinator(tmp_path / "decisions", participants(), timeout=TRANSACTION_TIMEOUT) as coordinator:
 
         def request(number: int) -> None:
             with coordinator.transaction() as tx:
@@ -302,7 +301,7 @@ def test_request_burst_waits_for_connections_and_slots(small: Server, tmp_path: 
     assert [count(small, name) for name in ("one", "two")] == [REQUESTS, REQUESTS]
 
     async def main() -> None:
-        async with aio.Coordinator(tmp_path / "decisions", participants(), timeout=LONG_TIMEOUT) as coordinator:
+        async with aio.Coordinator(tmp_path / "decisions", participants(), timeout=TRANSACTION_TIMEOUT) as coordinator:
 
             async def request(number: int) -> None:
                 async with coordinator.transaction() as tx:
@@ -318,14 +317,14 @@ def test_request_burst_waits_for_connections_and_slots(small: Server, tmp_path: 
 def test_pool_timeout_reports_max_open(bank: Bank, decisions: Path) -> None:
     orders = Postgres("orders", bank.postgres.conninfo, max_open=1)
     with Coordinator(decisions, [orders], sweep_every=None) as coordinator:
-        with coordinator.transaction(timeout=LONG_TIMEOUT) as tx:
+        with coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx:
             tx.enlist("orders")
             with (
                 pytest.raises(AbortedError, match=r"orders: all 1 connections are in use \(max_open = 1\)"),
                 coordinator.transaction(timeout=0.2) as late,
             ):
                 late.enlist("orders")
-        with coordinator.transaction(timeout=LONG_TIMEOUT) as tx:
+        with coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx:
             tx.enlist("orders").execute("select 1")
 
 

@@ -9,9 +9,10 @@ from itertools import count
 
 import pytest
 from kazoo.client import KazooClient
-from tests.support.bank import until
+from tests.support.bank import TRANSACTION_TIMEOUT, until
 from tests.support.clusters import running_cluster, store_client
 from tests.support.deadlines import SLACK, slow_coordinator_clock
+from tests.support.limits import TIMEOUT_S
 
 from quorate.kv.client.sync import Client
 from quorate.testing import KvService
@@ -19,11 +20,6 @@ from quorate.transactions import AbortedError, Kv
 from quorate.transactions.executors.aio import StepHook
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
 from quorate.transactions.sync import Coordinator, Transaction
-
-LONG_TIMEOUT = 60.0
-"""The timeout in seconds for operations that must not time out. Under load, Apache's server has stalled for over 5
-s.
-"""
 
 _numbers = count()
 
@@ -52,8 +48,8 @@ class Stores:
     def coordinator(self, watch: StepHook = lambda when, point: None) -> Iterator[Coordinator]:
         inventory = Kv("inventory", self._members)
         with (
-            closing(ZooKeeperLog(self._decisions, timeout=LONG_TIMEOUT)) as log,
-            Coordinator(log, [inventory], timeout=LONG_TIMEOUT, sweep_every=None, watch=watch) as made,
+            closing(ZooKeeperLog(self._decisions, timeout=TRANSACTION_TIMEOUT)) as log,
+            Coordinator(log, [inventory], timeout=TRANSACTION_TIMEOUT, sweep_every=None, watch=watch) as made,
         ):
             yield made
 
@@ -135,5 +131,5 @@ def test_recovery_after_coordinator_crash(stores: Stores, crash_point: str, move
             report = other.sweep()
             return not report.in_doubt and not report.unknown and not report.unreachable
 
-        until(swept, "recovery", 2 * LONG_TIMEOUT)
+        until(swept, "recovery", TIMEOUT_S)
     assert stores.found() == (10 - moved, moved)

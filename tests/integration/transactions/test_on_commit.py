@@ -9,6 +9,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 from tests.support import snippets
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.support.limits import TIMEOUT_S
 
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.sync import Coordinator
@@ -37,7 +38,9 @@ def test_notify_after_commit(bank: Bank, decisions: Path) -> None:
             stock=stock,
             listeners=listeners,
         )
-        assert [notification.payload for notification in listener.notifies(timeout=30, stop_after=1)] == ["pears"]
+        assert [notification.payload for notification in listener.notifies(timeout=TIMEOUT_S, stop_after=1)] == [
+            "pears"
+        ]
     assert bank.my_run("select amount from stock") == [(8,)]
     assert bank.pg_run("select * from orders") == [("pears", 2)]
 

@@ -17,6 +17,7 @@ from tests.support.bank import INNODB_SECONDS, TRANSACTION_TIMEOUT, Bank, until
 from tests.support.bank_fixtures import only_mariadb
 from tests.support.databases import Postgres
 from tests.support.decisions import stored_records
+from tests.support.limits import TIMEOUT_S
 from tests.unit.transactions.memory import Memory, Store
 
 from quorate.transactions import AbortedError, MariaDB, Vote
@@ -103,7 +104,7 @@ def test_single_participant_may_use_features_that_cannot_be_prepared(ledger: Ban
                 connection.execute("notify news")
             losing.append("from now on")
         assert ledger.pg_run("select count(*) from ledger_rows") == [(2,)]
-        assert len(list(listener.notifies(timeout=10, stop_after=2))) == 2
+        assert len(list(listener.notifies(timeout=TIMEOUT_S, stop_after=2))) == 2
 
 
 GUARDS = ["select pg_advisory_xact_lock(60)", "lock table accounts in share row exclusive mode"]

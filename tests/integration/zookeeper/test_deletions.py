@@ -28,7 +28,7 @@ def ensemble(tmp_path: Path) -> Iterator[Ensemble]:
 
 def create(member: Member, count: int, data: bytes = b"") -> Iterator[tuple[str, int]]:
     """Create znodes and yield the name and zxid of each once it is acknowledged."""
-    with RawClient(member.host, member.client_port, timeout=60) as client:
+    with RawClient(member.host, member.client_port, timeout=TIMEOUT_S) as client:
         for number in range(count):
             response = client.call(Op.CREATE, create_body(f"/{number}", data))[-1]
             assert response.err == 0
@@ -36,7 +36,7 @@ def create(member: Member, count: int, data: bytes = b"") -> Iterator[tuple[str,
 
 
 def children(member: Member) -> set[str]:
-    with RawClient(member.host, member.client_port, timeout=60) as client:
+    with RawClient(member.host, member.client_port, timeout=TIMEOUT_S) as client:
         reader = Reader(client.call(Op.GET_CHILDREN, path_watch_body("/"))[-1].body)
     return {reader.string() or "" for _ in range(reader.int32())} - {"zookeeper"}
 

@@ -12,11 +12,10 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Protocol
 
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import PACKAGES, free_ports
 
 from quorate.cli.main import main
-
-TIMEOUT_S = 120.0
 
 
 class Process(Protocol):
@@ -31,7 +30,7 @@ class Process(Protocol):
 class System:
     """Real processes and ports. A command begins with the name of a program, usually "quorate"."""
 
-    timeout_s = TIMEOUT_S
+    timeout_s: float = TIMEOUT_S
     """Seconds after which a condition is taken never to hold."""
     settle_s = 1.0
     """Seconds for which a red cluster is left alone after a step."""

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from fractions import Fraction
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.unit.transactions.coordinators import Async, Pair, Sync
 from tests.unit.transactions.memory import Memory, MemoryLog, Store
 
@@ -23,8 +24,6 @@ from quorate.transactions.participants.znodes import AsyncZnodes
 from quorate.transactions.protocol.flow import Flow, call
 from quorate.transactions.sync import Coordinator
 from quorate.transactions.write_set import AsyncKv
-
-TIMEOUT_S = 30.0
 
 
 @pytest.fixture(params=[Sync, Async])

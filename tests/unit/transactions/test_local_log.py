@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.unit.transactions.local_logs import NOW, decisions, entries, fill, gtid, record
 
@@ -53,7 +54,7 @@ def in_thread(call: Callable[[], object]) -> Callable[[], object]:
             result.set_exception(error)
 
     threading.Thread(target=run, daemon=True).start()
-    return lambda: result.result(20.0)
+    return lambda: result.result(TIMEOUT_S)
 
 
 def io_error(*arguments: object) -> None:
@@ -155,7 +156,7 @@ def test_threads_share_flushes_without_losing_records(path: Path, monkeypatch: p
         if flushes == 1:
             # Block the first flush until all other threads have written.
             flushing.set()
-            assert gate.wait(120.0)
+            assert gate.wait(TIMEOUT_S)
         original(descriptor)
 
     monkeypatch.setattr(syscalls, "fdatasync", counted)
@@ -166,9 +167,9 @@ def test_threads_share_flushes_without_losing_records(path: Path, monkeypatch: p
 
     with ThreadPoolExecutor(8) as pool:
         first = pool.submit(decide, 0)
-        assert flushing.wait(120.0)
+        assert flushing.wait(TIMEOUT_S)
         others = [pool.submit(decide, number) for number in range(1, 8)]
-        wait_until(lambda: len(log._records) == 8, 120.0, "the other threads write while the first one flushes")
+        wait_until(lambda: len(log._records) == 8, TIMEOUT_S, "the other threads write while the first one flushes")
         gate.set()
         for done in (first, *others):
             done.result()
@@ -180,9 +181,9 @@ def test_first_of_two_decisions_in_one_write_wins(path: Path) -> None:
     log = LocalLog(path)
     with log._lock:
         first = in_thread(lambda: log.decide(record(1)).decision)
-        wait_until(lambda: len(log._pending) == 1, 20.0, "the first thread waits")
+        wait_until(lambda: len(log._pending) == 1, TIMEOUT_S, "the first thread waits")
         second = in_thread(lambda: log.decide(record(1, Decision.ABORT)).decision)
-        wait_until(lambda: len(log._pending) == 2, 20.0, "the second thread waits")
+        wait_until(lambda: len(log._pending) == 2, TIMEOUT_S, "the second thread waits")
     assert (first(), second(), decisions(LocalLog(path))) == (Decision.COMMIT,) * 2 + ({gtid(1).text: "commit"},)
 
 
@@ -202,7 +203,7 @@ def test_thread_that_waits_for_a_flush_learns_that_it_has_ended(
     def fdatasync(descriptor: int) -> None:
         if not results:
             results.append(in_thread(lambda: log.decide(record(2))))
-            assert waiting.wait(20.0)
+            assert waiting.wait(TIMEOUT_S)
             raise error
 
     monkeypatch.setattr(log._flushing, "wait", announced_wait)
@@ -427,7 +428,7 @@ def test_interrupted_flush_does_not_block_other_threads(path: Path, monkeypatch:
     monkeypatch.undo()
     thread = threading.Thread(target=log.decide, args=[record(2)], daemon=True)
     thread.start()
-    thread.join(20.0)
+    thread.join(TIMEOUT_S)
     assert not thread.is_alive()
 
 

@@ -12,13 +12,12 @@ from pathlib import Path
 
 import pytest
 from tests.faults.chaos.registry.helpers import TTL, passing, register_lease
+from tests.support.limits import TIMEOUT_S
 from tests.support.namespaces import network_or_skip
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
 pytestmark = pytest.mark.soak
-
-TIMEOUT = 120
 
 
 def live(node: RegistryNode, sent: dict[str, float]) -> bool:
@@ -45,9 +44,9 @@ def measure(name: str, nodes: list[RegistryNode], fault: Callable[[], object]) -
                     gone.setdefault(id, time.monotonic() - sent[id])
         return gone.keys() == sent.keys()
 
-    wait_until(lambda: live(nodes[0], sent), TIMEOUT, "the heartbeats are acknowledged")
+    wait_until(lambda: live(nodes[0], sent), TIMEOUT_S, "the heartbeats are acknowledged")
     fault()
-    wait_until(all_gone, TIMEOUT, "the dead instances are gone")
+    wait_until(all_gone, TIMEOUT_S, "the dead instances are gone")
     print(f"{name}: TTL {TTL} s, gone after", ", ".join(f"{gone[id]:.2f} s ({id})" for id in sent))  # noqa: T201
     assert min(gone.values()) >= TTL
 

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 
 from quorate.errors import UsageError
 from quorate.transactions.errors import ConnectionBrokenError, StepTimeoutError
@@ -20,7 +21,6 @@ pytestmark = pytest.mark.slow
 
 Run = Callable[..., Any]
 """Runs a flow. The optional ``watch`` argument is the executor's step hook."""
-TIMEOUT_S = 30.0
 
 
 def on_a_loop(flow: Flow[Any], watch: Any = aio.no_hook) -> Any:
@@ -180,7 +180,7 @@ def test_now_and_sleep(run: Run) -> None:
         return before, (yield from now())
 
     before, after = run(flow())
-    assert abs(before - time.time()) < TIMEOUT_S
+    assert abs(before - time.time()) < 30
     assert after - before >= 0.04
 
 

@@ -99,7 +99,7 @@ def test_child_forked_while_lock_is_held_does_not_deadlock(path: Path) -> None:
     with log._locked():
         child = os.fork()
         if not child:
-            os._exit(0 if log._lock.acquire(timeout=5.0) else 1)
+            os._exit(0 if log._lock.acquire(timeout=TIMEOUT_S) else 1)
     _, status = os.waitpid(child, 0)
     assert status == 0
 

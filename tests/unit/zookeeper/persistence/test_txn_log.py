@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
+from tests.support.limits import TIMEOUT_S
 from tests.unit.zookeeper.persistence.data_dir import FOLDER, Session, create, recover, write_log, zxids
 
 from quorate.common.disk import Allocate, Done, Operation, Write
@@ -168,7 +169,7 @@ class TestGrowth:
             log.append([entry], lambda error: order.append(f"one {error}"))
         end = loop.create_future()
         log.flush(end.set_result)
-        loop.run_until_complete(asyncio.wait_for(end, 60))
+        loop.run_until_complete(asyncio.wait_for(end, TIMEOUT_S))
         assert order == ["fifty None"] + ["one None"] * 10
         assert UNSYNCED_LIMIT // 2 < disk.peak <= UNSYNCED_LIMIT + (2 << 20)
         assert zxids(read_tail(disk, 0).entries) == zxids(entries)
@@ -184,7 +185,7 @@ class TestGrowth:
             log.append([create(zxid, b"q" * 10_000)], lambda error: None)
         end = loop.create_future()
         log.flush(end.set_result)
-        assert loop.run_until_complete(asyncio.wait_for(end, 60)) is None
+        assert loop.run_until_complete(asyncio.wait_for(end, TIMEOUT_S)) is None
         allocated = [(op.path, op.size >> 10) for op in disk.operations if isinstance(op, Allocate)]
         first, second = f"{FOLDER}/log.1", f"{FOLDER}/log.11"
         assert allocated == [(first, 64), (first, 128), (first, 192), (second, 64), (second, 128), (second, 192)]
