@@ -4,6 +4,7 @@
 """
 
 import gc
+import logging
 import os
 import re
 import signal
@@ -13,6 +14,7 @@ from pathlib import Path
 import pytest
 import trustme
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 from tests.support import processes
 from tests.support.report import skip_reason
 from tests.support.soaking import BUDGET
@@ -26,6 +28,10 @@ settings.register_profile(
     max_examples=30 if BUDGET is None else 100,
 )
 settings.load_profile("quorate")
+if BUDGET is None:
+    # Hypothesis also draws the constants of all imported modules, and has no setting for that. The examples would
+    # depend on the other tests of the process, and each process would parse the sources for seconds.
+    providers._get_local_constants = lambda: providers._local_constants
 
 
 @pytest.hookimpl(hookwrapper=True)
@@ -53,10 +59,8 @@ UMASK = os.umask(0o022)
 os.umask(UMASK)
 
 
-@pytest.fixture(autouse=True)
-def usual_umask() -> Iterator[None]:
+def pytest_runtest_logfinish() -> None:
     """Restore the umask. In-process commands tighten it, and servers of other users could not read later files."""
-    yield
     os.umask(UMASK)
 
 
@@ -88,17 +92,28 @@ GUARDED = ("quorate.kafka.network.request", "quorate.sentinel.server.connection"
 """Loggers of the code that turns an exception into an error response."""
 
 
-@pytest.fixture(autouse=True)
-def no_internal_errors(request: pytest.FixtureRequest, caplog: pytest.LogCaptureFixture) -> Iterator[None]:
-    """Fail the test if an in-process handler raises, even if the server survives. Simulations check this themselves."""
+_internal_errors: list[logging.LogRecord] = []
+
+
+def _note_internal_error(record: logging.LogRecord) -> bool:
+    if record.exc_info:
+        _internal_errors.append(record)
+    return True
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
+    """Fail the test if an in-process handler raises, even if the server survives. Simulations check this themselves.
+
+    This is a hook because an automatic fixture costs as much as a small test.
+    """
+    _internal_errors.clear()
+    for name in GUARDED:
+        logging.getLogger(name).addFilter(_note_internal_error)
     yield
-    simulated = "/test_seeds.py" in request.node.nodeid or request.node.nodeid.startswith(
-        ("tests/mutation/", "tests/soak/")
-    )
-    if request.node.get_closest_marker("planted_bugs") is None and not simulated:
-        for record in caplog.get_records("call"):
-            if record.name in GUARDED and record.exc_info:
-                raise AssertionError(f"internal error: {record.getMessage()}") from record.exc_info[1]
+    simulated = "/test_seeds.py" in item.nodeid or item.nodeid.startswith(("tests/mutation/", "tests/soak/"))
+    if _internal_errors and item.get_closest_marker("planted_bugs") is None and not simulated:
+        raise AssertionError(f"internal error: {logging.Formatter().format(_internal_errors[0])}")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -110,6 +125,7 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.collect()
         gc.freeze()
+        gc.set_threshold(10_000)  # Simulated clusters allocate many objects that outlive the default of 700.
         gc.enable()
 
 

@@ -8,10 +8,18 @@ from lab.simulation.engine.trace_format import SEPARATOR
 from lab.simulation.protocols import PROTOCOLS, load
 from quorate.common.time_units import SECOND
 
+SHORTER: dict[str, dict[str, object]] = {
+    "kafka": {"duration": 3 * SECOND, "faults": 4, "think": SECOND // 5},
+    "txn": {"duration": 8 * SECOND, "faults": 8},
+    "registry": {"duration": 8 * SECOND, "faults": 4},
+    "sentinel": {"duration": 8 * SECOND, "faults": 4},
+}
+"""The options for the protocols whose run would take seconds as the seed draws it."""
+
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_fixed_seed_violates_no_invariant(protocol: str) -> None:
-    assert not load(protocol).run(FIXED_SEED).failure
+    assert not load(protocol).run(FIXED_SEED, SHORTER.get(protocol)).failure
 
 
 MESSAGES = {

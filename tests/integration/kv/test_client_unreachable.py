@@ -10,6 +10,8 @@ from quorate.common.time_units import MINUTE
 from quorate.kv.client import DeadlineExceededError, routing
 from quorate.kv.client.sync import Client
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def patient_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -19,7 +21,7 @@ def patient_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def error_message(address: str) -> str:
-    with Client(address, timeout=0.3) as client, pytest.raises(DeadlineExceededError) as caught:
+    with Client(address, timeout=2) as client, pytest.raises(DeadlineExceededError) as caught:
         client.get("key")
     return str(caught.value)
 
@@ -27,7 +29,7 @@ def error_message(address: str) -> str:
 def test_connection_refused_is_reported() -> None:
     (port,) = free_ports(1)
     message = error_message(f"127.0.0.1:{port}")
-    assert message == f"no member can be reached: timed out after 0.3 s (127.0.0.1:{port}: connection refused)"
+    assert message == f"no member can be reached: timed out after 2 s (127.0.0.1:{port}: connection refused)"
 
 
 def test_message_names_the_whole_time_limit() -> None:

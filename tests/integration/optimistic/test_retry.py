@@ -21,6 +21,8 @@ from tests.support.ensembles import OURS
 
 from quorate.optimistic import RetriesExhaustedError, Retry, retry
 
+pytestmark = pytest.mark.slow
+
 WORKERS = 6
 EACH = 25
 
@@ -80,7 +82,6 @@ def assert_retried(policy: Retry) -> None:
     assert metrics.exhausted == 0
 
 
-@pytest.mark.slow
 def test_psycopg_serialization_failures_are_retried(postgres: Postgres) -> None:
     with psycopg.connect(postgres.conninfo, autocommit=True) as connection:
         connection.execute("insert into counters values ('psycopg', 0)")
@@ -106,7 +107,6 @@ def test_psycopg_serialization_failures_are_retried(postgres: Postgres) -> None:
     assert_retried(policy)
 
 
-@pytest.mark.slow
 def test_asyncpg_serialization_failures_are_retried(postgres: Postgres) -> None:
     policy = Retry(deadline=60)
 
@@ -134,7 +134,6 @@ def test_asyncpg_serialization_failures_are_retried(postgres: Postgres) -> None:
     assert_retried(policy)
 
 
-@pytest.mark.slow
 def test_mariadb_deadlocks_are_retried(mariadb: MariaDB) -> None:
     """Two rows are locked in opposite orders, so InnoDB aborts one of the transactions."""
     connection = connect(mariadb)
@@ -184,7 +183,6 @@ class Account(Base):
     __mapper_args__ = {"version_id_col": version}  # noqa: RUF012 (SQLAlchemy's declarative API)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["postgres", "mariadb"])
 def test_sqlalchemy_version_conflicts_are_retried(kind: str, request: pytest.FixtureRequest) -> None:
     """Covers StaleDataError and the database's own errors, wrapped in SQLAlchemy exceptions."""

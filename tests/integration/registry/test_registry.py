@@ -137,6 +137,7 @@ def test_in_flight_write_does_not_change_a_recreated_node() -> None:
     run_members(main)
 
 
+@pytest.mark.slow
 def test_concurrent_removals_at_two_members_all_succeed() -> None:
     async def main(one: Registry, two: Registry) -> None:
         jobs = [JOB._replace(id=f"j{number}") for number in range(500)]

@@ -131,6 +131,7 @@ def test_allocated_bytes_are_zeros(harness: Harness) -> None:
     assert harness.disk.read("f") == b"abc" + bytes(99_997)
 
 
+@pytest.mark.slow
 def test_allocation_is_sparse(harness: Harness) -> None:
     """Each restart of a member preallocates a log, which would soon fill a small disk."""
     assert harness.run([Allocate("f", 64 << 20), Write("f", 0, [b"abc"]), Sync("f")]) == [None]
@@ -139,6 +140,7 @@ def test_allocation_is_sparse(harness: Harness) -> None:
     assert found.st_blocks * 512 < 1 << 20
 
 
+@pytest.mark.slow
 def test_more_buffers_than_one_system_call_accepts(harness: Harness) -> None:
     writes = [Write("f", index * 3, [b"%03d" % (index % 1000)]) for index in range(5000)]
     assert harness.run(*[[write] for write in writes[:2500]], writes[2500:]) == [None] * 2501
@@ -202,6 +204,7 @@ def test_without_syncs(tmp_path: Path) -> None:
     harness.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("asynchronous", [True, False])
 def test_open_files_are_limited(tmp_path: Path, asynchronous: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """The most recently used files stay open, and a file in use may be closed at any time."""
@@ -217,6 +220,7 @@ def test_open_files_are_limited(tmp_path: Path, asynchronous: bool, monkeypatch:
     harness.close()
 
 
+@pytest.mark.slow
 def test_waiting_flushes_keep_no_files_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A broker may have to sync more partitions at once than it has descriptors."""
     monkeypatch.setattr(file_limits, "for_files", lambda: 5)
@@ -257,6 +261,7 @@ def test_lack_of_descriptors_is_no_disk_failure(tmp_path: Path, monkeypatch: pyt
     loop.close()
 
 
+@pytest.mark.slow
 def test_readers_leave_descriptors_for_writes_and_removals_wait(tmp_path: Path) -> None:
     (tmp_path / "old").mkdir()
     for number in range(100):
@@ -287,6 +292,7 @@ def test_readers_leave_descriptors_for_writes_and_removals_wait(tmp_path: Path) 
     loop.close()
 
 
+@pytest.mark.slow
 def test_written_files_stay_open_while_descriptors_are_spare(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     spare = max(map(int, os.listdir("/proc/self/fd"))) + 60
     monkeypatch.setattr(file_limits, "for_files", lambda: 5)
@@ -369,6 +375,7 @@ def test_asynchronous_reads(harness: Harness, in_memory: bool, monkeypatch: pyte
         harness.read("f")
 
 
+@pytest.mark.slow
 def test_in_memory_detects_evicted_pages(tmp_path: Path) -> None:
     file = OpenFile(os.open(tmp_path / "f", os.O_RDWR | os.O_CREAT), False)
     os.pwrite(file.fd, bytes(1 << 20), 0)
@@ -451,6 +458,7 @@ def test_unsupported_kernel_sync_falls_back_to_thread(tmp_path: Path, caplog: py
     harness.close()
 
 
+@pytest.mark.slow
 def test_many_files_in_one_batch(harness: Harness) -> None:
     """The batch has more syncs than are submitted to the kernel at once."""
     for _ in range(3):
@@ -458,6 +466,7 @@ def test_many_files_in_one_batch(harness: Harness) -> None:
     assert harness.disk.syncs.count == 120
 
 
+@pytest.mark.slow
 def test_small_and_large_batches_keep_their_order(harness: Harness) -> None:
     """Some batches run on the loop's thread and some on the worker."""
     ends: list[int] = []
@@ -484,6 +493,7 @@ def test_small_and_large_batches_keep_their_order(harness: Harness) -> None:
     assert bytes(sorted(content)) == content
 
 
+@pytest.mark.slow
 def test_slow_sync_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     harness = Harness(tmp_path)
     harness.disk = FileDisk(str(tmp_path), harness.loop, slow_sync_ms=0.0)
@@ -545,6 +555,7 @@ def test_failing_callback_does_not_block_others(harness: Harness, caplog: pytest
     assert "from the completion" in caplog.text
 
 
+@pytest.mark.slow
 def test_a_busy_loop_does_not_starve_the_disk(harness: Harness) -> None:
     """Back-to-back callbacks of 0.1 ms once delayed the worker for seconds, until the switch interval was lowered."""
     interval = sys.getswitchinterval()

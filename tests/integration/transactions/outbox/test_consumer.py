@@ -47,10 +47,13 @@ BROKER = {
 }
 
 
-def kinds(*in_ci: str, among: list[str] = ALL) -> pytest.MarkDecorator:
-    return pytest.mark.parametrize(
-        "kind", [pytest.param(kind, marks=() if kind in in_ci else pytest.mark.soak) for kind in among]
-    )
+def kinds(*in_ci: str, slow: tuple[str, ...] = (), among: list[str] = ALL) -> pytest.MarkDecorator:
+    def case(kind: str) -> object:
+        if kind in in_ci:
+            return kind
+        return pytest.param(kind, marks=pytest.mark.slow if kind in slow else pytest.mark.soak)
+
+    return pytest.mark.parametrize("kind", [case(kind) for kind in among])
 
 
 def until(condition: Callable[[], object]) -> None:
@@ -159,7 +162,7 @@ def test_each_event_is_applied_once_or_is_a_dead_letter_until_its_replay(shop: S
     assert consumer.error == "the consumer is not running"
 
 
-@kinds("url", "pymysql", "engine psycopg2", "async sessions asyncpg")
+@kinds("url", slow=("pymysql", "engine psycopg2", "async sessions asyncpg"))
 def test_a_handler_cannot_lose_an_event_by_misusing_the_transaction(shop: Shop) -> None:
     async def handle(connection: Any, event: outbox.Event) -> None:
         await apply(connection, event)
@@ -281,7 +284,7 @@ def test_the_role_and_schema_of_a_handler_apply_to_its_triggers_but_not_to_the_i
         shop.database.run("drop trigger verify on effects")
 
 
-@kinds("url", "url mysql", among=["url", "url mysql"])
+@kinds("url", slow=("url mysql",), among=["url", "url mysql"])
 def test_a_second_copy_of_an_event_waits_for_the_handler_of_the_first(shop: Shop) -> None:
     is_running, may_finish = threading.Event(), threading.Event()
 
@@ -596,6 +599,7 @@ def generator(*_: object) -> Iterator[None]:
     yield
 
 
+@pytest.mark.slow
 def test_a_pool_is_refused(shop: Shop) -> None:
     with ConnectionPool(shop.url.replace("+psycopg", ""), min_size=1) as pool:
         consumer = outbox.Consumer(pool.getconn, shop.hosts, group="a", topics=["a"], handler=lambda *_: None)
@@ -621,6 +625,7 @@ def test_a_mistake_that_shows_only_at_run_time_ends_the_consumer(shop: Shop) -> 
     assert (shop.offset(), shop.database.received()) == (0, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "message"),
     [

@@ -102,6 +102,7 @@ def test_without_idempotence_events_are_sent_one_at_a_time(kafka: KafkaService, 
     assert len([one for one in kafka.requests() if one.operation == "InitProducerId"]) <= len(before)
 
 
+@pytest.mark.slow
 def test_quarantined_topics_have_their_own_connections(kafka: KafkaService, topic: str) -> None:
     """A slow topic makes the others of its connection slow, so they all enter the quarantine."""
     kafka.create_topic(slow := uuid4().hex, 1, 1)
@@ -118,6 +119,7 @@ def test_quarantined_topics_have_their_own_connections(kafka: KafkaService, topi
     assert [(one.events[0].key[0], one.failure) for one in outcomes] == [(topic, None)]
 
 
+@pytest.mark.slow
 def test_producers_are_bounded_and_released(kafka: KafkaService, topic: str) -> None:
     with (
         patch.multiple("quorate.outbox.publisher", _PRODUCERS_MAX=3, _IDLE_MAX=0),

@@ -7,6 +7,7 @@ import threading
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
@@ -19,15 +20,16 @@ import prometheus_client
 import psutil
 import pytest
 from kafka import KafkaConsumer, TopicPartition
+from tests.support import snippets
 from tests.support.bank import until
 from tests.support.clusters import running_cluster
 from tests.support.commands import Commands
 from tests.support.flaky_proxy import FlakyProxy
 from tests.support.limits import TIMEOUT_S
 from tests.support.outboxes import Database
-from tests.support.processes import ServerProcess, free_ports
+from tests.support.processes import ROOT, ServerProcess, free_ports
 
-from quorate import outbox
+from quorate import optimistic, outbox
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.outbox import Backlog, Inbox, Relay
@@ -65,6 +67,29 @@ def drain(database: Database) -> None:
 
 
 # ---- Publishing
+
+
+def test_the_cured_shop_of_the_readme_loses_no_update_and_announces_once(
+    postgres: Database, kafka: KafkaService
+) -> None:
+    sell = snippets.run("../README.md", "def sell_fixed(", optimistic=optimistic, outbox=outbox)["sell_fixed"]
+    kafka.create_topic(PREFIX + "sales", 1)
+    postgres.run((ROOT / "examples/shop/schema.sql").read_text())
+    try:
+        with postgres.connect() as seller, ThreadPoolExecutor(1) as pool, postgres.connect() as rival:
+            waiting = f"select 1 from pg_locks where pid = {seller.info.backend_pid} and not granted"
+            rival.execute("update stock set amount = amount - 1, version = version + 1")
+            sale = pool.submit(sell, seller, "apples")
+            until(lambda: sale.done() or postgres.run(waiting), "the seller has read the old amount")
+            rival.commit()
+            sale.result(TIMEOUT_S)
+        assert postgres.run("select amount from stock") == [8]
+    finally:
+        postgres.run("drop table stock")
+    (event,) = postgres.payloads()
+    with relay_of(postgres, kafka):
+        drain(postgres)
+    assert first_copies(kafka, "sales") == [event]
 
 
 @pytest.mark.slow

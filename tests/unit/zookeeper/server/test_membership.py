@@ -45,6 +45,7 @@ def test_text_without_a_member_list_is_ignored() -> None:
     assert [parse(other) for other in (b"", b"\xff", b"server.x=a:1:2")] == [None] * 3
 
 
+@pytest.mark.slow
 def test_quorums_overlap_matches_brute_force() -> None:
     lists = [ids for size in range(1, 7) for ids in combinations(range(6), size)]
     majorities = {ids: [set(quorum) for quorum in combinations(ids, len(ids) // 2 + 1)] for ids in lists}
