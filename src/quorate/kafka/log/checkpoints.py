@@ -44,7 +44,7 @@ class CheckpointFile:
             self._run(self._save())
 
     def saved(self, resume: Callable[[Any], None]) -> None:
-        """Wait until the newest content is durable. This method is a step."""
+        """Wait until the newest content is durable. This method is a step, which never ends if the save is stopped."""
         if self._writing:
             self._waiting.append(resume)
         else:
@@ -60,11 +60,10 @@ class CheckpointFile:
         except StorageError as error:
             failed = error
             self._volume.fail(error)
-        finally:
-            self._writing = False
-            waiting, self._waiting = self._waiting, []
-            for resume in waiting:
-                resume(failed)
+        self._writing = False
+        waiting, self._waiting = self._waiting, []
+        for resume in waiting:
+            resume(failed)
 
     def supersede(self, content: bytes) -> tuple[str, bytes]:
         """Cancel pending saves, because the caller writes ``content`` at once with ``write_barrier``.

@@ -85,7 +85,7 @@ def retry_until_stable(
                 continue
             found = yield from attempt()
         except (StorageError, KafkaError) as error:
-            if generation != log.segments.generation or log.deleted:
+            if generation != log.segments.generation:
                 continue
             if isinstance(error, DamageError):
                 log.report(error.damage)

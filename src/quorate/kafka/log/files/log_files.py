@@ -475,5 +475,6 @@ class LogFiles:
     def retire(self) -> None:
         """Mark the log as deleted, and stop all tasks that write to its directory."""
         self.deleted = True
+        self.segments.abandon()
         self.writer.end_segment()
         self.tasks.stop()

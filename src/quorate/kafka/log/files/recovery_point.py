@@ -77,7 +77,10 @@ class RecoveryPoint:
             self._log.tasks.run(self._flush())
 
     def wait_flushed(self, offset: int, resume: Callable[[Any], None]) -> None:
-        """Call ``flush_to`` and wait until it completes. With ``offset`` bound, this method is a step."""
+        """Call ``flush_to`` and wait until it completes. With ``offset`` bound, this method is a step.
+
+        It never ends if the log is deleted. A waiter that may see a deletion must be one of the log's tasks.
+        """
         self._waiting.append(resume)
         self.flush_to(offset)
 
@@ -96,12 +99,10 @@ class RecoveryPoint:
         except StorageError as error:
             failed = error
             log.volume.fail(error)
-        finally:
-            # This also runs if the log was deleted meanwhile.
-            self._flushing = False
-            waiting, self._waiting = self._waiting, []
-            for resume in waiting:
-                resume(failed)
+        self._flushing = False
+        waiting, self._waiting = self._waiting, []
+        for resume in waiting:
+            resume(failed)
 
     def _flush_before(self, target: int) -> Steps:
         log = self._log

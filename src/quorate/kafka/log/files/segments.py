@@ -22,7 +22,7 @@ class LogSegments:
 
     Invariants:
         - ``all`` is never empty and is ordered by base offset. ``active`` is its last element.
-        - ``generation`` increases whenever a segment is removed, replaced or truncated.
+        - ``generation`` increases whenever a segment is removed, replaced or truncated, and when the log is deleted.
         - A segment's producer snapshot is removed with it. A snapshot that is removed while pending is never written.
 
     Args:
@@ -68,6 +68,10 @@ class LogSegments:
     def size(self) -> int:
         """The total size of the segments in bytes."""
         return sum([segment.size for segment in self._segments])
+
+    def abandon(self) -> None:
+        """Invalidate the lookups in progress, because the segments' paths may soon belong to a new log."""
+        self.generation += 1
 
     def index_of(self, offset: int) -> int:
         """Return the index of the segment that contains the offset."""

@@ -16,13 +16,15 @@ class LogTasks:
     Invariants:
         - A callback is never called from within a call to the log.
         - ``stop`` ends all tasks and drops the callbacks, because a new log may get the same directory name.
+        - No task starts after ``stop``. A read that outlives the log may still ask for one.
     """
 
-    __slots__ = ("_running", "_volume", "on_change", "on_damage", "truncation")
+    __slots__ = ("_running", "_stopped", "_volume", "on_change", "on_damage", "truncation")
 
     def __init__(self, volume: Volume) -> None:
         self._volume = volume
         self._running: list[Task] = []
+        self._stopped = False
         self.truncation: Task | None = None
         """The truncation or repair that is reading the files, if any. Nothing else may append meanwhile."""
         self.on_change: Callable[[], None] = _ignore
@@ -39,6 +41,10 @@ class LogTasks:
 
     def run(self, steps: Steps) -> Task:
         """Start a task that is stopped when the log is deleted."""
+        if self._stopped:
+            refused = Task(self._volume, steps)
+            refused.stop()
+            return refused
         started = self._volume.run(steps)  # this may start other tasks
         self._running = [task for task in (*self._running, started) if not task.done]
         return started
@@ -54,7 +60,10 @@ class LogTasks:
                 resume(result)
 
         def begin(resume: Callable[[Any], None]) -> None:
-            self.run(report_result(resume))
+            if self._stopped:
+                resume(None)
+            else:
+                self.run(report_result(resume))
 
         return begin
 
@@ -74,6 +83,7 @@ class LogTasks:
 
     def stop(self) -> None:
         """Drop the callbacks, and stop all tasks."""
+        self._stopped = True
         self.subscribe(_ignore)
         for task in self._running:
             task.stop()
