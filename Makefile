@@ -22,7 +22,7 @@
 
 VENV := .venv
 BIN := $(VENV)/bin
-PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-input
+PIP := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-input
 ARGS ?=
 MINUTES ?= 60
 DATABASES ?= mysql-8.4 mysql-9,postgresql-18
@@ -34,8 +34,10 @@ FAST := -m "not soak and not compat and not slow"
 COMPILED_TESTS := $(addprefix tests/integration/,kafka zookeeper kv consul registry sentinel consensus node) \
 	$(addprefix tests/integration/transactions/,test_kv_participant.py test_zookeeper_log.py) \
 	tests/simulation/test_every_protocol.py::test_fixed_seed_violates_no_invariant
-# CI runs the fast ones, and those of the compiled disk code, metrics and checks. `make soak` runs all.
-COMPILED_SLICE := not slow or test_log_recovery or test_deletions or test_metrics.py or test_check_runner
+# CI runs the fast ones, and those of the compiled disk code, metrics, checks and requests. `make soak` runs all.
+COMPILED_SLICE := not slow or test_log_recovery or test_deletions or test_metrics.py or test_check_runner \
+	or test_clients.py or test_security.py or test_validation.py or test_kazoo_recipes.py or test_pipelining.py \
+	or test_kv.py or test_reference_cycles.py
 # The modules of the standard library whose contents differ on macOS.
 SYSTEM_MODULES := ctypes|errno|fcntl|mmap|os|resource|select|selectors|signal|socket|stat|sys|termios|time
 RECORDED_TESTS := tests/compat tests/integration
@@ -83,8 +85,7 @@ compile: $(VENV)/runtime.stamp
 	@$(BIN)/python scripts/compile.py full
 
 # Each tier installs only what it uses.
-$(TIERS) soak coverage mutants: $(VENV)/test.stamp bytecode
-test: deps-test $(VENV)/$(if $(ARGS),slow,collected).stamp
+$(filter-out test,$(TIERS)) soak coverage mutants: $(VENV)/test.stamp bytecode
 test-slow test-compiled test-faults mutants: $(VENV)/slow.stamp
 $(VENV)/slow.stamp: $(VENV)/test.stamp
 $(VENV)/compat.stamp $(VENV)/lint.stamp: requirements/slow.txt
@@ -105,7 +106,10 @@ deps-test deps-compile deps-compat deps-faults deps-mutation deps-images: $(VENV
 test-unit:
 	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),tests/unit)
 
-test:
+# The compiler works while the packages are downloaded.
+test: $(VENV)/runtime.stamp
+	@$(MAKE) -s bytecode & $(MAKE) -s deps-test; status=$$?; wait $$! && exit $$status
+	@$(MAKE) -s $(VENV)/$(if $(ARGS),slow,collected).stamp
 	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),$(FAST) $(TESTS))
 
 test-slow:
@@ -188,7 +192,7 @@ bench: bench-deps compile
 $(VENV)/runtime.stamp: $(patsubst %,requirements/%.txt,runtime regex build compile) pyproject.toml setup.py scripts/deps/valkey
 	@echo "Installing Quorate and its dependencies into $(VENV)"
 	@scripts/deps/venv $(VENV)
-	@$(PIP) -r requirements/build.txt
+	@$(PIP) --no-compile -r requirements/build.txt
 	@$(PIP) -r requirements/runtime.txt
 	@$(PIP) --only-binary :all: -r requirements/regex.txt 2>/dev/null || echo "google-re2 has no wheel for this system, so servers refuse regular expressions"
 	@$(PIP) --only-binary :all: --no-compile -r requirements/compile.txt || echo "mypyc has no wheel for this system"
