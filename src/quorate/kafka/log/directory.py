@@ -81,6 +81,19 @@ _RECENT_TIME: Final = 5 * SECOND
 """A batch is served without verification for at most twice this time after it was appended."""
 
 
+def _close_unless_deleted(partition: PartitionLog) -> Steps:
+    """Close a log as one of its own tasks, because a move may still delete it. Raises StorageError."""
+
+    def close() -> Generator[Step, Any, StorageError | None]:
+        try:
+            yield from partition.close()
+        except StorageError as error:
+            return error  # As the result of a step, it is raised in the waiting task.
+        return None
+
+    yield partition.tasks.run_as_step(close())
+
+
 def _stored_high_watermark(partition: PartitionLog) -> int:
     """Return the high watermark for the checkpoint. It is 0 while the files of an emptied log may still end earlier."""
     emptying = partition.segments.active.pending_rewrites and partition.written_offset == partition.start_offset
@@ -299,7 +312,8 @@ class LogDirectory:
         self._delete()
         self.sync_position()
         try:
-            yield volume.gather([partition.close() for partition in self.logs.values()])
+            yield volume.gather([_close_unless_deleted(partition) for partition in self.logs.values()])
+            self._delete()  # A log that was deleted meanwhile is not clean, so it must not keep its name.
             yield volume.submit(*self._checkpoint_barrier())
             yield from replace(volume, CLEAN_SHUTDOWN, pack_clean_shutdown(broker_epoch))
         except StorageError as error:
