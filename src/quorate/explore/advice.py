@@ -16,13 +16,13 @@ class Diagnosis(Enum):
         "The write is based on a read that is out of date. Write only the fields that change, and make the write "
         "conditional on what was read (quorate.optimistic, WHERE version = ..., WATCH), or lock before reading "
         "(SELECT ... FOR UPDATE). If the lock can expire, the write must check it. "
-        "See docs/testing/recipes.md#a-lost-update",
+        "See Quorate's docs/testing/recipes.md#a-lost-update",
     )
     CHECK_THEN_ACT = (
         "two concurrent runs pass the same check",
         "Make the check and the write one atomic step: a unique constraint, a conditional UPDATE whose row count is "
         "checked, SET NX, or a lock that is taken before the check. If the lock can expire, the write must check it. "
-        "See docs/testing/recipes.md#check-then-act",
+        "See Quorate's docs/testing/recipes.md#check-then-act",
     )
     LOST_RACE = (
         "the loser of a race fails, but changes data",
@@ -34,21 +34,21 @@ class Diagnosis(Enum):
         "The first attempt had taken effect when it was repeated. Choose an id before the first attempt, send it with "
         "every attempt, and let the receiver reject an id that it has seen (a unique constraint, an idempotency key). "
         "Store the id atomically with the effect, and keep it until the last retry. "
-        "See docs/testing/recipes.md#a-record-processed-twice",
+        "See Quorate's docs/testing/recipes.md#a-record-processed-twice",
     )
     LOST_MESSAGE = (
         "a message is never sent",
         "Keep a durable note of the message until its receiver has confirmed it. After a database write, store it in "
         "the same transaction (an outbox). In a worker, take the job under a lease in one step, check the result of "
         "the send, and only then acknowledge the job or commit its offset. The receiver must then tolerate "
-        "duplicates. See docs/testing/recipes.md#a-dual-write",
+        "duplicates. See Quorate's docs/testing/recipes.md#a-dual-write",
     )
     LOST_WORK = (
         "accepted work is not done",
         "Report success, acknowledge the job or commit the offset only after the write is confirmed. After an error, "
         "retry or let the work be delivered again; do not swallow the error. The work must then be idempotent. If it "
         "was skipped for a lock, repeat that lock's release until it succeeds. "
-        "See docs/testing/recipes.md#an-offset-committed-before-the-work",
+        "See Quorate's docs/testing/recipes.md#an-offset-committed-before-the-work",
     )
     PARTIAL = (
         "a failed action is left half done",
@@ -59,7 +59,7 @@ class Diagnosis(Enum):
         "the data ends with a wrong value",
         "A request that ends with an error may have taken effect. Compensate only for a definite refusal. To repeat "
         "it safely, store the operation's id under a unique key in the same transaction; a read beforehand is not "
-        "enough. See docs/testing/recipes.md#an-update-applied-twice",
+        "enough. See Quorate's docs/testing/recipes.md#an-update-applied-twice",
     )
     LEFTOVER = (
         "data is left that no run without faults has",

@@ -1,7 +1,7 @@
 """The results of a search, and the grouping of its wrong outcomes into one finding for each cause."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Final, NamedTuple
 
@@ -41,7 +41,7 @@ class Verdict(Enum):
     RAISED = "raised an error"
     """An exception ended a pytest test before its assertions could judge the data."""
     WRONG = "wrong"
-    """The outcome was wrong, and a replay has confirmed that."""
+    """The outcome was wrong, and a replay has confirmed it, or another outcome with the same cause."""
     UNCONFIRMED = "not repeated"
     NOT_REACHED = "not reached"
     UNDECIDED = "undecided"
@@ -121,6 +121,13 @@ class Result:
             return None
         self.findings.append(Finding(len(self.findings) + 1, trial))
         return self.findings[-1]
+
+    def explain_unconfirmed(self) -> None:
+        """Add to each finding the outcomes that would have needed no replay if it had been confirmed earlier."""
+        for trial in self.having(Verdict.UNCONFIRMED):
+            if self.finding_for(trial):
+                self.trials.remove(trial)
+                self.add(replace(trial, verdict=Verdict.WRONG))
 
     def finding_for(self, trial: Trial) -> Finding | None:
         """Return the finding that already explains a wrong outcome."""

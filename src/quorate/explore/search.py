@@ -118,6 +118,7 @@ class Search:
                     return
 
         await together(serve(job, number) for number, job in enumerate(jobs, 1))
+        self.result.explain_unconfirmed()
         if left := len(quick) + len(kills):
             self.result.notes.append(f"The budget ended before {left} of {self._planned} faults were tried.")
         if postponed:

@@ -56,6 +56,18 @@ def test_one_finding_for_each_cause() -> None:
     assert result.add(wrong(DOUBLED))
 
 
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_finding_explains_an_outcome_that_was_not_repeated(order: int) -> None:
+    similar, unrelated = (replace(wrong(change), verdict=Verdict.UNCONFIRMED) for change in (STALE, DOUBLED))
+    result = Result("shop")
+    for trial in [similar, unrelated, wrong(STALE)][::order]:
+        result.add(trial)
+    result.explain_unconfirmed()
+    assert [finding.trials for finding in result.findings] == [[wrong(STALE)] * 2]
+    assert result.having(Verdict.UNCONFIRMED) == [unrelated]
+    assert len(result.trials) == 3
+
+
 def test_an_error_handler_that_all_actions_share_is_one_cause() -> None:
     logged = wrong(LOGGED)
     result = Result("shop")

@@ -77,6 +77,7 @@ class PytestSearch:
         except _NoVerdictError as error:
             result.error = str(error)
         result.trials += self._suspects.values()
+        result.explain_unconfirmed()
         if result.having(Verdict.RAISED):
             result.notes.append("A run that raised an error may have left wrong data. A scenario would judge that too.")
         result.duration = time.monotonic() - started
