@@ -127,10 +127,13 @@ def test_the_readme_quotes_the_shop_as_it_is() -> None:
     assert (SHOP / "shop.toml").read_text() in README.read_text()
 
 
-@pytest.mark.soak
+@pytest.mark.slow
+@pytest.mark.timeout(1200)
 def test_the_search_finds_both_bugs_of_the_shop_and_none_in_the_cure() -> None:
     _, *shown = snippets.snippet("../README.md", "make shop", "text").splitlines()
-    done = subprocess.run(["make", "shop"], cwd=ROOT, stdout=subprocess.PIPE, text=True)
+    # Other tests are using the environment, so make must not install or compile anything.
+    command = ["make", "--old-file=bytecode", "--old-file=.venv/demo.stamp", "shop", "ARGS=--jobs=2"]
+    done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True)
     assert done.returncode == 0, done.stdout
     assert re.findall(r": (\d+) findings from", done.stdout) == ["2", "0"]
     for line in shown:  # The jobs confirm the findings in any order.
