@@ -45,6 +45,8 @@ RECORDED_TESTS := tests/compat tests/integration
 CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # The tests of one file share their servers, and they wait for them about half of the time.
 BY_FILE := -n $(shell echo $$((2 * $(CPUS)))) --dist loadfile --no-loadscope-reorder
+# The fast tests wait less, and each worker collects all of them.
+FAST_WORKERS := -n $(shell echo $$(($(CPUS) + 1)))
 CPU_BOUND := -n $(CPUS) --dist worksteal
 SHORT = --quiet --tb=short --disable-warnings -o console_output_style=classic --report build/reports/$@.txt
 TIERS := test-unit test test-slow test-simulation test-compiled test-compat test-faults test-mutation test-databases \
@@ -110,7 +112,7 @@ test-unit:
 test: $(VENV)/runtime.stamp
 	@$(MAKE) -s bytecode & $(MAKE) -s deps-test; status=$$?; wait $$! && exit $$status
 	@$(MAKE) -s $(VENV)/$(if $(ARGS),slow,collected).stamp
-	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),$(FAST) $(TESTS))
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),$(FAST_WORKERS) $(FAST) $(TESTS))
 
 test-slow:
 	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and slow and not compat" tests/integration tests/unit)
@@ -210,7 +212,7 @@ $(VENV)/%.stamp: requirements/%.txt requirements/demo.txt requirements/test.txt 
 $(VENV)/collected.stamp: $(VENV)/test.stamp
 	@echo "Compiling the tests"
 	@collect() { $(PYTEST) --collect-only -qq $(FAST) "$$@"; }; \
-		{ collect tests/unit & collect tests/integration tests/simulation; wait; } >/dev/null
+		{ collect tests/unit --ignore tests/unit/kafka & collect tests/unit/kafka tests/integration tests/simulation; wait; } >/dev/null
 	@touch $@
 
 clean:
