@@ -129,6 +129,7 @@ class Group(Scenario):
         return [other for other in self.voters if other != sid]
 
 
+@pytest.mark.slow
 def test_compare_and_set() -> None:
     group = Group()
     leader = group.settled()
@@ -161,6 +162,7 @@ def test_a_dead_leader_is_replaced_within_down_after(powered: bool, limit: int) 
         group.restart(leader)
 
 
+@pytest.mark.slow
 def test_a_commit_survives_a_power_loss_of_all_sentinels() -> None:
     group = Group()
     leader = group.settled()
@@ -206,6 +208,7 @@ def test_a_sentinel_without_its_state_does_not_vote_until_it_has_caught_up() -> 
     assert group.voters[group.settled()].value == b"known to two"
 
 
+@pytest.mark.slow
 def test_all_sentinels_may_lose_their_state_in_turn() -> None:
     group = Group()
     assert group.commit(group.settled(), b"kept")
@@ -216,6 +219,7 @@ def test_all_sentinels_may_lose_their_state_in_turn() -> None:
     assert group.voters[1].value == b"kept"
 
 
+@pytest.mark.slow
 def test_a_minority_founds_no_group_and_the_others_are_reported() -> None:
     group = Group(members=[1, 2], sentinels=5)
     group.run_for(4 * SECOND)
@@ -230,6 +234,7 @@ def test_a_minority_founds_no_group_and_the_others_are_reported() -> None:
     group.settled()
 
 
+@pytest.mark.slow
 def test_a_sentinel_that_cannot_save_neither_votes_nor_blocks_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     group = Group(members=[])
     first = group.world.ids[group.ids([1, 2, 3])[0]]
@@ -247,6 +252,7 @@ def test_a_sentinel_that_cannot_save_neither_votes_nor_blocks_the_others(monkeyp
     group.settled()
 
 
+@pytest.mark.slow
 def test_only_one_sentinel_founds_a_group(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     group = Group(members=[], delay=20 * MILLISECOND)
@@ -327,6 +333,7 @@ def test_hand_over() -> None:
     assert seen == {1, 2, 3}
 
 
+@pytest.mark.slow
 def test_malformed_packets_are_refused() -> None:
     group = Group()
     group.settled()

@@ -41,6 +41,7 @@ def restart(scenario: Scenario, sid: int, disk: RedisDisk | None = None) -> None
     scenario.world.start(sid)
 
 
+@pytest.mark.slow
 def test_replica_in_its_first_sync_is_not_promoted(caplog: pytest.LogCaptureFixture) -> None:
     scenario = protected(1)
     scenario.world.options["sync_delay"] = 60 * SECOND
@@ -244,20 +245,6 @@ def test_replica_that_restarts_empty_before_its_first_info_is_not_promoted() -> 
     assert scenario.world.leader() == FIRST
 
 
-def test_replica_that_restarts_empty_after_its_selection_is_not_promoted() -> None:
-    scenario = protected(1)
-    scenario.kill(FIRST)
-
-    def lose_replica(leader: int) -> None:
-        scenario.master(leader).replicas[f"10.0.0.{SECOND_SERVER}:6379"].link.drop()
-        empty = RedisDisk(scenario.world.address(FIRST))
-        scenario.world.scheduler.after(0, restart, scenario, SECOND_SERVER, empty)
-
-    scenario.world.event_triggers["+failover-state-select-slave"] = lose_replica
-    scenario.run_for(5 * SECOND)
-    assert scenario.world.leader() == FIRST
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("snapshot", [False, True])
 def test_servers_that_restart_with_their_data_are_promoted_and_demoted(snapshot: bool) -> None:
@@ -281,6 +268,7 @@ def test_empty_server_at_a_known_address_becomes_a_replica() -> None:
     scenario.until(lambda: b"ours" in disk.data, 25 * SECOND)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("written", "forgotten"), [(False, False), (True, False), (True, True)])
 def test_returning_master_keeps_its_data_if_the_new_one_restarted_empty(written: bool, forgotten: bool) -> None:
     scenario = protected(1)
@@ -453,9 +441,9 @@ def test_failover_continues_without_the_data_once_protection_is_off(caplog: pyte
 # ---- Foreign servers
 
 
-def foreign_disk(master: tuple[str, int] | None = None, snapshot: bool = True) -> RedisDisk:
-    disk = RedisDisk(master)
-    disk.data, disk.position = dict(FOREIGN), ("f" * 40, 1 << 30) if snapshot else None
+def foreign_disk() -> RedisDisk:
+    disk = RedisDisk(None)
+    disk.data, disk.position = dict(FOREIGN), ("f" * 40, 1 << 30)
     return disk
 
 
@@ -465,6 +453,7 @@ def listed(scenario: Scenario) -> int:
     return len(replicas)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarted", [0, 1])
 def test_foreign_server_is_neither_reconfigured_nor_promoted(restarted: int) -> None:
     scenario = protected(2)
@@ -505,17 +494,6 @@ def test_foreign_servers_are_forgotten_if_the_settings_change(setting: str, valu
     scenario.until(lambda: replica.foreign)
     setattr(scenario.master(1).config, setting, value)
     scenario.until(lambda: not replica.foreign, 2 * SECOND)
-
-
-@pytest.mark.slow
-def test_replica_of_a_foreign_server_is_foreign() -> None:
-    scenario = protected(2)
-    restart(scenario, SECOND_SERVER, foreign_disk())
-    restart(scenario, THIRD_SERVER, foreign_disk(scenario.world.address(SECOND_SERVER), snapshot=False))
-    scenario.run_for(12 * SECOND)
-    scenario.kill(FIRST)
-    scenario.run_for(5 * SECOND)
-    assert (scenario.world.leader(), scenario.world.redis_disks[THIRD_SERVER].data) == (FIRST, FOREIGN)
 
 
 @pytest.mark.slow

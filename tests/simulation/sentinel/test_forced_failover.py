@@ -91,6 +91,7 @@ def test_master_that_cannot_take_part(fault: Callable[[Scenario], None], coordin
     (check_refused if coordinated else check_forced)(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("coordinated", [False, True])
 def test_master_with_paused_writes_hands_over(coordinated: bool) -> None:
     scenario = patient()
@@ -156,6 +157,7 @@ def test_master_of_an_earlier_failover_follows_the_new_master() -> None:
     assert scenario.server(FIRST).master == scenario.world.address(scenario.world.leader())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sentinel", [1, 2])
 def test_repeated_request_does_not_return_to_the_old_master(sentinel: int) -> None:
     """In older versions of Bitnami's chart, both containers of the master's pod request a failover when they stop."""
@@ -192,6 +194,7 @@ def test_repeated_request_does_not_return_to_an_old_master_with_the_best_priorit
     assert scenario.world.leader() != FIRST
 
 
+@pytest.mark.slow
 def test_pause_lasts_until_a_slow_promotion_is_done() -> None:
     scenario = Scenario(down_after=4 * SECOND, failover_timeout=60 * SECOND, replicas=1, think=100 * MILLISECOND)
     fail_over(scenario)

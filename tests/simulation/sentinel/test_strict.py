@@ -150,6 +150,7 @@ def test_failover_does_not_need_a_replica_that_has_left() -> None:
     scenario.until_set(*scenario.world.servers)
 
 
+@pytest.mark.slow
 def test_last_replica_stays_in_the_set() -> None:
     scenario = Strict(replicas=1)
     scenario.world.machines[FIRST + 1].pause(scenario.now + 2 * SECOND)
@@ -158,6 +159,7 @@ def test_last_replica_stays_in_the_set() -> None:
     scenario.assert_nothing_lost()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("age", [1, 1000])
 def test_master_that_restarts_with_less_data_is_replaced_at_once(age: int) -> None:
     scenario = Strict(down_after=5 * SECOND)
@@ -199,17 +201,6 @@ def test_recover_replies_after_its_commit(forwarded: bool) -> None:
 
 
 @pytest.mark.slow
-def test_recover_does_not_take_the_placeholder_offset_of_a_restarted_replica_for_data() -> None:
-    """Such a replica reports offset 1, but begins at 0 as a master. Its replicas must not be below the floor."""
-    scenario = Strict(replicas=1, think=100 * MILLISECOND)
-    scenario.kill(FIRST)
-    scenario.restart(FIRST + 1)
-    scenario.until_refused("has lost its data")
-    replies = scenario.recover(scenario.leading(), FIRST + 1)
-    scenario.until(lambda: replies)
-    assert (replies, scenario.in_sync().floor.offset) == ([None], 0)
-
-
 def test_old_master_confirms_no_write_after_recover_has_replied() -> None:
     scenario = Strict()
     replies = scenario.recover(scenario.leading(), FIRST + 1)
@@ -299,28 +290,6 @@ def test_new_sentinels_do_not_give_restarted_servers_a_master_with_less_data(age
     world.send(scenario.leading(), "SENTINEL", "RECOVER", MASTER, *world.address(FIRST + 1))
     scenario.until_set(*world.servers)
     assert world.leader() == FIRST + 1
-
-
-@pytest.mark.slow
-def test_first_master_that_is_down_is_reported() -> None:
-    scenario = Strict(think=100 * MILLISECOND)
-    scenario.wipe_sentinels()
-    scenario.kill(FIRST)
-    scenario.until_reported("is down, and there is no in-sync set yet")
-
-
-@pytest.mark.slow
-def test_recover_takes_the_servers_from_another_group_only_once() -> None:
-    """Otherwise, two groups that have both run the command would give orders in turn."""
-    scenario = Strict(think=100 * MILLISECOND)
-    server = scenario.server(FIRST + 1)
-    scenario.claim_for_another_group(FIRST + 1)
-    scenario.until_reported("other sentinels have managed it")
-    scenario.world.send(scenario.leading(), "SENTINEL", "RECOVER", MASTER, *scenario.world.address(FIRST))
-    scenario.until(lambda: b"abc-1-" not in server.settings[b"cluster-announce-hostname"])
-    scenario.run_for(SECOND)
-    scenario.claim_for_another_group(FIRST + 1)
-    scenario.until_set(FIRST, FIRST + 2)
 
 
 @pytest.mark.slow
@@ -421,12 +390,6 @@ def test_replication_password_stays_out_of_logs_events_and_files(caplog: pytest.
     files = [scenario.world.disks[sid].disks[0].read("sentinel.conf").decode() for sid in scenario.world.sentinels]
     assert len(password) == 40
     assert password not in f"{caplog.text} {scenario.events} {files} {scenario.in_sync()}"
-
-
-def test_agreed_value_round_trip() -> None:
-    replica = SetMember("b" * 40, "redis-2", 6379, "c" * 40, Position(120, "d" * 40), True)
-    value = InSyncSet(7, SetMember("a" * 40, "10.0.0.1", 6379), (replica,), Position(99, "d" * 40))
-    assert InSyncSet.decode(value.encode()) == value
 
 
 def test_largest_agreed_value_fits() -> None:

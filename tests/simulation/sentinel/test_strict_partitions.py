@@ -208,6 +208,7 @@ def test_master_that_the_quorum_has_lost_is_reported_while_failed_attempts_delay
     until_all_say(deployment, "delayed", "is down for a quorum")
 
 
+@pytest.mark.slow
 def test_replica_that_confirms_the_writes_is_not_excluded_for_one_that_has_lost_the_master() -> None:
     deployment = Deployment()
     deployment.check(Partition(["Lx", "My"]))
