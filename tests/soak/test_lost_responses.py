@@ -19,6 +19,7 @@ from tests.support.consul import why_no_consul
 from tests.support.consul_agents import Consul
 from tests.support.go import build_go_program
 from tests.support.kafka_apps import APPS, require_apps
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT
 from tests.support.upstream import start_proxies
 
@@ -33,7 +34,6 @@ PAGE = (ROOT / "docs" / "testing/lost-responses.md").read_text()
 ROWS = re.findall(
     r"^\| .* \| `(\w+) (\w+)(?: (\w+)=(\S+))?` \| (.*) \| \[(\w+)\]\(\S+\.(\w+)\) \|$", PAGE, re.MULTILINE
 )
-TIMEOUT_S = 240
 
 
 @cache

@@ -9,6 +9,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from tests.support.limits import TIMEOUT_S
+
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 _SANDBOX = ["--no-sandbox"] if os.geteuid() == 0 else []
 """Chromium's sandbox does not run as root."""
@@ -19,7 +21,6 @@ _LEAN = [
     "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,RenderDocument,SpareRendererForSitePerProcess",
 ]
 """Turns off work that a page cannot observe, such as rendering the address bar's popups."""
-TIMEOUT_MS = 60_000
 _WAIT = """new Promise((done, fail) => {
   const late = Date.now() + %d;
   const poll = () => {
@@ -134,7 +135,7 @@ class Page:
         return found["result"].get("value")
 
     def until(self, condition: str) -> Any:
-        return self.run(_WAIT % (TIMEOUT_MS, condition))
+        return self.run(_WAIT % (TIMEOUT_S * 1000, condition))
 
     def press(self, key: str, code: int) -> None:
         """Send the keyboard events of one key press."""

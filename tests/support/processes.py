@@ -232,7 +232,7 @@ class ServerProcess:
     def kill(self) -> None:
         """Send SIGKILL and wait for the exit."""
         self.signal(signal.SIGKILL)
-        self._wait(EXIT_TIMEOUT_S)
+        self._wait(TIMEOUT_S)
 
     def stop(self) -> int:
         """Send SIGTERM, then SIGKILL after a timeout. Return the exit status."""

@@ -11,10 +11,10 @@ from pathlib import Path
 import dns.message
 import dns.query
 import trustme
-from tests.faults.fuzz.recording import TIMEOUT
 from tests.support.certificates import issue
 from tests.support.kafka import format_file
 from tests.support.kv_cluster import format_store
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, free_ports, wait_until
 from tests.support.zookeeper_wire import RawClient, create_body
 
@@ -178,7 +178,7 @@ class ExtraNodes:
             yield self
 
     def _connect(self, service: str, port: str) -> socket.socket:
-        sock = socket.create_connection((HOST, self.ports[service][port]), TIMEOUT)
+        sock = socket.create_connection((HOST, self.ports[service][port]), TIMEOUT_S)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return self.contexts[0].wrap_socket(sock, server_hostname=HOST) if port.endswith("_tls") else sock
 
@@ -197,8 +197,8 @@ class ExtraNodes:
 
     def check(self) -> None:
         """Wait until every node serves requests."""
-        wait_until(self._serves, 2 * TIMEOUT, "the extra nodes serve requests")
-        with RawClient(HOST, self.ports["zookeeper"]["client"], timeout=TIMEOUT) as client:
+        wait_until(self._serves, TIMEOUT_S, "the extra nodes serve requests")
+        with RawClient(HOST, self.ports["zookeeper"]["client"], timeout=TIMEOUT_S) as client:
             assert client.call(Op.CREATE, create_body("/judged", b"", None, 3))[-1].err == 0
             assert client.call(Op.CLOSE_SESSION)[-1].err == 0
 
@@ -216,7 +216,7 @@ class ExtraNodes:
                 and bool(self.exchange("kafka", "client_tls", encode_request(Api.API_VERSIONS, 0, 1, "judge", {})))
                 and self.http("consul", "http_tls", "/v1/kv/z/judged", "1") == (200, b"true")
                 and self.http("consul", "http_tls", "/v1/catalog/register", web)[0] == 200
-                and bool(dns.query.udp(question, HOST, TIMEOUT, self.ports["consul"]["dns"]).answer)
+                and bool(dns.query.udp(question, HOST, TIMEOUT_S, self.ports["consul"]["dns"]).answer)
                 and self.http("kv", "http_tls", "/metrics")[0] == 200
                 and all(self.http(name, "metrics", "/metrics")[0] == 200 for name in ("zookeeper", "sentinel", "txn"))
             )

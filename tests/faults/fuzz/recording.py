@@ -8,11 +8,11 @@ import redis
 from kafka import KafkaConsumer
 from kazoo.client import KazooClient
 from tests.support.flaky_proxy import FlakyProxy
+from tests.support.limits import TIMEOUT_S
 
 from quorate.kv.client.sync import Client
 from quorate.testing import Cluster
 
-TIMEOUT = 30.0
 Streams = dict[str, list[list[bytes]]]
 """The chunks that the client sent on each connection, by port name."""
 
@@ -37,7 +37,7 @@ class _Recorder(FlakyProxy):
 
 def _zookeeper(address: str) -> None:
     client = KazooClient(address, timeout=10.0)
-    client.start(TIMEOUT)
+    client.start(TIMEOUT_S)
     client.create("/recorded/a", b"1", makepath=True, ephemeral=True)
     client.get("/recorded/a", watch=lambda event: None)
     client.set("/recorded/a", b"2", version=0)
@@ -54,7 +54,7 @@ def _zookeeper(address: str) -> None:
 
 
 def _store(address: str) -> None:
-    with Client([address], timeout=TIMEOUT) as client:
+    with Client([address], timeout=TIMEOUT_S) as client:
         client.put("recorded/a", b"1")
         client.get("recorded/a")
         client.delete("recorded/a")
@@ -62,13 +62,13 @@ def _store(address: str) -> None:
 
 def _sentinel(address: str) -> None:
     host, _, port = address.partition(":")
-    with redis.Redis(host, int(port), socket_timeout=TIMEOUT) as client:
+    with redis.Redis(host, int(port), socket_timeout=TIMEOUT_S) as client:
         client.ping()
         client.sentinel_masters()
         client.sentinel_get_master_addr_by_name("mymaster")
         with client.pubsub() as events:
             events.psubscribe("*")
-            events.get_message(timeout=TIMEOUT)
+            events.get_message(timeout=TIMEOUT_S)
 
 
 def _kafka(address: str) -> None:

@@ -24,11 +24,11 @@ from kafka.admin import KafkaAdminClient, NewTopic
 from tests.faults.fuzz.extra_nodes import SECRET, ExtraNodes
 from tests.faults.fuzz.health import MEBIBYTE
 from tests.faults.fuzz.ports import NESTED
-from tests.faults.fuzz.recording import TIMEOUT
 from tests.faults.fuzz.targets import targets_of
 from tests.faults.fuzz.waves import Target, Waves
 from tests.support import soaking
 from tests.support.clusters import store_client
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient, create_body, path_version_body
 
@@ -106,17 +106,17 @@ class Processes:
             self._extra_nodes.check()
 
     def _write(self) -> None:
-        with RawClient("127.0.0.1", self.cluster.zookeeper.leader.ports["client"], timeout=TIMEOUT) as client:
+        with RawClient("127.0.0.1", self.cluster.zookeeper.leader.ports["client"], timeout=TIMEOUT_S) as client:
             assert client.call(Op.CREATE, create_body("/judged"))[-1].err == 0
             assert client.call(Op.DELETE, path_version_body("/judged", -1))[-1].err == 0
             assert client.call(Op.CLOSE_SESSION)[-1].err == 0
         with store_client(self.cluster.kv) as store:
             store.put("z/judged", b"")
         for member in self.cluster.sentinel.members:
-            with redis.Redis(port=member.ports["client"], socket_timeout=TIMEOUT) as client_:
+            with redis.Redis(port=member.ports["client"], socket_timeout=TIMEOUT_S) as client_:
                 assert client_.sentinel_get_master_addr_by_name("mymaster")
         producer = KafkaProducer(bootstrap_servers=self.cluster.kafka.hosts, acks="all")
-        assert producer.send(TOPIC, b"judged").get(TIMEOUT).topic == TOPIC
+        assert producer.send(TOPIC, b"judged").get(TIMEOUT_S).topic == TOPIC
         producer.close()
 
 
@@ -152,7 +152,7 @@ def test_no_input_harms_a_member(
                 waves.send(next(schedule))
             if part == CHECKS:
                 for target in targets:
-                    wait_until(partial(waves.reaches, target), 2 * TIMEOUT, f"{target.name} receives an input")
+                    wait_until(partial(waves.reaches, target), TIMEOUT_S, f"{target.name} receives an input")
                 waves.close()
             monitored.check()
             sizes.append(monitored.sizes())
@@ -164,7 +164,7 @@ def test_no_input_harms_a_member(
     def grown() -> dict[str, int]:
         return {name: size - early[name] for name, size in monitored.sizes().items() if size - early[name] >= GROWTH}
 
-    wait_until(lambda: not grown(), TIMEOUT, f"no member holds {GROWTH >> 20} MiB more than early on: {grown()}")
+    wait_until(lambda: not grown(), TIMEOUT_S, f"no member holds {GROWTH >> 20} MiB more than early on: {grown()}")
 
 
 LARGE = 900_000
@@ -198,7 +198,7 @@ EXPENSIVE = {
 def test_unread_responses_use_bounded_memory(cluster: Cluster, name: str) -> None:
     producer = KafkaProducer(bootstrap_servers=cluster.kafka.hosts, acks="all")
     for _ in range(5):
-        producer.send(TOPIC, bytes(LARGE)).get(TIMEOUT)
+        producer.send(TOPIC, bytes(LARGE)).get(TIMEOUT_S)
     producer.close()
     service, _, port = name.partition("/")
     monitored = Processes(cluster)
@@ -207,7 +207,9 @@ def test_unread_responses_use_bounded_memory(cluster: Cluster, name: str) -> Non
     before = peak = process.memory_info().rss
     with contextlib.ExitStack() as opened:
         for _ in range(READERS):
-            sock = opened.enter_context(socket.create_connection(("127.0.0.1", monitored.ports[member][port]), TIMEOUT))
+            sock = opened.enter_context(
+                socket.create_connection(("127.0.0.1", monitored.ports[member][port]), TIMEOUT_S)
+            )
             sock.settimeout(0.2)
             with contextlib.suppress(TimeoutError):
                 sock.sendall(EXPENSIVE[name] * 3000)
@@ -229,7 +231,7 @@ def test_unread_responses_use_bounded_memory(cluster: Cluster, name: str) -> Non
 def test_invalid_admin_requests_found_by_fuzzing(cluster: Cluster, method: str, path: str, body: str) -> None:
     with contextlib.closing(http.client.HTTPConnection("localhost")) as connection:
         connection.sock = unix_socket.connect(
-            f"{cluster.data_dir}/{cluster.kv.followers[0].name}/data/{SOCKET}", TIMEOUT
+            f"{cluster.data_dir}/{cluster.kv.followers[0].name}/data/{SOCKET}", TIMEOUT_S
         )
         connection.request(method, f"/quorate/v1/{path}", body)
         assert connection.getresponse().status == 400

@@ -15,12 +15,13 @@ from random import Random
 from typing import NamedTuple
 
 from tests.faults.fuzz.frames import mutated
-from tests.faults.fuzz.recording import TIMEOUT
 
 from quorate.runtime.net import unix_socket
 
 WAVE = 24
 """The number of inputs per wave. Kafka's metrics port accepts 32 connections."""
+SILENCE_MAX_S = 30.0
+"""A port that is silent for longer counts as hung."""
 OPEN_WAVES = 24
 """The number of waves that stay open at once. The oldest is closed first."""
 _DISCONNECTED = (ConnectionResetError, BrokenPipeError, ssl.SSLEOFError, ssl.SSLZeroReturnError)
@@ -100,10 +101,10 @@ class Target(NamedTuple):
 
     def connect(self, number: int) -> socket.socket:
         if isinstance(self.address, str):
-            return unix_socket.connect(self.address, TIMEOUT)
+            return unix_socket.connect(self.address, SILENCE_MAX_S)
         sock = socket.socket(socket.AF_INET, self.kind)
         try:
-            sock.settimeout(TIMEOUT)
+            sock.settimeout(SILENCE_MAX_S)
             if self.tls:
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if self.name in ("zookeeper/election", "zookeeper/quorum"):
@@ -186,7 +187,7 @@ class Waves:
             with contextlib.suppress(*_DISCONNECTED):
                 socks[-1].recv(1)
         except TimeoutError:
-            raise AssertionError(f"{target.name} at {target.address} is silent for {TIMEOUT:g} s") from None
+            raise AssertionError(f"{target.name} at {target.address} is silent for {SILENCE_MAX_S:g} s") from None
         finally:
             for sock in socks:
                 if self._random.random() < 0.2:

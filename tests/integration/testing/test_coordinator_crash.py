@@ -8,7 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.bank import TRANSACTION_TIMEOUT
 from tests.support.clusters import running_cluster, store_client
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.errors import UsageError
@@ -20,8 +22,6 @@ from quorate.transactions.sync import Coordinator
 
 pytestmark = pytest.mark.slow
 
-TIMEOUT_S = 60.0
-
 
 @pytest.fixture(scope="module")
 def store() -> Iterator[KvService]:
@@ -31,7 +31,7 @@ def store() -> Iterator[KvService]:
 
 def coordinator_of(hosts: str, log: Path, **options: Any) -> Coordinator:
     participants = [Kv("left", hosts), Kv("right", hosts)]
-    return Coordinator(log, participants, space=log.name, timeout=TIMEOUT_S, sweep_every=None, **options)
+    return Coordinator(log, participants, space=log.name, timeout=TRANSACTION_TIMEOUT, sweep_every=None, **options)
 
 
 def write_twice(hosts: str, log: Path, **options: Any) -> None:
@@ -92,5 +92,5 @@ def test_a_module_that_pytest_has_imported_by_its_path(tmp_path: Path) -> None:
         "def test_it(): crash_coordinator(program, before='log: decide')\n"
     )
     command = [sys.executable, "-P", "-m", "pytest", "-p", "no:cacheprovider", "--import-mode=importlib"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=3 * TIMEOUT_S, cwd=tmp_path)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, cwd=tmp_path)
     assert done.returncode == 0, done.stdout

@@ -21,6 +21,7 @@ from tests.faults.chaos.kv.transaction_worker import KEYS, participants
 from tests.support import soaking
 from tests.support.bank import until
 from tests.support.kv_cluster import KvCluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT
 
 from lab.checkers import list_append
@@ -32,7 +33,6 @@ SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "15"))
 SEED = soaking.seed("QUORATE_CHAOS_SEED")
 PROCESSES = 3
 TASKS = 3
-TIMEOUT = 240.0
 MIN_FAULTS = 5
 """The minimum number of faults, even on a busy machine."""
 MIN_PROGRESS = 40
@@ -66,7 +66,7 @@ class Chaos:
             assert worker.stdin is not None
             worker.stdin.close()
         try:
-            assert [worker.wait(TIMEOUT) for worker in self.workers] == [0] * PROCESSES
+            assert [worker.wait(TIMEOUT_S) for worker in self.workers] == [0] * PROCESSES
         finally:
             for worker in self.workers:
                 worker.kill()
@@ -77,7 +77,7 @@ class Chaos:
 
     def wait_for_progress(self) -> None:
         enough = self.done() + MIN_PROGRESS
-        until(lambda: self.done() >= enough, "workers make progress", TIMEOUT)
+        until(lambda: self.done() >= enough, "workers make progress", TIMEOUT_S)
 
     # ---- Faults
 
@@ -172,7 +172,7 @@ def test_transactions_stay_strictly_serializable(tmp_path: Path, report: list[st
                 assert not swept.heuristic
                 return not (swept.in_doubt or swept.unreachable or swept.unknown)
 
-            until(recovered, "recovery", TIMEOUT)
+            until(recovered, "recovery", TIMEOUT_S)
         history = history_of(chaos.files)
         with store.client() as kv:
             assert kv.coordinator.held() == []

@@ -24,6 +24,7 @@ from tests.support import soaking
 from tests.support.bank import ACCOUNTS, START, Bank, until
 from tests.support.databases import Postgres, why_no_mariadb, why_no_postgres, xa_server
 from tests.support.kv_cluster import KvCluster
+from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT
 
 from quorate.errors import QuorateError
@@ -33,7 +34,6 @@ SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "12"))
 SEED = soaking.seed("QUORATE_CHAOS_SEED")
 PROCESSES = 4
 THREADS = 4
-TIMEOUT = 240.0
 MIN_PROGRESS = 40
 """The number of transactions that must commit between two faults."""
 
@@ -64,7 +64,7 @@ class Worker:
             assert self.process.stdin is not None
             self.process.stdin.close()
         try:
-            self.process.wait(TIMEOUT)
+            self.process.wait(TIMEOUT_S)
         finally:
             self.process.kill()
             self._reader.join()
@@ -98,7 +98,7 @@ class Chaos:
 
     def wait_for_progress(self) -> None:
         enough = self.committed() + MIN_PROGRESS
-        until(lambda: self.committed() >= enough, "workers commit", TIMEOUT)
+        until(lambda: self.committed() >= enough, "workers commit", TIMEOUT_S)
 
     # ---- Faults
 
@@ -196,7 +196,7 @@ def test_total_balance_is_preserved(bank: Bank, tmp_path: Path, report: list[str
             found = reports[-1]
             return not found.in_doubt and not found.unreachable and not found.unknown
 
-        until(swept, "recovery", TIMEOUT)
+        until(swept, "recovery", TIMEOUT_S)
         coordinator.close()
         reported = Counter[str]()
         for (outcome, _), count in chaos.reported.items():
