@@ -9,9 +9,6 @@ from typing import Any
 import asyncpg
 import psycopg
 import pymysql
-import sqlalchemy
-from sqlalchemy import orm
-from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
 from quorate import outbox
 from quorate.outbox.consumer.transactions import resolved
@@ -31,6 +28,8 @@ Handler = Callable[[Any, outbox.Event], Awaitable[None]]
 
 async def execute(connection: Any, sql: str) -> None:
     if hasattr(connection, "begin_nested"):  # SQLAlchemy
+        import sqlalchemy
+
         await resolved(connection.execute(sqlalchemy.text(sql)))
     else:
         await resolved((getattr(connection, "execute", None) or connection.query)(sql))
@@ -38,6 +37,14 @@ async def execute(connection: Any, sql: str) -> None:
 
 def _database(kind: str, address: str) -> tuple[Any, Any]:
     """Return the consumer's first argument, and its engine if it has one."""
+    if "url" in kind:
+        return address, None
+
+    # This import is expensive, and `make test` uses only URLs.
+    import sqlalchemy
+    from sqlalchemy import orm
+    from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+
     url, plain = sqlalchemy.make_url(address), address.replace("+psycopg", "")
 
     def with_open_transaction() -> Any:
@@ -49,8 +56,6 @@ def _database(kind: str, address: str) -> tuple[Any, Any]:
         connection.cursor().execute("select * from quorate_inbox")
         return connection
 
-    if "url" in kind:
-        return address, None
     if kind in ("psycopg", "pymysql"):
         return with_open_transaction, None
     if kind == "asyncpg":

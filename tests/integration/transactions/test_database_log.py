@@ -10,8 +10,6 @@ from typing import Any
 import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
 import asyncpg
 import pytest
-import sqlalchemy
-from sqlalchemy.orm import Session
 from tests.support import snippets
 from tests.support.bank import START, TRANSACTION_TIMEOUT, Bank, until
 from tests.support.decisions import decide_only, drop_database_logs, stored_records
@@ -356,6 +354,9 @@ def test_session_settings_do_not_affect_the_decision(bank: Bank) -> None:
 @pytest.mark.slow
 @HOMES
 def test_blocking_drivers_and_sqlalchemy(bank: Bank, home: str) -> None:
+    import sqlalchemy
+    from sqlalchemy.orm import Session
+
     with coordinator_in(bank, home) as coordinator:
         with bank.pg() as pg, closing(bank.my()) as my, coordinator.transaction() as tx:
             run(tx.enlist(pg), OUT)
@@ -394,6 +395,8 @@ def test_asyncio_drivers(bank: Bank, home: str) -> None:
 @pytest.mark.slow
 def test_prepared_transaction_cannot_be_committed_by_hand(bank: Bank) -> None:
     """The branch in the log's database would be missing."""
+    import sqlalchemy
+
     with coordinator_in(bank, "orders") as coordinator:
         tx = coordinator.transaction()
         move(tx)

@@ -9,8 +9,6 @@ from typing import Any
 import asyncpg
 import pymysql
 import pytest
-import sqlalchemy
-from sqlalchemy.orm import Session
 from tests.integration.transactions.test_database_log import IN, OUT, coordinator_in, move, run
 from tests.support.bank import START, TRANSACTION_TIMEOUT, Bank, until
 from tests.support.decisions import drop_database_logs, stored_records
@@ -56,6 +54,9 @@ def test_the_server_commits_and_reports_the_cancellation(cancelling: Bank) -> No
 
 @pytest.mark.parametrize("alone", [False, True], ids=["with the decision", "in one phase"])
 def test_cancelled_commit_is_reported_as_committed(cancelling: Bank, alone: bool) -> None:
+    import sqlalchemy
+    from sqlalchemy.orm import Session
+
     bank = cancelling
 
     async def with_asyncio() -> None:

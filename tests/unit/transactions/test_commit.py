@@ -23,7 +23,6 @@ from quorate.transactions.protocol.commit import EnlistedBranch, commit, commit_
 from quorate.transactions.protocol.participant import Branch, ReplicatedParticipant, Vote
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import sweep
-from quorate.transactions.sqlalchemy import manual_recovery
 
 LOST = ConnectionBrokenError("lost")
 
@@ -461,6 +460,8 @@ def test_forced_commit_does_not_pass_for_that_of_the_attached_writes(late: bool)
 
 
 def test_commit_by_hand_in_the_same_process_does_not_pass_for_its_own() -> None:
+    from quorate.transactions.sqlalchemy import manual_recovery
+
     case = Case()
     voted_yes = case.world.run(prepare(case.gtid, case.parts, case.log, "me"))
     engine: Any = SimpleNamespace(participants={"a": case.a, "b": case.b}, log=case.log, space="unit", by="me")

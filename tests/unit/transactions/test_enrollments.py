@@ -19,7 +19,6 @@ from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
 from quorate.transactions.protocol.timings import ENROLLMENT_EXTENSION, RETIRED_AFTER
-from quorate.transactions.sqlalchemy import manual_recovery
 
 
 class Scene:
@@ -84,6 +83,8 @@ def test_orphan_stays_prepared_until_it_is_forced(scene: Scene, old: bool, horiz
 
 
 def test_commit_prepared_of_sqlalchemy_refuses_a_transaction_of_another_log(scene: Scene) -> None:
+    from quorate.transactions.sqlalchemy import manual_recovery
+
     gtid = scene.prepared()
     scene.participants["a"].store.end_manually(gtid, "rolled back")
     engine = SimpleNamespace(participants=scene.participants, log=MemoryLog(), space="unit", by="script")

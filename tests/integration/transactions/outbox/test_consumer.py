@@ -15,12 +15,10 @@ from uuid import uuid4
 import confluent_kafka
 import psycopg
 import pytest
-import sqlalchemy
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 from opentelemetry import trace
 from psycopg_pool import ConnectionPool
-from sqlalchemy import orm
 from tests.support import kafka as kafkas
 from tests.support import snippets
 from tests.support.clusters import running_cluster
@@ -188,6 +186,8 @@ def test_a_handler_cannot_lose_an_event_by_misusing_the_transaction(shop: Shop) 
 @pytest.mark.slow
 @kinds("sessions psycopg", among=[kind for kind in ALL if "sessions" in kind])
 def test_a_session_is_flushed_and_can_add_the_next_event(shop: Shop) -> None:
+    from sqlalchemy import orm
+
     class Base(orm.DeclarativeBase):
         pass
 
@@ -609,6 +609,8 @@ def test_a_pool_is_refused(shop: Shop) -> None:
 
 @pytest.mark.slow
 def test_a_mistake_that_shows_only_at_run_time_ends_the_consumer(shop: Shop) -> None:
+    import sqlalchemy
+
     shop.send("a")
     autocommit = sqlalchemy.create_engine(shop.url, isolation_level="AUTOCOMMIT")
     cases: list[tuple[Any, Any, Any, str]] = [
@@ -632,8 +634,6 @@ def test_a_mistake_that_shows_only_at_run_time_ends_the_consumer(shop: Shop) -> 
         ({"handler": apply}, "wrong kind"),
         ({"handler": generator}, "wrong kind"),
         ({"handler": lambda _: None}, "handler is invalid"),
-        ({"database": orm.Session()}, "can reconnect"),
-        ({"database": orm.sessionmaker()}, "exactly one engine"),
         ({"topics": "orders"}, "list of topic names"),
         ({"topics": ["^orders"]}, "list of topic names"),
         ({"attempts": 0}, "at least 1"),
@@ -650,3 +650,13 @@ def test_an_unsafe_argument_is_refused(change: dict[str, Any], message: str) -> 
     valid: dict[str, Any] = {"database": "postgresql://", "kafka": "a:1", "group": "a", "topics": ["a"]}
     with pytest.raises((TypeError, ValueError, UsageError), match=message):
         outbox.Consumer(**{**valid, "handler": lambda *_: None, **change})
+
+
+@pytest.mark.slow
+def test_an_open_session_or_an_unbound_factory_is_refused() -> None:
+    from sqlalchemy import orm
+
+    cases: list[tuple[Any, str]] = [(orm.Session(), "can reconnect"), (orm.sessionmaker(), "exactly one engine")]
+    for database, message in cases:
+        with pytest.raises((TypeError, ValueError, UsageError), match=message):
+            outbox.Consumer(database, "a:1", group="a", topics=["a"], handler=lambda *_: None)
