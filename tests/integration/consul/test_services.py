@@ -73,6 +73,7 @@ def test_python_consul(nodes: RegistryNodes) -> None:
     assert (ended.stderr, ended.returncode) == ("", 0)
 
 
+@pytest.mark.slow
 def test_lock_is_released_when_its_service_check_fails() -> None:
     """A session can depend on a service's check."""
     with running_cluster(registry=1) as cluster:

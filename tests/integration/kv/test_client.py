@@ -114,6 +114,7 @@ def test_listing_and_historical_reads(kv: Client) -> None:
         kv.get("dir/07", revision=before + 10**9)
 
 
+@pytest.mark.slow
 def test_reading_compacted_revision_raises(kv: Client) -> None:
     kv.put("k", b"")
     item = kv.get("k")
@@ -126,7 +127,6 @@ def test_reading_compacted_revision_raises(kv: Client) -> None:
         next(kv.watch(after=item.modified))
 
 
-@pytest.mark.slow
 def test_large_values_shorten_only_their_own_history(kv: Client) -> None:
     revision = kv.commit([], [put("k", b"1"), put("other", b"1")]).revision
     kv.put("k", b"2")
@@ -380,6 +380,7 @@ def test_transaction_with_a_forgotten_await_writes_nothing(kv: Client) -> None:
     assert kv.get("k") is None
 
 
+@pytest.mark.slow
 def test_watch_delivers_each_change_once_in_order(cluster: KvService, kv: Client) -> None:
     kv.put("w/before", b"")
     before = kv.get("w/before")
@@ -674,6 +675,7 @@ def test_cluster_key_is_rotated_online(tmp_path: Path) -> None:
         assert KEY not in cluster.log(1) + cluster.log(3)
 
 
+@pytest.mark.slow
 def test_data_and_key_files_are_private_to_owner(tmp_path: Path) -> None:
     with KvCluster(tmp_path, 1):
         data = tmp_path / "kv" / "1" / "data"

@@ -53,6 +53,7 @@ def test_unsent_write_is_reported_as_not_applied(proxied: tuple[FlakyProxy, KvCl
         assert not caught.value.maybe_done
 
 
+@pytest.mark.slow
 def test_first_write_outlasts_an_attempt_to_open_its_session(
     proxied: tuple[FlakyProxy, KvCluster], monkeypatch: pytest.MonkeyPatch
 ) -> None:

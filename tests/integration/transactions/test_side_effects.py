@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sqlalchemy import create_engine, text
 from tests.support.bank import INNODB_SECONDS, TRANSACTION_TIMEOUT, Bank, until
 from tests.support.bank_fixtures import only_mariadb
 from tests.support.databases import Postgres
@@ -62,6 +61,8 @@ def no_voter() -> Memory:
 @pytest.mark.slow
 @pytest.mark.parametrize("through", ["the coordinator", "SQLAlchemy"])
 def test_foreign_table_write_is_rolled_back_on_abort(ledger: Bank, decisions: Path, through: str) -> None:
+    from sqlalchemy import create_engine, text
+
     def work(coordinator: Coordinator) -> None:
         with coordinator.transaction() as tx:
             if through == "SQLAlchemy":
@@ -107,7 +108,10 @@ def test_single_participant_may_use_features_that_cannot_be_prepared(ledger: Ban
         assert len(list(listener.notifies(timeout=TIMEOUT_S, stop_after=2))) == 2
 
 
-GUARDS = ["select pg_advisory_xact_lock(60)", "lock table accounts in share row exclusive mode"]
+GUARDS = [
+    "select pg_advisory_xact_lock(60)",
+    pytest.param("lock table accounts in share row exclusive mode", marks=pytest.mark.slow),
+]
 
 
 @pytest.mark.parametrize("guard", GUARDS)

@@ -119,6 +119,7 @@ def test_client_is_notified_when_its_session_is_closed(ensemble: Ensemble, conne
     assert client.exists("/mine") is None
 
 
+@pytest.mark.slow
 def test_read_after_sync_sees_latest_write(ensemble: Ensemble, connect: Connect) -> None:
     """On every member, a sync catches up with all writes that any member acknowledged earlier."""
     writer = connect()

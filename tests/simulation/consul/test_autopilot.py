@@ -98,7 +98,7 @@ def test_the_settings_keep_a_dead_server(settings: dict[str, object]) -> None:
     assert cluster.run(3, lambda: len(voters(leader)) == 3)
 
 
-@pytest.mark.parametrize("role", ["follower", "leader"])
+@pytest.mark.parametrize("role", [pytest.param("follower", marks=pytest.mark.slow), "leader"])
 def test_a_server_that_leaves_beside_a_dead_one_leaves_a_quorum(role: str) -> None:
     cluster = VirtualCluster(1, 3, 0)
     leader, (dead, other) = cluster.leader(), followers(cluster)

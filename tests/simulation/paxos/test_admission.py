@@ -295,7 +295,7 @@ def test_group_without_a_quorum_of_logs_recovers_only_if_it_may(
     assert recovers or "has no vote: member" in str(group[1].problem)
 
 
-@pytest.mark.parametrize("order", [(1, 2, 3), (3, 2, 1)])
+@pytest.mark.parametrize("order", [(1, 2, 3), pytest.param((3, 2, 1), marks=pytest.mark.slow)])
 def test_members_get_new_addresses_one_at_a_time(monkeypatch: pytest.MonkeyPatch, order: tuple[int, ...]) -> None:
     group = Group(monkeypatch).founded()
     for sid in order:

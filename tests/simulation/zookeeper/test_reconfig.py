@@ -78,6 +78,7 @@ def test_former_voter_with_a_newer_accepted_epoch_joins_again() -> None:
     ensemble.until(lambda: world.converged(world.members))
 
 
+@pytest.mark.slow
 def test_member_without_its_quorum_port_does_not_win_every_election() -> None:
     ensemble = Ensemble()
     world, moved = ensemble.world, server_line(3, PeerType.PARTICIPANT, quorum_moved=True)
@@ -102,6 +103,7 @@ def named(sid: int, host: str) -> ServerSpec:
     return line._replace(quorum=Address(host, line.quorum.port), election=Address(host, line.election.port))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lookup", [0, SECOND], ids=["before the commit", "after the commit"])
 def test_respelled_address_of_the_leader_causes_no_election(lookup: int) -> None:
     ensemble = Ensemble()

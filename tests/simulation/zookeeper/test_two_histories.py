@@ -197,7 +197,7 @@ def test_disk_of_another_ensemble_stops_only_its_member() -> None:
     assert (set(world.refused), world.versions()) == ({3}, [6, 6, -1])
 
 
-@pytest.mark.parametrize("sid", [1, 2, 3])
+@pytest.mark.parametrize("sid", [1, pytest.param(2, marks=pytest.mark.slow), 3])
 def test_damaged_file_of_terms_is_no_conflict(sid: int) -> None:
     world = forgotten("empty")
     world.run(3, 1, 2)

@@ -89,7 +89,9 @@ def written(lagging: int = 0, **options: object) -> VolumeWorld:
     return world
 
 
-@pytest.mark.parametrize(("unmounted", "lagging"), [(ALL, 0), (ALL, 1), ((2, 3), 1)])
+@pytest.mark.parametrize(
+    ("unmounted", "lagging"), [pytest.param(ALL, 0, marks=pytest.mark.slow), (ALL, 1), ((2, 3), 1)]
+)
 def test_members_without_their_logs_wait_for_them(unmounted: tuple[int, ...], lagging: int) -> None:
     world = written(lagging)
     images = world.unmount_logs(*unmounted)
@@ -216,7 +218,7 @@ def test_member_is_complete_again_when_its_log_is_back() -> None:
     assert world.versions() == [6, 6, -1], "distrusts an intact log"
 
 
-@pytest.mark.parametrize("replaced", [(3,), (2, 3)])
+@pytest.mark.parametrize("replaced", [pytest.param((3,), marks=pytest.mark.slow), (2, 3)])
 def test_replaced_log_disks_are_repaired(replaced: tuple[int, ...]) -> None:
     world = written()
     world.unmount_logs(*replaced)

@@ -108,8 +108,15 @@ def test_unregistered_broker_deletes_nothing() -> None:
 # ---- truncation
 
 
-@pytest.mark.parametrize("resource", [(TOPIC, "t"), (BROKER, "")], ids=["topic", "cluster"])
-@pytest.mark.parametrize("leaderless", [False, True])
+@pytest.mark.parametrize(
+    ("resource", "leaderless"),
+    [
+        pytest.param((TOPIC, "t"), False, id="topic"),
+        pytest.param((BROKER, ""), True, id="cluster-leaderless"),
+        pytest.param((TOPIC, "t"), True, id="topic-leaderless", marks=pytest.mark.slow),
+        pytest.param((BROKER, ""), False, id="cluster", marks=pytest.mark.slow),
+    ],
+)
 def test_lower_min_isr_ends_the_eligibility_of_absent_replicas(resource: tuple[int, str], leaderless: bool) -> None:
     nodes = start_cluster(1, brokers=2, min_insync_replicas=2)
     create_filled_topic(nodes, [2, 3])

@@ -166,6 +166,7 @@ def test_stop_deletes_the_events_in_flight(postgres: Database, kafka: KafkaServi
     assert postgres.payloads() == []
 
 
+@pytest.mark.slow
 def test_standby_waits_for_the_lease(postgres: Database, kafka: KafkaService, order: str) -> None:
     postgres.add(order, (1, "a"))
     postgres.run("insert into quorate_outbox_lease values (1, 'frozen', 'infinity')")

@@ -197,10 +197,13 @@ def test_crash_during_compaction_loses_nothing(power: bool, monkeypatch: pytest.
             raise
 
 
-def test_reads_are_correct_during_compaction(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    "seeds", [range(4), pytest.param(range(4, 20), marks=pytest.mark.slow)], ids=["first", "others"]
+)
+def test_reads_are_correct_during_compaction(monkeypatch: pytest.MonkeyPatch, seeds: range) -> None:
     """Readers get whole batches in order while segments are replaced."""
     monkeypatch.setattr("tests.support.kafka_logs.LogBench.schedule", Schedule(initial_delay=0))
-    for seed in range(20):
+    for seed in seeds:
         keys = Workload(seed)
         for _ in range(40):
             keys.write()
