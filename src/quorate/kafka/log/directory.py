@@ -92,6 +92,8 @@ def _close_unless_deleted(partition: PartitionLog) -> Steps:
         return None
 
     yield partition.tasks.run_as_step(close())
+    if partition.deleted:
+        yield partition.volume.pause  # The step has ended within the call that deletes the log.
 
 
 def _stored_high_watermark(partition: PartitionLog) -> int:

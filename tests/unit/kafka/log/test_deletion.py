@@ -67,3 +67,14 @@ def test_step_of_a_deleted_log_ends_without_running() -> None:
     log.tasks.run_as_step(log.volume.discard_later([path(0)], 0))(results.append)
     bench.settle()
     assert (results, bench.bases()) == ([None], [0])
+
+
+def test_log_that_is_deleted_during_the_shutdown_does_not_return_as_clean() -> None:
+    bench = Bench()
+    log = bench.filled(2)
+    errors: list[object] = []
+    bench.directory.close(1, errors.append)
+    bench.directory.delete(log)
+    bench.until(lambda: errors)
+    assert errors == [None]
+    assert not bench.disk.exists(log.folder)
