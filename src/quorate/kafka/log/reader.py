@@ -291,9 +291,11 @@ def _reindex(log: LogFiles, segment: LogSegment) -> Steps:
     operations = rebuilt.finish()
     segment.restore(rebuilt.saved_entries, 0, rebuilt.saved_times, rebuilt.max_time, rebuilt.max_time_offset)
     segment.pending_rewrites += 1
-    yield volume.submit(*stale, *operations)
-    volume.evict_index(segment)
-    segment.pending_rewrites -= 1
+    try:
+        yield volume.submit(*stale, *operations)
+    finally:  # Reads wait for this count, even if the log is deleted meanwhile.
+        volume.evict_index(segment)
+        segment.pending_rewrites -= 1
     log.save_manifest()
 
 
