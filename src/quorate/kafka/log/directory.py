@@ -84,16 +84,18 @@ _RECENT_TIME: Final = 5 * SECOND
 def _close_unless_deleted(partition: PartitionLog) -> Steps:
     """Close a log as one of its own tasks, because a move may still delete it. Raises StorageError."""
 
-    def close() -> Generator[Step, Any, StorageError | None]:
+    def close() -> Generator[Step, Any, StorageError | bool]:
         try:
             yield from partition.close()
         except StorageError as error:
             return error  # As the result of a step, it is raised in the waiting task.
-        return None
+        return True
 
-    yield partition.tasks.run_as_step(close())
+    closed = yield partition.tasks.run_as_step(close())
     if partition.deleted:
         yield partition.volume.pause  # The step has ended within the call that deletes the log.
+    elif not closed:
+        raise StorageError(f"{partition.folder} may not be synced: an unexpected error has ended its close")
 
 
 def _stored_high_watermark(partition: PartitionLog) -> int:
@@ -317,6 +319,8 @@ class LogDirectory:
             yield volume.gather([_close_unless_deleted(partition) for partition in self.logs.values()])
             self._delete()  # A log that was deleted meanwhile is not clean, so it must not keep its name.
             yield volume.submit(*self._checkpoint_barrier())
+            if volume.error is not None:  # Work that nothing waits for has failed meanwhile.
+                raise StorageError(str(volume.error))
             yield from replace(volume, CLEAN_SHUTDOWN, pack_clean_shutdown(broker_epoch))
         except StorageError as error:
             volume.fail(error)

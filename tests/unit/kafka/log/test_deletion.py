@@ -7,7 +7,10 @@ import pytest
 from tests.support.kafka_logs import START_MS, batch
 from tests.unit.kafka.log.log_bench import Bench, path
 
-from quorate.errors import TooManyOpenFilesError
+from quorate.errors import StorageError, TooManyOpenFilesError
+from quorate.kafka.log.file_names import CLEAN_SHUTDOWN, INDEX
+from quorate.kafka.log.partition import PartitionLog
+from quorate.kafka.log.reader import index_mismatch
 from quorate.kafka.log.volume import Steps
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
@@ -78,3 +81,44 @@ def test_log_that_is_deleted_during_the_shutdown_does_not_return_as_clean() -> N
     bench.until(lambda: errors)
     assert errors == [None]
     assert not bench.disk.exists(log.folder)
+
+
+def test_read_that_waits_for_a_rebuilt_index_ends_with_the_log() -> None:
+    bench = Bench(index_interval_bytes=0)
+    log = bench.filled(3, 3)
+    segment = log.segments.all[0]
+    index_mismatch(log, segment, INDEX, 0)
+    bench.until(lambda: segment.pending_rewrites)
+    results: list[Any] = []
+    log.read(1, 999, 3, results.append)
+    bench.directory.delete(log)
+    bench.until(lambda: results)
+    assert results[0].code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+
+
+def test_close_that_an_exception_ends_is_not_taken_for_a_deletion(monkeypatch: pytest.MonkeyPatch) -> None:
+    def close(log: PartitionLog) -> Steps:
+        yield log.volume.pause
+        raise MemoryError
+
+    bench = Bench()
+    bench.filled(2)
+    monkeypatch.setattr(PartitionLog, "close", close)
+    errors: list[object] = []
+    bench.directory.close(1, errors.append)
+    with pytest.raises(MemoryError):
+        bench.settle()
+    bench.until(lambda: errors)
+    assert isinstance(errors[0], StorageError)
+    assert not bench.disk.exists(CLEAN_SHUTDOWN)
+
+
+def test_failure_of_background_work_during_the_shutdown_leaves_it_unclean() -> None:
+    bench = Bench()
+    bench.filled(2)
+    errors: list[object] = []
+    bench.directory.close(1, errors.append)
+    bench.directory.fail(StorageError("a deleted log cannot be renamed"))
+    bench.until(lambda: errors)
+    assert isinstance(errors[0], StorageError)
+    assert not bench.disk.exists(CLEAN_SHUTDOWN)
