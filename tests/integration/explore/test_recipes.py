@@ -38,6 +38,7 @@ DIAGNOSES = {
     "zookeeper_lock_left_behind": Diagnosis.LOST_WORK,
     "zookeeper_lost_create": Diagnosis.DUPLICATE,
     "zookeeper_lost_lock": Diagnosis.LOST_UPDATE,
+    "zookeeper_own_lock": Diagnosis.LOST_WORK,
 }
 IN_CI = "redis_applied_twice"
 NO_RACES = "races = false\n"
