@@ -8,12 +8,9 @@ clusters that keep their addresses and data for the whole session.
 
 The report of a failed test lists the injected faults and what the members logged during the test.
 
-With ``--quorate-explore``, pytest searches each test that uses one of these fixtures for consistency bugs.
-
 pytest imports this module in every run, so it imports the rest of Quorate only when a test needs a cluster.
 """
 
-import os
 import sys
 import time
 from collections.abc import Generator, Iterator
@@ -24,7 +21,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import pytest
 
 if TYPE_CHECKING:
-    from quorate.explore.under_pytest.single_run import SingleTest
     from quorate.testing import (
         Cluster,
         KafkaService,
@@ -41,7 +37,6 @@ if TYPE_CHECKING:
 
 _LINES: Final = 30
 """The maximum number of lines from each member's log in a report."""
-_SEARCH_OPTIONS: Final = ("explore", "jobs", "budget", "limit")
 
 
 class _Mark(NamedTuple):
@@ -52,35 +47,20 @@ class _Mark(NamedTuple):
 
 
 _CLUSTERS: Final["pytest.StashKey[FixtureClusters]"] = pytest.StashKey()
-_REPORTER: Final["pytest.StashKey[SingleTest]"] = pytest.StashKey()
 _MARKS: Final = pytest.StashKey[dict["Cluster", _Mark]]()
 _FAILED: Final = pytest.StashKey[bool]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Register the ini option ``quorate_nodes``, and the options of the search (pytest hook)."""
+    """Register the ini option ``quorate_nodes`` (pytest hook)."""
     parser.addini("quorate_nodes", "number of members per service in quorate's fixtures: 1, 3 or 5", default="3")
-    add = parser.getgroup("quorate", "quorate's search for consistency bugs").addoption
-    add("--quorate-explore", action="store_true", default=None, help="search each test that uses a quorate fixture")
-    add("--quorate-jobs", type=int, metavar="N", help="the number of runs at once, each with its own cluster")
-    add("--quorate-budget", type=float, metavar="SECONDS", help="try no further fault in a test after this time")
-    add("--quorate-limit", type=float, metavar="SECONDS", help="the time after which a run is ended")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the marker, and the plugins of the search if it is in use (pytest hook)."""
+    """Register the marker (pytest hook)."""
     config.addinivalue_line(
         "markers", "quorate(**services): configure quorate's fixtures with the arguments of quorate.testing.Cluster"
     )
-    # A pytest process that a test has started is no run of the search.
-    if (folder := os.environ.get("QUORATE_EXPLORE_REPORTS")) and not os.environ.get("PYTEST_CURRENT_TEST"):
-        from quorate.explore.under_pytest import single_run
-
-        config.pluginmanager.register(config.stash.setdefault(_REPORTER, single_run.SingleTest(folder)))
-    elif any(config.getoption(f"quorate_{name}") is not None for name in _SEARCH_OPTIONS):
-        from quorate.explore.under_pytest.search import Searcher
-
-        config.pluginmanager.register(Searcher(config, _specs))
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
@@ -108,18 +88,6 @@ def _spec(node: pytest.Item | pytest.Collector, service: str) -> "Spec":
     return spec_of(service, int(nodes))
 
 
-def _specs(item: pytest.Item) -> dict[str, "Spec"]:
-    """Return the specification for each of this module's fixtures that a test uses, directly or through others."""
-    specs = {}
-    for name, definitions in getattr(getattr(item, "_fixtureinfo", None), "name2fixturedefs", {}).items():
-        # A project may override a fixture. Its own then uses ours only if it requests it.
-        used = next((one for one in reversed(definitions) if name not in one.argnames), None)
-        if used is not None and used.func.__module__ == __name__:
-            service = name.removeprefix("session_").removeprefix("redis_")
-            specs[name] = _spec(item.session if used.scope == "session" else item, service)
-    return specs
-
-
 def _clusters(request: pytest.FixtureRequest) -> "FixtureClusters":
     from quorate.testing.fixture_clusters import FixtureClusters
 
@@ -128,9 +96,6 @@ def _clusters(request: pytest.FixtureRequest) -> "FixtureClusters":
 
 @contextmanager
 def _cluster(request: pytest.FixtureRequest, service: str) -> Iterator["Cluster"]:
-    if _REPORTER in request.config.stash:
-        yield request.config.stash[_REPORTER].cluster(str(request.fixturename), _spec(request.node, service))
-        return
     clusters = _clusters(request)
     lease = clusters.acquire(_spec(request.node, service))
     try:

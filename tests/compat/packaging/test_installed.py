@@ -243,7 +243,7 @@ def test_no_other_module_needs_an_extra(installed: Installation) -> None:
     """The listed modules are imported under the helper, by pytest or Alembic, or for their driver's connections."""
     drivers = [f"transactions.drivers.{name}" for name in ("aiomysql", "asyncpg", "mysqlclient", "psycopg", "pymysql")]
     failed = installed.run("python", "-W", "error", "-c", IMPORT_ALL).replace("quorate.", "").split()
-    plugins = ("alembic_plugin", "fixtures", "explore.under_pytest.single_run", "explore.under_pytest.search")
+    plugins = ("alembic_plugin", "fixtures")
     demos = [f"demos.{mechanism.demo}" for mechanism in MECHANISMS.values() if mechanism.client]
     pipelines = [f"sentinel.client.{name}" for name in ("aio", "batch", "sync")]
     assert set(failed) <= {"cluster.certificates", *plugins, *drivers, *demos, *pipelines}

@@ -1,1 +1,0 @@
-"""``pytest --quorate-explore``: the search of tests that use Quorate's fixtures."""
