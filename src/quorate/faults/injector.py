@@ -68,8 +68,6 @@ class Injector(Director):
         return AwaitResponse(alone=not rule.error)
 
     def responded(self, exchange: Exchange, outcome: RequestOutcome) -> Fault | None:
-        if exchange.request.write and not outcome.effect:
-            self._log.mark_ineffective(exchange.number)
         rule = self._deferred.pop(exchange, None)
         if rule is None:
             return None

@@ -48,8 +48,6 @@ class LoggedRequest(NamedTuple):
     """The result that the client got: "" for success, the name of an error, or "no response"."""
     fault: str
     """The action of the rule that hit it, or ""."""
-    ineffective: bool = False
-    """Whether it is a write that is known to have changed nothing, such as an empty pop."""
 
     def __str__(self) -> str:
         words = [self.service, self.operation]
@@ -100,10 +98,6 @@ class LogWriter:
         if number:
             self._lines.append(f'[{number},{quoted(outcome)},"{fault}"]\n')
 
-    def mark_ineffective(self, number: int) -> None:
-        if number:
-            self._lines.append(f"[{number}]\n")
-
     def flush(self) -> None:
         if not self._lines:
             return
@@ -150,9 +144,7 @@ def read(folder: str, members: Sequence[str], since: Mapping[str, float]) -> lis
             if len(row) > 2:
                 arrival, service = row[0] / float(SECOND), row[1]
                 if arrival >= since.get(service, 0):
-                    requests[key] = LoggedRequest._make((arrival, service, member, *row[2:], NO_RESPONSE, "", False))
-            elif key in requests and not row:
-                requests[key] = requests[key]._replace(ineffective=True)
+                    requests[key] = LoggedRequest._make((arrival, service, member, *row[2:], NO_RESPONSE, ""))
             elif key in requests:
                 requests[key] = requests[key]._replace(outcome=row[0], fault=row[1])
     return sorted(requests.values(), key=lambda request: request.time)

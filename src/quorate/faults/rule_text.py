@@ -1,6 +1,5 @@
-"""Rules as text for users: in a form that they can paste into a test, and in the message that one never fired."""
+"""The message that tells a user that a rule never fired, and which requests came nearest to matching it."""
 
-import json
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from difflib import SequenceMatcher
@@ -10,23 +9,8 @@ from typing import Any, Final
 from quorate.common.text_table import printable
 from quorate.faults.request_log import LoggedRequest
 
-_POSITIONAL: Final = ("operation", "error", "ms")
-_DEFAULTS: Final = {"skip": 0, "times": 1, "ms": 0, "after_commit": False, "application": False}
 _REQUESTS_SHOWN: Final = 8
 _WIDTH: Final = 160
-
-
-def render(fields: Mapping[str, object], fixture: str) -> str:
-    """Return the call on a pytest ``fixture`` that adds a rule with these fields."""
-    stated = {name: value for name, value in fields.items() if value not in (None, "", _DEFAULTS.get(name))}
-    keywords = [name for name in stated if name not in ("service", "action", *_POSITIONAL)]
-    arguments = [_literal(stated[name]) for name in _POSITIONAL if name in stated]
-    arguments += [f"{name}={_literal(stated[name])}" for name in keywords]
-    return f"{fixture}.faults.{stated['action']}({', '.join(arguments)})"
-
-
-def _literal(value: object) -> str:
-    return json.dumps(value, ensure_ascii=False) if isinstance(value, str) and value.isprintable() else repr(value)
 
 
 def never_fired(rule: Mapping[str, Any], requests: Iterable[LoggedRequest]) -> str:

@@ -124,12 +124,6 @@ class Cluster:
         _RUNNING.add(self)
         return self
 
-    def _attach(self, data_dir: str) -> None:
-        """Use the running cluster of another process, which has the same specifications and also stops it."""
-        self.data_dir = data_dir
-        self._parts = ServiceSet(data_dir, self._specs)
-        _RUNNING.add(self)
-
     @property
     def running(self) -> bool:
         """Whether the cluster has been started and not closed."""

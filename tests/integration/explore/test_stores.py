@@ -154,9 +154,6 @@ def test_redis(with_redis: Cluster) -> None:
             r"extra Redis key db3/list\xff: member.n=1",
             "extra record db3/events: type=paid",
         ]
-        client.lpop("empty")
-        *_, pop = with_redis._running().control.requests("redis")
-        assert (pop.operation, pop.ineffective) == ("LPOP", True)
 
         application()
         asyncio.run(RedisStore(address).age(7200))

@@ -24,7 +24,6 @@ from quorate.cli.main import main
 from quorate.cluster import messages
 from quorate.common.address import split_host_port
 from quorate.errors import QuorateError
-from quorate.faults.rule_text import render
 from quorate.kafka.protocol import Api, encode_request
 from quorate.testing import Cluster, ClusterError, Kafka
 from quorate.testing.faults import FaultRule
@@ -409,22 +408,6 @@ def test_a_rule_that_never_fired_shows_the_nearest_requests(
     rule.wait()
     rule.remove()
     rule.wait()
-
-
-@pytest.mark.parametrize(
-    "fields",
-    [
-        {"action": "error", "operation": "Produce", "error": "NOT_CONTROLLER", "after_commit": True, "partition": 0},
-        {"action": "delay_response", "operation": "Produce", "ms": 5, "topic": "-a' \"[*]\\", "application": True},
-        {"action": "expire", "operation": "OffsetCommit", "client": "a b", "skip": 1, "times": 0, "error": ""},
-    ],
-)
-def test_the_printed_form_adds_the_same_rule(cluster: Cluster, fields: dict[str, object]) -> None:
-    control, rule = cluster._running().control, {"service": "kafka", **fields}
-    control.add_rule(service="kafka", **fields)
-    eval(render(rule, "kafka"), {"kafka": cluster.kafka})
-    first, second = (row["rule"] for row in control.remove_rules())
-    assert first == second
 
 
 def test_rules_that_never_fired_fail_the_test(tmp_path: Path) -> None:

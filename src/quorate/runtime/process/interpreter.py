@@ -8,10 +8,9 @@ from contextlib import contextmanager
 _SAFE_PATH = "PYTHONSAFEPATH"
 
 
-def command(*arguments: str, imports_from_cwd: bool = False) -> list[str]:
+def command(*arguments: str) -> list[str]:
     """Return the command that runs this interpreter. With -P, no file in the working directory can replace a module."""
-    options = [] if imports_from_cwd else ["-P"]
-    return [sys.executable, *options, *arguments]
+    return [sys.executable, "-P", *arguments]
 
 
 @contextmanager
