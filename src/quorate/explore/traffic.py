@@ -11,7 +11,7 @@ from quorate.explore.rest import IdleClock
 from quorate.explore.stores.messages import MessageStore
 from quorate.faults import kinds
 from quorate.faults.clients import Sender
-from quorate.faults.director import Director, Exchange, Fault
+from quorate.faults.policy import Exchange, Fault, FaultPolicy
 from quorate.faults.request import RequestOutcome
 
 _READS_MAX: Final = 3
@@ -163,8 +163,8 @@ class Traffic:
         return fault
 
 
-class Tap(Director):
-    """The director of one process's proxy. A second copy of a process has its own ``name``, but the same points."""
+class Tap(FaultPolicy):
+    """The policy of one process's proxy. A second copy of a process has its own ``name``, but the same points."""
 
     def __init__(self, traffic: Traffic, process: str, name: str) -> None:
         self.name = name

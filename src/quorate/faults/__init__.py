@@ -1,7 +1,7 @@
 """Faults per request, and the log of requests (docs/testing/faults.md).
 
 An ``interceptor`` sits in each connection. It sees the bytes through an ``adapter``, of which ``protocols`` has one for
-each service, and asks a ``director`` which of the faults in ``kinds`` a request gets. The director of a member is its
+each service, and asks a ``policy`` which of the faults in ``kinds`` a request gets. The policy of a member is its
 ``injector``, which applies the rules of the supervisor's ``rule_book``, and writes the ``request_log``.
 A member imports these modules only in a cluster that was started with ``--faults``.
 """

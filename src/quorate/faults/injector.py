@@ -1,4 +1,4 @@
-"""The director of a member or a proxy process. It applies the supervisor's rules, and writes the request log.
+"""The policy of a member or a proxy process. It applies the supervisor's rules, and writes the request log.
 
 A killed process may have connections to any member. So its death is recorded in a file, which a member looks for when
 a connection with a session closes.
@@ -12,16 +12,16 @@ from typing import Any
 from quorate.common.environment import Handler
 from quorate.faults.adapter import AnyAdapter
 from quorate.faults.clients import ProcessSessions, Sender
-from quorate.faults.director import Director, Exchange, Fault
 from quorate.faults.interceptor import Interceptor
 from quorate.faults.kinds import KINDS, AwaitResponse
+from quorate.faults.policy import Exchange, Fault, FaultPolicy
 from quorate.faults.request import RequestOutcome
 from quorate.faults.request_log import NO_RESPONSE, LogWriter
 from quorate.faults.rules import RequestRules, Rule, confirm, refund
 from quorate.runtime.net.asyncio_environment import Interception
 
 
-class Injector(Director):
+class Injector(FaultPolicy):
     """The rules and the log of a process. It follows the supervisor's announcements."""
 
     def __init__(self, hook: Interception) -> None:

@@ -1,4 +1,4 @@
-"""Shows the requests of a connection to a director, and carries out its faults.
+"""Shows the requests of a connection to a policy, and carries out its faults.
 
 An interceptor sits between a client's connection and its handler, which is a server or a forwarder to one. To keep
 pipelined responses in order, it replaces a request that must not be executed with a no-op, and injects the fault at the
@@ -18,8 +18,8 @@ from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.faults import HELPER
 from quorate.faults.adapter import MALFORMED, AnyAdapter
 from quorate.faults.clients import ProcessSessions, Sender, Sessions
-from quorate.faults.director import Director, Exchange
 from quorate.faults.framing import MESSAGE_MAX, Messages
+from quorate.faults.policy import Exchange, FaultPolicy
 from quorate.faults.request import SUCCESS, Request, RequestOutcome
 from quorate.runtime.net.stream import WRITE_HIGH_WATER, Stream, relay_eof
 
@@ -62,13 +62,13 @@ class Interceptor:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        director: Director,
+        policy: FaultPolicy,
         adapter: AnyAdapter,
         handler: Handler,
         sessions: ProcessSessions,
     ) -> None:
         self.loop, self.adapter = loop, adapter
-        self._director, self._handler, self._sessions = director, handler, sessions
+        self._policy, self._handler, self._sessions = policy, handler, sessions
         self._connection: Connection
         self._sender: Sender
         self._state = State.CONNECTING
@@ -107,7 +107,7 @@ class Interceptor:
         while requests.buffer and self._state in _FORWARDING:
             data, starts = requests.take()
             if not data:
-                if not self._director.armed:
+                if not self._policy.armed:
                     pieces.append(bytes(memoryview(requests.buffer)[self._passed :]))
                     self._passed = len(requests.buffer)
                 elif not self._passed:
@@ -118,14 +118,14 @@ class Interceptor:
             if starts:
                 data = self._inspect(data, can_fault=self._state is State.OPEN and not (passed or requests.rest))
             pieces.append(data[passed:] if passed else data)
-        self._director.flush()
+        self._policy.flush()
         if data := b"".join(pieces):
             self._handler.received(data)
 
     def _inspect(self, message: bytes, *, can_fault: bool) -> bytes:
-        """Show a request to the director, and apply its fault. Return what the handler gets now."""
+        """Show a request to the policy, and apply its fault. Return what the handler gets now."""
         try:
-            if can_fault and self._director.armed and (question := self.adapter.question(message)):
+            if can_fault and self._policy.armed and (question := self.adapter.question(message)):
                 self._postpone(message)
                 return question
             request: Request | None = self.adapter.parse(message)
@@ -138,15 +138,15 @@ class Interceptor:
             request.own |= request.client == HELPER
             if request.sessions and not request.own:
                 self._sender.note(request)
-            fault = self._director.arrived(exchange)
+            fault = self._policy.arrived(exchange)
             if fault is not None and can_fault:
                 message = fault.before(self, exchange, message)
         if request.has_response or exchange.marked:
             self._pending.setdefault(request.id, deque()).append(exchange)
         elif request.operation:
             exchange.can_fault = False
-            self._director.responded(exchange, SUCCESS[request.write])
-            self._director.delivered(exchange, "")
+            self._policy.responded(exchange, SUCCESS[request.write])
+            self._policy.delivered(exchange, "")
         return message
 
     def _postpone(self, message: bytes) -> None:
@@ -205,7 +205,7 @@ class Interceptor:
         return exchanges.popleft()
 
     def _settle(self, exchange: Exchange, response: bytes, pieces: list[bytes]) -> None:
-        """Show a response to the director, and apply its fault. ``pieces`` is the output before it."""
+        """Show a response to the policy, and apply its fault. ``pieces`` is the output before it."""
         request = exchange.request
         self._discarding = not request.has_response  # The client must not get the response to the no-op.
         if exchange.then is not None:
@@ -216,9 +216,9 @@ class Interceptor:
         error, fault = "", exchange.stopped_by
         if fault is None:
             outcome = self._outcome(exchange, response)
-            error, fault = outcome.error, self._director.responded(exchange, outcome)
+            error, fault = outcome.error, self._policy.responded(exchange, outcome)
         else:
-            self._director.abandoned(exchange)
+            self._policy.abandoned(exchange)
         if fault is not None and exchange.can_fault:
             self._send_all(pieces)
             fault.after(self, exchange, response)
@@ -243,22 +243,22 @@ class Interceptor:
         if self._state not in _RESPONDING:
             return
         if self._late is None:
-            self._director.delivered(exchange, error)
+            self._policy.delivered(exchange, error)
         else:
-            self._late.append(partial(self._director.delivered, exchange, error))
+            self._late.append(partial(self._policy.delivered, exchange, error))
 
     def _send_all(self, pieces: list[bytes]) -> None:
         if not (data := b"".join(pieces)):
             return
         pieces.clear()
         if self._late is None and self._state in _RESPONDING:
-            self._director.flush()
+            self._policy.flush()
             self._connection.write(data)
         else:
             self._send(partial(self._connection.write, data), len(data))
 
     def _send(self, action: Callable[[], None], size: int) -> None:
-        self._director.flush()
+        self._policy.flush()
         if self._state not in _RESPONDING:
             return
         if self._late is None:
@@ -323,7 +323,7 @@ class Interceptor:
         late, self._late, self._late_bytes = self._late or [], None, 0
         for action in late:
             action()
-            self._director.flush()
+            self._policy.flush()
         if paused and self._state not in _DISCONNECTED and not self._congested:
             self._handler.writing_resumed()
 
@@ -370,7 +370,7 @@ class Interceptor:
         return undisturbed and not self._has_orphaned_sessions() and relay_eof(self._handler)
 
     def _has_orphaned_sessions(self) -> bool:
-        return bool(self._sender.attached_sessions) and self._director.was_killed(self._sender)
+        return bool(self._sender.attached_sessions) and self._policy.was_killed(self._sender)
 
     def closed(self, reason: str) -> None:
         was_connected = self._state is not State.CONNECTING
@@ -378,7 +378,7 @@ class Interceptor:
         for exchanges in self._pending.values():
             for exchange in exchanges:
                 if exchange.request.operation:
-                    self._director.abandoned(exchange)
+                    self._policy.abandoned(exchange)
         self._pending.clear()
         # No request can follow one of which the handler has only a part.
         can_send = was_connected and not (self._passed or self._requests.rest)

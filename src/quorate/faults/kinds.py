@@ -1,6 +1,6 @@
 """One class for each kind of fault.
 
-A fault that ``Director.arrived`` returns acts ``before`` the request is executed, and one that ``Director.responded``
+A fault that ``FaultPolicy.arrived`` returns acts ``before`` the request is executed, and one that ``FaultPolicy.responded``
 returns acts ``after``. It acts through the interceptor of the request's connection.
 """
 
@@ -12,7 +12,7 @@ from typing import ClassVar, Final, Protocol, Self
 
 from quorate.faults import protocols
 from quorate.faults.clients import Sender
-from quorate.faults.director import Exchange, Fault, Link
+from quorate.faults.policy import Exchange, Fault, Link
 from quorate.faults.rules import RequestRules, Rule
 
 

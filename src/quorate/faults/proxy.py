@@ -21,10 +21,10 @@ from quorate.errors import RemoteProtocolError
 from quorate.faults import SERVICES, protocols
 from quorate.faults.adapter import AnyAdapter
 from quorate.faults.clients import ProcessSessions
-from quorate.faults.director import Director
 from quorate.faults.forwarder import Address, Forwarder, Rewriter
 from quorate.faults.injector import Injector
 from quorate.faults.interceptor import Interceptor
+from quorate.faults.policy import FaultPolicy
 from quorate.faults.protocols.postgres_wire import PlaintextRewriter
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -40,8 +40,8 @@ _ROUTES_MAX: Final = 256
 class Proxy:
     """One listener for the given servers of each service, and one for each server that they announce."""
 
-    def __init__(self, env: AsyncioEnvironment, director: Director) -> None:
-        self._env, self._director = env, director
+    def __init__(self, env: AsyncioEnvironment, policy: FaultPolicy) -> None:
+        self._env, self._policy = env, policy
         self._adapters: dict[str, Callable[[], AnyAdapter]] = {}
         self._sessions: ProcessSessions = {}
         self._routes: dict[Address, Address] = {}
@@ -70,7 +70,7 @@ class Proxy:
             self._forwarders.add(forwarder)
             if service not in self._adapters:
                 return forwarder
-            return Interceptor(self._env.loop, self._director, self._adapters[service](), forwarder, self._sessions)
+            return Interceptor(self._env.loop, self._policy, self._adapters[service](), forwarder, self._sessions)
 
         listener = self._env.listen(_HOST, port, accept)
         self._listeners.append(listener)

@@ -14,10 +14,10 @@ class Publication(NamedTuple):
 
 @dataclass(slots=True)
 class Request:
-    """A request, as directors see it. An adapter that needs to remember more uses a subclass."""
+    """A request, as policies see it. An adapter that needs to remember more uses a subclass."""
 
     operation: str
-    """Empty for a request that no director sees."""
+    """Empty for a request that no policy sees."""
     names: Mapping[str, Sequence[str]]
     """The topics, tables, paths or keys, by selector. They are logged, so they include no values or secrets."""
     id: bytes = b""

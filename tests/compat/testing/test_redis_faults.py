@@ -10,7 +10,7 @@ import pytest
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from tests.support.directors import observed
+from tests.support.fault_policies import observed
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 

@@ -1,4 +1,4 @@
-"""Faults per request for PostgreSQL: with rules, and as a director in the proxy's process sees them."""
+"""Faults per request for PostgreSQL: with rules, and as a policy in the proxy's process sees them."""
 
 import asyncio
 import os
@@ -12,12 +12,12 @@ import asyncpg
 import psycopg
 import pytest
 from tests.support import databases
-from tests.support.directors import Observer, observed
+from tests.support.fault_policies import Observer, observed
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate.faults.director import Exchange, Fault
 from quorate.faults.kinds import Hold
+from quorate.faults.policy import Exchange, Fault
 from quorate.testing import Cluster, PostgresService
 
 pytestmark = pytest.mark.slow

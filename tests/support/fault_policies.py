@@ -1,4 +1,4 @@
-"""A proxy in the test's process, with a director that notes what it sees."""
+"""A proxy in the test's process, with a policy that notes what it sees."""
 
 import asyncio
 from collections.abc import Callable
@@ -6,7 +6,7 @@ from contextlib import closing
 from typing import NamedTuple
 
 from quorate.common.address import split_host_port
-from quorate.faults.director import Director, Exchange
+from quorate.faults.policy import Exchange, FaultPolicy
 from quorate.faults.proxy import Proxy
 from quorate.faults.request import Request, RequestOutcome
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -23,7 +23,7 @@ class Seen(NamedTuple):
         return " ".join(name for name, present in {**traits, "effect": self.outcome.effect}.items() if present)
 
 
-class Observer(Director):
+class Observer(FaultPolicy):
     def __init__(self) -> None:
         self.seen: list[Seen] = []
 
@@ -33,12 +33,12 @@ class Observer(Director):
 
 def observed(service: str, server: str, client: Callable[[int], None], observer: Observer | None = None) -> list[Seen]:
     """Call ``client`` with the port of a proxy for ``server``, and return the requests that were answered."""
-    director = observer or Observer()
+    policy = observer or Observer()
 
     async def run() -> None:
-        with closing(Proxy(AsyncioEnvironment(asyncio.get_running_loop()), director)) as proxy:
+        with closing(Proxy(AsyncioEnvironment(asyncio.get_running_loop()), policy)) as proxy:
             _, port = proxy.listen(service, [split_host_port(server)])
             await asyncio.to_thread(client, port)
 
     asyncio.run(run())
-    return director.seen
+    return policy.seen

@@ -1,8 +1,8 @@
 """The interface through which an interceptor asks what to do with each request.
 
-The supervisor's rules are one director (``injector``), and the search for bugs is another::
+The supervisor's rules are one policy (``injector``), and the search for bugs is another::
 
-    proxy = Proxy(AsyncioEnvironment(...), director)
+    proxy = Proxy(AsyncioEnvironment(...), policy)
     host, port = proxy.listen("postgres", [("127.0.0.1", 5432)])
 
 Each ``arrived`` is followed by exactly one ``responded`` or ``abandoned``. The faults are in ``kinds``.
@@ -29,9 +29,9 @@ class Exchange:
     can_fault: bool = True
     """False if a fault would be ignored now: the request is too large, or its connection is already being closed."""
     number: int = 0
-    """For the director: the request's number in its log."""
+    """For the policy: the request's number in its log."""
     action: str = ""
-    """For the director: the name of the fault that has hit it."""
+    """For the policy: the name of the fault that has hit it."""
     marked: bool = False
     """Whether the response that ends it is that of a no-op."""
     stopped_by: "Fault | None" = None
@@ -72,7 +72,7 @@ class Fault:
         raise TypeError(f"{type(self).__name__} acts only on a request")
 
 
-class Director:
+class FaultPolicy:
     """Decides on faults. This class injects none. Its methods run in the event loop, and must not block."""
 
     armed = True
