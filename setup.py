@@ -18,6 +18,7 @@ from setuptools.command.build_py import build_py
 # docs/internals/dependencies.md gives the reasons, and requirements/runtime.txt the pins.
 # No client of a service belongs here: pip would replace the version that a project tests with.
 DEPENDENCIES = [
+    "aiosmtpd>=1.4.6",
     "cramjam>=2.15",
     "dnspython>=2.7",
     "fastcrc>=0.5",
@@ -31,6 +32,7 @@ DEPENDENCIES = [
     "prometheus-client>=0.21",
     "PyYAML>=5.1",
     "sqlparse>=0.5",
+    "tqdm>=4.66",
     "uvloop>=0.21",
     "xxhash>=3.5",
 ]

@@ -22,11 +22,11 @@ from pathlib import Path
 from typing import Final
 
 from quorate.cluster import launcher
-from quorate.cluster.services.postgres import CREATION, DATA, DATABASE, HBA, PENDING, Database, find
+from quorate.cluster.services.postgres import CLOCK_SHIFT, CREATION, DATA, DATABASE, HBA, PENDING, Database, find
 from quorate.cluster.services.table import MemberLayout
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
-from quorate.runtime.process import pdeathsig, syscalls
+from quorate.runtime.process import faketime, pdeathsig, syscalls
 from quorate.runtime.process.sd_notify import SOCKET
 
 _CRASH: Final = signal.SIGUSR1
@@ -201,6 +201,9 @@ class _Keeper:
             arguments = ["--single", f"-D{self._path / DATA}", *options, "template1"]
             self._wait(self._start("postgres", *arguments, text=pending.read_bytes()))
             pending.unlink()
+        shift = self._folder / CLOCK_SHIFT
+        if shift.exists() and (library := faketime.find_library()):
+            os.environ.update(faketime.variables(library, int(shift.read_text())))
         self._wait(self._start_server(DATA, settings), is_server=True)
 
     def _start_server(self, directory: str, settings: Mapping[str, object]) -> "subprocess.Popen[bytes]":

@@ -1,12 +1,16 @@
 """The data that a run leaves behind, in one form for all services, and the ways in which it can differ."""
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from enum import Enum
-from typing import Final
+from functools import cached_property
+from typing import Final, NamedTuple
 
 FIRST_NEW_ID: Final = 900_000_000
 """Sequences restart here, so that a generated id can be recognised in any column, key or payload."""
+NEW_ID: Final = "<id>"
+TIME: Final = "<time>"
+RANDOM: Final = "<random>"
 
 
 class EntryKind(Enum):
@@ -19,16 +23,18 @@ class EntryKind(Enum):
     RECORD = "record"
     PUBLICATION = "publication"
     CALL = "HTTP call"
+    MAIL = "outgoing"
+    RESPONSE = "HTTP"
 
     @property
     def is_message(self) -> bool:
         """Whether the entry is sent, not stored. A receiver must expect to get a message more than once."""
-        return self in (EntryKind.RECORD, EntryKind.PUBLICATION, EntryKind.CALL)
+        return self in (EntryKind.RECORD, EntryKind.PUBLICATION, EntryKind.CALL, EntryKind.MAIL)
 
 
 @dataclass(frozen=True)
 class DataEntry:
-    """A row, a key, a member of a collection, a znode or a message."""
+    """A row, a key, a member of a collection, a znode, a message or a response."""
 
     kind: EntryKind
     resource: str
@@ -37,11 +43,41 @@ class DataEntry:
     """The text of each column. Payloads are taken apart, into names such as ``value.order.id``."""
     identity: tuple[str, ...] = ()
     """The fields that say which entry this is: a primary key, or an idempotency key."""
-    references: tuple[tuple[str, str], ...] = ()
-    """Each column that is a foreign key, with the table to which it refers."""
+    ttl: float | None = field(default=None, compare=False)
+    """The seconds until a Redis key expires, if it does."""
 
     def __hash__(self) -> int:
+        return self._hash
+
+    @cached_property
+    def _hash(self) -> int:
         return hash((self.kind, self.resource, frozenset(self.fields.items())))
+
+
+class ActionResult(NamedTuple):
+    """The result of one action of a run."""
+
+    name: str
+    succeeded: bool
+    """Whether it has reported success. The runner takes that from the exit status, and the verdict corrects it."""
+    response: DataEntry | None = None
+    """The HTTP response that decides it, if it has sent a request to a server of the scenario."""
+    has_written: bool = True
+    """In a serial run: whether it has made an app write anything."""
+    is_response_ordered: bool = True
+    """False if no serial run need give its response: it was retried, or ran during unfinished background work."""
+
+    @property
+    def status(self) -> int:
+        """The status of ``response``, or 0."""
+        return int(self.response.fields["status"]) if self.response else 0
+
+
+class Observation(NamedTuple):
+    """The results of a run's actions, and the data after it."""
+
+    actions: Sequence[ActionResult]
+    data: Sequence[DataEntry]
 
 
 class ChangeKind(Enum):
@@ -86,6 +122,11 @@ class Difference:
     """The actions of the nearest serial run, in their order."""
     impossible: tuple[str, ...] = ()
     """The actions that reported success, if they do not all succeed in any serial run."""
+
+    @property
+    def has_wrong_data(self) -> bool:
+        """Whether more is wrong than what the actions have reported."""
+        return any(change.entry.kind is not EntryKind.RESPONSE for change in self.changes)
 
     @property
     def signature(self) -> str:

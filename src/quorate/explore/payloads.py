@@ -17,18 +17,18 @@ from typing import Any, Final, Self
 
 import msgpack
 
-TIME: Final = "<time>"
-
 _DEPTH_MAX: Final = 12
 """A pickle can contain itself."""
 _BASE64: Final = re.compile(rb"(?:[A-Za-z0-9+/]{4}){2,}(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?")
+_LOCAL_PORT: Final = re.compile(r"(?<=127\.0\.0\.1:)\d+")
 _PICKLE_HEADERS: Final = (b"\x80\x02", b"\x80\x03", b"\x80\x04", b"\x80\x05")
 _ZLIB_AND_GZIP_HEADERS: Final = (b"\x78\x01", b"\x78\x5e", b"\x78\x9c", b"\x78\xda", b"\x1f\x8b")
 _MSGPACK_CONTAINERS: Final = frozenset(range(0x80, 0xA0)) | frozenset(range(0xDC, 0xE0))
 
 
 def text(data: bytes) -> str:
-    return data.decode(errors="backslashreplace")
+    """Return bytes as text. The ports of the search's proxies are removed, because each copy of an app has its own."""
+    return _LOCAL_PORT.sub("<port>", data.decode(errors="backslashreplace"))
 
 
 def fields(name: str, value: object, depth: int = 0) -> dict[str, str]:
@@ -100,8 +100,9 @@ class _PickledObject:
 
     def contents(self) -> object:
         match type(self).__name__, self.parts:
-            case "datetime", _:
-                return TIME
+            case "datetime", [bytes(state), *_] if len(state) == 10:
+                year, microsecond = int.from_bytes(state[:2]), int.from_bytes(state[7:])
+                return "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:06}".format(year, *state[2:7], microsecond)
             case "UUID", [{"int": int(number)}]:
                 return str(uuid.UUID(int=number))
         return {type(self).__name__: self.parts[0] if len(self.parts) == 1 else self.parts}

@@ -1,123 +1,263 @@
-"""Chooses the faults to try, from the effects that runs without a fault had."""
+"""Chooses the experiments, from the requests that the fault-free runs have sent. This module does no I/O.
+
+A race pauses one request, and lets a competitor run meanwhile. One such preemption exposes most concurrency bugs
+(Musuvathi and Qadeer, "Iterative Context Bounding", 2007). A pause is planned only where it can change the result: the
+competitor must conflict both with something before the pause and with something after it.
+"""
 
 import hashlib
-import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum
+from itertools import dropwhile
 from typing import Final, NamedTuple
 
+from quorate.explore.footprints import Footprint, stable_name, union
+from quorate.faults.protocols.postgres import PostgresRequest
+from quorate.faults.request import Request
+
 OCCURRENCES: Final = 3
-"""The number of a point's occurrences that get faults."""
+"""The number of times that a fault is injected into the same request of a loop."""
 _LITERAL_SELECTORS: Final = ("table", "script", "command", "topic")
 _INCIDENTAL_SELECTORS: Final = ("client", "partition", "host")
-_GENERATED: Final = re.compile(
-    r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|(?<![^\W_])(?!v\d\b)[^\W_\d]*\d[^\W_]*", re.I
-)
-"""A UUID, or a word with a digit that is not the version of an API."""
 
 
 class Kind(Enum):
-    """The kinds of faults, the most productive first."""
+    """The kinds of experiments, in the order in which they are tried. Races find the most, and restarts are slow."""
 
+    PAUSE = "pause"
+    PAUSE_RESPONSE = "paused response"
+    PAUSE_COMMIT = "pause before the commit"
     LOST_RESPONSE = "lost response"
-    RACE = "hold"
     ERROR = "refusal"
+    EXPIRY = "session expiry"
     KILL_BEFORE = "kill before the request"
     KILL_AFTER = "kill after the request"
-    # Only pytest tests get these two.
-    EXPIRY = "expiry of the session"
-    LATE_RESPONSE = "late response"
+    SIGTERM = "SIGTERM"
 
     @property
-    def kills(self) -> bool:
-        return self in (Kind.KILL_BEFORE, Kind.KILL_AFTER)
+    def is_race(self) -> bool:
+        """Whether nothing is refused or lost."""
+        return self in (Kind.PAUSE, Kind.PAUSE_RESPONSE, Kind.PAUSE_COMMIT)
+
+
+class Later(NamedTuple):
+    """A restart of the apps, during which time passes."""
+
+    seconds: int = 0
+    speed: int = 1
+    """The factor by which the clocks of the new processes run faster."""
+    wait: float = 0.0
+    """The seconds that the new processes may sleep before they begin to work."""
+
+    def __str__(self) -> str:
+        return f"{self.seconds / 3600:.3g} hours later" if self.seconds else "a restart"
+
+
+Task = str | Later
+"""The name of an action, or the passing of time."""
+Schedule = tuple[Task, ...]
+"""Tasks that run one after another, beginning with the seed."""
 
 
 class Point(NamedTuple):
-    """The requests of one process that do the same thing, under a name that is the same in every run."""
+    """The requests of one app that do the same thing, under a name that is the same in every run."""
 
-    process: str
+    app: str
     service: str
     operation: str
     resources: str
+    variant: str = ""
+    """The words of its SQL, which tell two queries of one table apart."""
 
     @classmethod
-    def of(cls, process: str, service: str, operation: str, names: Mapping[str, Sequence[str]]) -> "Point":
+    def of(cls, app: str, service: str, request: Request) -> "Point":
         resources = []
-        for selector, values in names.items():
+        for selector, values in request.names.items():
             if values and selector not in _INCIDENTAL_SELECTORS:
-                stable = {name if selector in _LITERAL_SELECTORS else _GENERATED.sub("*", name) for name in values}
-                resources.append(",".join(sorted(stable)))
-        return cls(process, service, operation, " ".join(resources))
+                names = {name if selector in _LITERAL_SELECTORS else stable_name(name) for name in values}
+                resources.append(",".join(sorted(names)))
+        statements = request.statements if isinstance(request, PostgresRequest) else ()
+        variant = {stable_name(name) for statement in statements if statement.tables for name in statement.names}
+        # A client sends a script's text once per connection or server, and then its hash. Both are the same step.
+        operation = request.operation.replace("EVALSHA", "EVAL")
+        return cls(app, service, operation, " ".join(resources), " ".join(sorted(variant)))
 
     def __str__(self) -> str:
-        return f"{self.process}: {self.service} {self.operation} {self.resources}".strip()
+        return f"{self.app}: {self.service} {self.operation} {self.resources}".strip()
 
 
 class Step(NamedTuple):
-    """One occurrence of a point in a run."""
+    """One occurrence of a point during a task."""
 
     point: Point
     occurrence: int
-    is_effect: bool
-    """Whether others can see it. Otherwise it is only a point for races, as FOR UPDATE is."""
-    is_poll: bool
-    """Whether only the response tells it from the requests that find no work. It gets no fault before that."""
+    footprint: Footprint
+    is_effect: bool = False
+    """Whether it has made a change visible to others."""
+    is_poll: bool = False
+    """Whether only the response tells it from the requests that find no work."""
+    is_transaction: bool = False
+    """Whether it is a whole SQL transaction, as a write in autocommit mode is."""
+    in_request: bool = True
+    """Whether a server has sent it while the action was waiting for a response."""
+    in_session: bool = False
+    """Whether its sender had a session or a group membership."""
+
+
+class Workload(NamedTuple):
+    """The steps of the last task of a schedule."""
+
+    schedule: Schedule
+    steps: Sequence[Step]
+    direct: Footprint = Footprint()
+    """The data that an action's command touches by itself, for example with psql."""
+
+    @property
+    def footprint(self) -> Footprint:
+        return union([self.direct, *(step.footprint for step in self.steps)])
+
+
+class AppTraits(NamedTuple):
+    """The properties of an app that decide which experiments make sense for it."""
+
+    is_server: bool = True
+    has_second_copy: bool = True
+    works_in_background: bool = False
+    handles_sigterm: bool = False
 
 
 class Experiment(NamedTuple):
-    """An action with one fault."""
+    """A schedule with one fault or one pause in its last task."""
 
-    action: str
+    schedule: Schedule
     kind: Kind
     step: Step
-    rival: str = ""
-    """The action that runs during a hold. In a race without one, a second copy of the process runs."""
+    competitor: str = ""
+    """The action that runs during the pause."""
+    second_copies: tuple[str, ...] = ()
+    """The apps whose second copies run during the pause."""
+    contested: Footprint = Footprint()
+    """The data of the paused task. A conflicting request during the pause proves that the competitor has overlapped."""
 
     @property
     def id(self) -> str:
         """The argument of ``--replay``."""
-        parts = self.action, self.kind.name, str(self.step.point), self.step.occurrence, self.rival
+        parts = [*map(str, self.schedule), self.kind.name, *self.step.point, self.step.occurrence, self.competitor]
         return hashlib.sha256(repr(parts).encode()).hexdigest()[:8]
 
     @property
     def at_response(self) -> bool:
-        """Whether the fault hits after the server has executed the request."""
-        return self.step.is_poll or self.kind in (Kind.LOST_RESPONSE, Kind.KILL_AFTER)
+        """Whether the fault is injected after the server has executed the request."""
+        if self.kind is Kind.PAUSE_COMMIT:
+            return False
+        return self.step.is_poll or self.kind in (Kind.PAUSE_RESPONSE, Kind.LOST_RESPONSE, Kind.KILL_AFTER)
+
+    @property
+    def serial_schedules(self) -> list[Schedule]:
+        """The fault-free runs with which it is compared: each order of its tasks, with and without each action."""
+        *earlier, task = self.schedule
+        endings: list[Schedule] = [(task,)]
+        if isinstance(task, str):
+            endings.append(())
+        if self.competitor:
+            endings += [(*ending, self.competitor) for ending in endings] + [(self.competitor, task)]
+        return list(dict.fromkeys((*earlier, *ending) for ending in endings))
 
 
-def without_final_reads(steps: Sequence[Step]) -> list[Step]:
-    """Leave out the read-only transactions that no effect follows, because no write depends on their rows."""
-    last_effect = max((index for index, step in enumerate(steps) if step.is_effect), default=-1)
-    return [step for index, step in enumerate(steps) if index <= last_effect or step.point.operation != "COMMIT"]
-
-
-def experiments(
-    steps: Mapping[str, Sequence[Step]], rivals: Sequence[str], workers: Collection[str]
-) -> list[Experiment]:
-    """Return the experiments in the order in which to try them.
-
-    Args:
-        steps: The steps of each action.
-        rivals: The actions that may run during a hold.
-        workers: The processes of which a second copy may run during a hold.
-    """
+def experiments(workloads: Sequence[Workload], apps: Mapping[str, AppTraits], *, races: bool) -> list[Experiment]:
+    """Return the experiments in the order in which to try them."""
+    actions = [workload for workload in workloads if isinstance(workload.schedule[-1], str)]
     planned: list[Experiment] = []
-    for action, its_steps in steps.items():
-        for step in its_steps:
-            if step.occurrence <= OCCURRENCES:
-                planned += _at_step(action, step, rivals, workers)
-    return sorted(planned, key=lambda one: (list(Kind).index(one.kind), one.step.occurrence))
+    for workload in workloads:
+        planned += _failures(workload, apps, races=races)
+        if races:
+            planned += _races_with_own_work(workload, apps)
+            for competitor in actions:
+                planned += _races_with_action(workload, competitor, apps)
+    return sorted((experiment for experiment in planned if experiment.step.occurrence <= OCCURRENCES), key=priority)
 
 
-def _at_step(action: str, step: Step, rivals: Sequence[str], workers: Collection[str]) -> Iterator[Experiment]:
-    for rival in rivals:
-        yield Experiment(action, Kind.RACE, step, rival)
-    if step.point.process in workers:
-        yield Experiment(action, Kind.RACE, step)
-    if step.is_effect:
-        yield Experiment(action, Kind.LOST_RESPONSE, step)
-        yield Experiment(action, Kind.KILL_AFTER, step)
+def priority(experiment: Experiment) -> tuple[int, bool, int, bool]:
+    """Return the key by which experiments are sorted."""
+    rank = 0 if experiment.kind.is_race else list(Kind).index(experiment.kind)
+    needs_restarts = isinstance(experiment.schedule[-1], Later)
+    # The damage between two different actions is easier to understand, so it should be the one that is reported.
+    return rank, needs_restarts, experiment.step.occurrence, experiment.competitor in experiment.schedule
+
+
+def _failures(workload: Workload, apps: Mapping[str, AppTraits], *, races: bool) -> Iterator[Experiment]:
+    effects = [step for step in workload.steps if step.is_effect]
+    last_effects = {step.point.app: step for step in effects}
+    for step in effects:
+        app = apps[step.point.app]
+        kinds = [Kind.LOST_RESPONSE, Kind.KILL_AFTER]
         if not step.is_poll:
-            yield Experiment(action, Kind.ERROR, step)
-            yield Experiment(action, Kind.KILL_BEFORE, step)
+            kinds += [Kind.ERROR, Kind.KILL_BEFORE]
+        # A server either finishes its open requests or drops them, which one experiment shows.
+        if app.handles_sigterm and (not step.in_request or step is last_effects[step.point.app]):
+            kinds.append(Kind.SIGTERM)
+        yield from (Experiment(workload.schedule, kind, step) for kind in kinds)
+        if step.in_session:
+            # Another process takes over the lock or the partition, while the paused one still trusts its session.
+            copies = (step.point.app,) if races and app.has_second_copy else ()
+            competitor = str(workload.schedule[-1]) if copies and step.in_request else ""
+            yield Experiment(workload.schedule, Kind.EXPIRY, step, competitor, copies, workload.footprint)
+
+
+def _races_with_action(workload: Workload, competitor: Workload, apps: Mapping[str, AppTraits]) -> Iterator[Experiment]:
+    used = list(dict.fromkeys(step.point.app for step in competitor.steps))
+    for name, app in apps.items():
+        # The competitor's jobs wait for the only worker, so they cannot overlap with its present one.
+        is_only_worker = not app.is_server and not app.has_second_copy
+        concurrent = [step for step in competitor.steps if not (is_only_worker and step.point.app == name)]
+        footprint = competitor._replace(steps=concurrent).footprint
+        for kind, step in _pauses(workload, name, footprint, shares_process=app.is_server and not app.has_second_copy):
+            occupied = [other for other in used if other == name or (step.in_request and apps[other].is_server)]
+            copies = tuple(other for other in occupied if apps[other].has_second_copy)
+            yield Experiment(workload.schedule, kind, step, str(competitor.schedule[-1]), copies, workload.footprint)
+
+
+def _races_with_own_work(workload: Workload, apps: Mapping[str, AppTraits]) -> Iterator[Experiment]:
+    """Yield the races within one task: two workers take the same job, or a job overtakes the request that made it."""
+    for name, app in apps.items():
+        own = [step for step in workload.steps if step.point.app == name]
+        pauses: dict[tuple[Kind, Step], tuple[str, ...]] = {}
+        for index, step in enumerate(own[1:], 1):
+            following = workload.steps[workload.steps.index(own[0]) :]
+            background = [other for other in following if not other.in_request]
+            concurrent = [other for other in background if other.point.app != name or step.in_request]
+            may_have_started = any(other.is_effect for other in own[:index]) or not own[-1].in_request
+            conflicts = any(step.footprint.conflicts_with(other.footprint) for other in concurrent)
+            if may_have_started and conflicts and not step.is_poll:
+                pauses[Kind.PAUSE, step] = ()
+        is_timer = isinstance(workload.schedule[-1], Later)
+        if (app.works_in_background or is_timer) and app.has_second_copy:
+            job_steps = list(dropwhile(lambda step: step.in_request, own))
+            footprint = union(step.footprint for step in job_steps)
+            pauses |= dict.fromkeys(_pauses(workload._replace(steps=job_steps), name, footprint), (name,))
+        for (kind, step), copies in pauses.items():
+            yield Experiment(workload.schedule, kind, step, second_copies=copies)
+
+
+def _pauses(
+    workload: Workload, app: str, competitor: Footprint, *, shares_process: bool = False
+) -> Iterator[tuple[Kind, Step]]:
+    """Yield one pause for each gap between an app's requests in which a competitor can change the result."""
+    has_conflicted = workload.direct.conflicts_with(competitor)
+    previous: Step | None = None
+    for step in workload.steps:
+        conflicts = step.footprint.conflicts_with(competitor)
+        if step.point.app == app:
+            # A competitor that sees a new write may take a path that no recording shows.
+            follows_write = bool(previous and previous.is_effect and previous.footprint.conflicts_with(competitor))
+            # Requests of one process may share a connection, on which the competitor would wait behind the paused one.
+            may_block = shares_process and step.point.service not in ("postgres", "http", "smtp")
+            if has_conflicted and (conflicts or follows_write):
+                if previous and (step.is_poll or may_block):
+                    yield Kind.PAUSE_RESPONSE, previous
+                elif not step.is_poll:
+                    yield Kind.PAUSE, step
+            if conflicts and step.is_effect and step.is_transaction:
+                yield Kind.PAUSE_COMMIT, step
+            previous = step
+        has_conflicted |= conflicts

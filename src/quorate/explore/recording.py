@@ -1,24 +1,19 @@
-"""The runs without a fault. They show which data is allowed, where faults can hit, and how long the apps sleep."""
+"""The first fault-free runs. They show which requests each action sends, and how long the apps sleep."""
 
+import json
 from collections.abc import Mapping, Sequence
-from functools import partial
-from itertools import chain, cycle, islice, product
 from typing import Final, NamedTuple
 
-from quorate.explore import plan
-from quorate.explore.data import DataEntry
-from quorate.explore.findings import ActionResult
-from quorate.explore.job import QUIET_MIN, TIMER_WAIT, Job
-from quorate.explore.pool import share, together
-from quorate.explore.processes import ApplicationError
-from quorate.explore.scenario import Scenario
-from quorate.explore.traffic import Run
-from quorate.explore.verdict import DataChecker, Observation
+from quorate.explore import timings
+from quorate.explore.application.apps import ApplicationError
+from quorate.explore.application.deployment import SecondCopyError
+from quorate.explore.baseline import Baseline
+from quorate.explore.plan import AppTraits, Later, Workload
+from quorate.explore.runner import Job, Recording, effects_of
+from quorate.explore.tasks import together
+from quorate.explore.verdict.findings import ANY_APP
+from quorate.explore.verdict.noise import Writes
 
-_MARGIN: Final = 1.25
-"""The factor by which a sleep may be longer than the one that was measured."""
-_WOKEN_WITHIN: Final = 0.1
-"""If work always goes on within this part of a poll's interval, something else wakes the app, such as NOTIFY."""
 _VARIABLES: Final = {
     "postgres": "DATABASE_URL",
     "kafka": "KAFKA_BOOTSTRAP_SERVERS",
@@ -28,145 +23,173 @@ _VARIABLES: Final = {
 }
 
 
-class Recording(NamedTuple):
-    """A serial run."""
+class Survey(NamedTuple):
+    """The conclusions from the first recordings."""
 
-    actions: tuple[str, ...]
-    run: Run
-    observation: Observation
+    workloads: Sequence[Workload]
+    apps: Mapping[str, AppTraits]
+    writes: Sequence[Writes]
+    start: Workload
+    """The requests that the apps send whenever they start."""
+
+
+class _Repetition(NamedTuple):
     job: Job
+    first: Recording
+    second: Recording
 
 
-class Baseline(NamedTuple):
-    """The conclusions from the recordings."""
-
-    checker: DataChecker
-    experiments: list[plan.Experiment]
-    notes: list[str]
-
-
-async def record(scenario: Scenario, jobs: Sequence[Job]) -> Baseline:
-    """Record the idle application, each action twice, and each pair. This also sets ``quiet`` in the jobs.
+async def survey(jobs: Sequence[Job], baseline: Baseline) -> Survey:
+    """Record each action twice, and a restart of the idle apps. This also completes the jobs' ``profile``.
 
     Raises:
-        QuorateError: An action or the check fails, the apps bypass the proxies, or the data differs between runs.
+        ApplicationError: An action or the check fails, the apps bypass the proxies, or the data differs between runs.
     """
-    # Every job records, so that no fault meets an application's first request, which fills its caches and pools.
-    singles = [(name,) for name in islice(cycle(scenario.actions), max(len(jobs), len(scenario.actions)))]
-    firsts = await share(jobs, singles, partial(_record, quiet=scenario.quiet or TIMER_WAIT, expected={}))
-    _require_traffic(scenario, jobs)
-    quiet = scenario.quiet or _measured_quiet(jobs[0], firsts)
-    rivals = list(scenario.actions) if scenario.races else []
-    expected = {} if scenario.quiet else {one.actions[0]: _effects(one.run.steps) for one in firsts}
-    recordings = list(firsts)
-    others = iter([*product(rivals, repeat=2), ()])
+    scenario, profile = jobs[0].scenario, jobs[0].profile
+    actions = list(scenario.actions)
+    # The first job of a synchronous application runs every action, because it then watches for their late work.
+    recorders = jobs[:1] if profile.is_synchronous else jobs
+    restarts: list[Writes] = []
+    start = Workload((), ())
 
-    async def go_on(job: Job) -> None:
-        # Two jobs can generate the same ids, so only a job's own repetition shows which values follow from an id.
-        for actions in chain((one.actions for one in firsts if one.job is job), others):
-            recordings.append(await _record(job, actions, quiet, expected))
+    async def record_share(job: Job) -> list[_Repetition]:
+        nonlocal start
+        if job is jobs[-1] and profile.recovering_apps:
+            start = await _record_restarts(job, restarts)
+            job.replace_processes()
+        share = actions[recorders.index(job) :: len(recorders)] if job in recorders else []
+        repetitions = [await _record_twice(job, action, baseline) for action in share]
+        if not share and profile.is_synchronous:
+            await job.record((actions[0],), first_entrance=1)  # This starts its second copies while it is waiting.
+        return repetitions
 
-    await together(go_on(job) for job in jobs)
-    for job in jobs:
-        job.longest_sleep = scenario.quiet or _measured_quiet(job, recordings)
-        job.quiet = scenario.quiet or _measured_quiet(job, recordings[len(firsts) :], _WOKEN_WITHIN)
-    restart = await _record_restart(jobs[0])
-    checker = DataChecker(
-        jobs[0].seed, [one.observation for one in recordings], scenario.ignore, scenario.accept, restart
-    )
-    for job in jobs:
-        job.is_registration = checker.is_registration
+    repetitions = [repetition for share in await together(map(record_share, jobs)) for repetition in share]
+    _require_traffic(jobs)
+    if not scenario.quiet:
+        profile.quiet = max(_needed_silence(job, second, timings.WOKEN_WITHIN) for job, _, second in repetitions)
+    writes = [Writes(job.seed, second.observation.data) for job, _, second in repetitions]
+    for restart in restarts:
+        baseline.noise.learn_restart(*restart, writes)
+    profile.spared_tables = baseline.noise.process_resources
+    for repetition in repetitions:
+        _require_stable_data(repetition, baseline)
 
-    steps = {name: plan.without_final_reads(_common_steps(name, recordings)) for name in scenario.actions}
-    if not any(steps.values()):
-        raise ApplicationError(
-            "no action made an app write anything, so there is nothing to give a fault to. Actions get no faults: "
-            "the code to search belongs under [apps]. If an app sleeps before it works, set quiet to that time"
+    workloads = [common_steps(first.workload, second.workload) for _, first, second in repetitions]
+    workloads.sort(key=lambda workload: actions.index(str(workload.schedule[0])))
+    return Survey(workloads, _traits(jobs[0]), writes, start)
+
+
+async def _record_twice(job: Job, action: str, baseline: Baseline) -> _Repetition:
+    scenario, profile = job.scenario, job.profile
+    silence = 0.0 if profile.is_synchronous else scenario.quiet or timings.TIMER_WAIT
+    first = await _record_success(job, action, silence)
+    profile.effects[action] = effects_of(first.workload.steps)
+    if silence and not scenario.quiet:
+        silence = _needed_silence(job, first)
+    second = await _record_success(job, action, silence)
+    profile.effects[action] &= effects_of(second.workload.steps)
+    if not scenario.quiet:
+        profile.longest_sleep = max(profile.longest_sleep, _needed_silence(job, first), _needed_silence(job, second))
+    baseline.add(job, first)
+    baseline.add(job, second)
+
+    servers = [app.name for app in scenario.apps if not app.one_copy and app.name not in profile.background_apps]
+    if scenario.races and servers:
+        # If an action did nothing on the second copy, for example for lack of its login, every race would pass.
+        (other,) = await job.record((action,), first_entrance=1, silence=silence)
+        if other.failure or not profile.effects[action] <= effects_of(other.workload.steps):
+            problem = other.failure or f"actions.{action} does not cause the same writes there"
+            raise SecondCopyError(servers[0], f"does not work like the first: {problem}")
+        baseline.add(job, other)
+    return _Repetition(job, first, second)
+
+
+async def _record_success(job: Job, action: str, silence: float) -> Recording:
+    (recording,) = await job.record((action,), silence=silence)
+    if recording.failure:
+        problem = f"each action must succeed alone and without a fault, but {recording.failure}"
+        raise ApplicationError(job.deployment.with_outputs(problem))
+    failure = await job.check()
+    if failure:
+        raise ApplicationError(f"after {action}, without any fault, {failure}")
+    return recording
+
+
+async def _record_restarts(job: Job, restarts: list[Writes]) -> Workload:
+    """Add the data around a kill and around a SIGTERM of the idle apps. No fault is to blame for the differences."""
+    (killed,) = await job.record((Later(),))
+    await job.restart_gracefully()
+    terminated = await job.observe(())
+    restarts += [Writes(job.seed, killed.observation.data), Writes(killed.observation.data, terminated.data)]
+    return killed.workload
+
+
+def common_steps(first: Workload, second: Workload) -> Workload:
+    """Return the steps that two recordings share. The others come from timers or from a first use."""
+    repeated = {(step.point, step.occurrence, step.is_effect): step for step in second.steps}
+    steps = []
+    for step in first.steps:
+        # Only the first recording waits for a consumer's timer.
+        is_first_offset_commit = step.point.operation == "OffsetCommit" and step.occurrence == 1
+        again = repeated.get((step.point, step.occurrence, step.is_effect), step if is_first_offset_commit else None)
+        if again:
+            steps.append(again._replace(in_request=step.in_request and again.in_request))
+    return second._replace(steps=steps)
+
+
+def _traits(job: Job) -> dict[str, AppTraits]:
+    traits = {ANY_APP: AppTraits(has_second_copy=False)}
+    for name, copy in job.deployment.first_copies.items():
+        app = copy.process.app
+        # Kafka gives a partition to one consumer, so a second one would only wait.
+        is_plain_consumer = copy.tap.is_consumer and not app.is_server
+        traits[name] = AppTraits(
+            is_server=app.is_server,
+            has_second_copy=not app.one_copy and not is_plain_consumer,
+            works_in_background=name in job.profile.background_apps and not copy.tap.is_consumer,
+            handles_sigterm=copy.process.handles_sigterm(),
         )
-    # Kafka gives a partition to one consumer, so a second one would only wait.
-    application = jobs[0].application
-    workers = [
-        name for name in application.seconds if scenario.races and not application.instances[name].tap.is_consumer
-    ]
-    notes = [f"The action {name} made no app write, so it got no fault." for name in steps if not steps[name]]
-    writers = {step.point.process for some in steps.values() for step in some}
-    notes += [
-        f"The app {name} wrote nothing, so it got no fault." for name in application.instances if name not in writers
-    ]
-    return Baseline(checker, plan.experiments(steps, rivals, workers), [*notes, *checker.notes])
+    return traits
 
 
-async def _record(
-    job: Job, actions: tuple[str, ...], quiet: float, expected: Mapping[str, set[plan.Point]]
-) -> Recording:
-    """Run actions one after another. ``expected`` has the effects that each had alone, where that is known."""
-    run = await job.begin()
-    results: list[ActionResult] = []
-    for name in actions:
-        start = len(run.steps)
-        failure = await job.act(name, quiet)
-        effects = _effects(run.steps[start:])
-        had_nothing_to_do = results and not effects
-        if not had_nothing_to_do and not effects.issuperset(expected.get(name, ())):
-            await job.linger(TIMER_WAIT)  # An app may sleep longer than it did at first.
-        if failure and not results:
-            raise ApplicationError(job.with_apps(f"each action must succeed alone and without a fault, but {failure}"))
-        results.append(ActionResult(name, not failure))
-    await job.application.rest(quiet)
-    observation = await job.observe(results)
-    if failure := await job.check():
-        raise ApplicationError(f"after {' and '.join(actions) or 'the set-up'}, without any fault, {failure}")
-    return Recording(actions, run, observation, job)
+def _needed_silence(job: Job, recording: Recording, woken_within: float = 0.0) -> float:
+    """Return a silence that is longer than the sleeps during the work. A recording shows only a part of a poller's."""
+    sleeps = [0.0]
+    for app, sleep in recording.sleeps.items():
+        interval = job.poll_interval(app)
+        sleeps.append(sleep if sleep < interval * woken_within else max(sleep, interval))
+    return timings.QUIET_MIN + timings.SLEEP_MARGIN * max(sleeps)
 
 
-def _effects(steps: Sequence[plan.Step]) -> set[plan.Point]:
-    return {step.point for step in steps if step.is_effect and step.point.operation != "OffsetCommit"}
+def _require_stable_data(repetition: _Repetition, baseline: Baseline) -> None:
+    job, *recordings = repetition
+    lasting = [[entry for entry in recording.observation.data if entry.ttl is None] for recording in recordings]
+    uneven = baseline.noise.uneven(*lasting)
+    if uneven:
+        (action,) = repetition.first.workload.schedule
+        lines = [f"the data differs between two fault-free runs of {action}; expected the same number of entries:"]
+        lines += [f"  {resource}: {first}, and then {second}" for resource, (first, second) in uneven.items()]
+        lines.append("If the application was still working, raise `quiet`. If this data is only bookkeeping, set:")
+        lines.append(f"  ignore = {json.dumps([*job.scenario.ignore, *uneven], ensure_ascii=False)}")
+        raise ApplicationError("\n".join(lines))
 
 
-async def _record_restart(job: Job) -> tuple[Sequence[DataEntry], Sequence[DataEntry]]:
-    """Return the data before and after a restart of the idle apps. No fault is to blame for the difference."""
-    await job.begin()
-    before = await job.servers.read()
-    await job.restart(0)
-    await job.application.rest(job.quiet)
-    return before, await job.servers.read()
-
-
-def _require_traffic(scenario: Scenario, jobs: Sequence[Job]) -> None:
+def _require_traffic(jobs: Sequence[Job]) -> None:
     """Raise ApplicationError if a service or a worker has no requests, because its faults would silently be missing."""
+    scenario = jobs[0].scenario
     used: dict[str, set[str]] = {app.name: set() for app in scenario.apps}
     for job in jobs:
-        for name, instance in job.application.instances.items():
-            used[name] |= instance.tap.services
+        for name, copy in job.deployment.first_copies.items():
+            used[name] |= copy.tap.services
     for service in scenario.services:
         if not any(service in services for services in used.values()):
             problem = (
                 f"no app sent a request to {service} through the search's proxy. Make the apps read "
                 f"${_VARIABLES[service]}, pass it on under [env], or remove {service} from services"
             )
-            raise ApplicationError(jobs[0].with_apps(problem))
+            raise ApplicationError(jobs[0].deployment.with_outputs(problem))
     for app in scenario.apps:
         if not app.is_server and not used[app.name]:
-            variables = ", ".join(f"${_VARIABLES[service]}" for service in jobs[0].servers.addresses)
+            variables = " or ".join(f"${_VARIABLES[service]}" for service in scenario.services or _VARIABLES)
             problem = f"apps.{app.name} sent no request through the search's proxy, expected it to use {variables}"
-            raise ApplicationError(jobs[0].with_apps(problem))
-
-
-def _measured_quiet(job: Job, recordings: Sequence[Recording], woken_within: float = 0.0) -> float:
-    """Return a silence that is longer than the sleeps amid the work. A recording shows only a part of a poller's."""
-    sleeps = [0.0]
-    for recording in recordings:
-        for process, pause in recording.run.pauses.items():
-            interval = job.poll_interval(process)
-            sleeps.append(pause if pause < interval * woken_within else max(pause, interval))
-    return QUIET_MIN + _MARGIN * max(sleeps)
-
-
-def _common_steps(action: str, recordings: Sequence[Recording]) -> list[plan.Step]:
-    """Return the steps that one job's recordings of an action share. The others come from timers or a first use."""
-    first, *others = (one for one in recordings if one.actions == (action,))
-    second = next(one for one in others if one.job is first.job)
-    repeated = {(step.point, step.occurrence) for step in second.run.steps}
-    # Only the first recording waits for a consumer's timer.
-    repeated |= {(step.point, 1) for step in first.run.steps if step.point.operation == "OffsetCommit"}
-    return [step for step in first.run.steps if (step.point, step.occurrence) in repeated]
+            raise ApplicationError(jobs[0].deployment.with_outputs(problem))

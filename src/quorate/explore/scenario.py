@@ -16,15 +16,19 @@ from typing import Final, NamedTuple
 from quorate.errors import UsageError
 
 SERVICES: Final = ("postgres", "kafka", "redis", "zookeeper", "consul")
+LATER_MAX: Final = 1000 * 24 * 3600
+_DEFAULT_LATER: Final = 25 * 3600
+"""Daily jobs are due after this time, but job queues have not yet deleted their unfinished jobs."""
 _NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
 _PORT: Final = re.compile(r"\$PORT\b|\$\{PORT\b")
 _ROUTE: Final = re.compile(r"([A-Z]+|\*) +(/\S*)")
 _TOPIC: Final = re.compile(r"([\w.-]{1,249})(?::([1-9][0-9]{0,3}))?", re.ASCII)
-_TAKEN_VARIABLES: Final = ("PATH", "HOME", "PORT", "USER", "SHELL", "DATABASE_URL", "REDIS_URL", "HTTP_URL")
+_TAKEN_VARIABLES: Final = ("PATH", "HOME", "PORT", "USER", "SHELL", "DATABASE_URL", "REDIS_URL", "HTTP_URL", "SCRATCH")
 
 TEMPLATE: Final = """\
 # A scenario for `quorate explore`. Commands run in a shell, in the folder of this file. They get
-# DATABASE_URL, libpq's variables, KAFKA_BOOTSTRAP_SERVERS, REDIS_URL and HTTP_URL.
+# DATABASE_URL, libpq's variables, KAFKA_BOOTSTRAP_SERVERS, REDIS_URL, HTTP_URL, SMTP_HOST and SMTP_PORT.
+# SCRATCH names a private folder for files such as PID files and cookies.
 
 services = ["postgres"]  # also kafka, redis, zookeeper and consul
 # compose = "compose.yaml"  # take the servers from this file instead
@@ -36,8 +40,9 @@ schema = "python manage.py migrate"  # runs before the apps start
 
 # retry = ["pay"]  # the actions that a caller repeats after a failure, or true for all
 # races = false  # do not run two actions, or two copies of a worker, at once
-# later = true  # advance the clock before reporting (default: if libfaketime is installed)
-# quiet = 1.5  # the longest sleep of the apps amid their work, in seconds (default: measured)
+# one_copy = ["beat"]  # the apps of which production runs only one copy, or true for all
+# later = true  # let time pass, for leases and due jobs; a number gives the seconds (default: 25 hours)
+# quiet = 1.5  # the longest sleep of the apps during their work, in seconds (default: measured)
 # timeout = 120  # the seconds that a start or a command may take
 # ignore = ["audit_log", "jobs.attempts"]  # tables, columns and keys that are not compared
 # accept = []  # harmless differences; each finding prints its line
@@ -49,7 +54,7 @@ web = "gunicorn shop.wsgi -b 127.0.0.1:$PORT"
 # api = "PORT=$PORT npm start"  # a server that reads its port from the environment
 # worker = "celery -A shop worker"
 
-# Actions get no faults. Exit status 0 means that the action reported success.
+# The requests of your users. Each command must exit with status 0 when it runs alone.
 [actions]
 pay = "curl -fsS -XPOST $WEB/orders/1/pay"
 cancel = "curl -fsS -XPOST $WEB/orders/1/cancel"
@@ -73,6 +78,8 @@ class App(NamedTuple):
     command: str
     is_server: bool
     """Whether it listens on ``$PORT``."""
+    one_copy: bool = False
+    """Whether the search must never run two copies of it."""
 
     @property
     def variable(self) -> str:
@@ -105,7 +112,8 @@ class Scenario:
     actions: Mapping[str, str]
     retry: Collection[str]
     races: bool
-    later: bool | None
+    later: int
+    """The seconds that pass before the search looks for work that has become due. With 0, time never passes."""
     quiet: float | None
     timeout: float
     ignore: Sequence[str]
@@ -163,6 +171,12 @@ class _Table:
                 raise self.error(key, f"some of {', '.join(known)}", name)
         return chosen
 
+    def selection(self, key: str, known: Collection[str]) -> list[str]:
+        """Return the names in a list, or all known names for ``true``."""
+        if isinstance(self.values.get(key), bool):
+            return list(known) if self.flag(key) else []
+        return self.choices(key, known)
+
     def flag(self, key: str) -> bool | None:
         value = self.values.get(key)
         if value is not None and not isinstance(value, bool):
@@ -180,7 +194,7 @@ class _Table:
 
 _KEYS: Final = (
     *("services", "compose", "topics", "schema", "setup", "check", "retry", "races", "later", "quiet", "timeout"),
-    *("ignore", "accept", "outside", "apps", "actions", "env", "http"),
+    *("ignore", "accept", "outside", "one_copy", "apps", "actions", "env", "http"),
 )
 
 
@@ -200,10 +214,6 @@ def load(path: Path) -> Scenario:
     if top.texts("topics") and services and "kafka" not in services:
         raise top.error("services", "kafka, because there are topics")
     actions = _commands(top, "actions")
-    if isinstance(top.values.get("retry"), bool):
-        retry = list(actions) if top.flag("retry") else []
-    else:
-        retry = top.choices("retry", actions)
     http = top.table("http")
     if (fake := http.text("fake")) and not _PORT.search(fake):
         raise http.error("fake", "a command that listens on $PORT")
@@ -217,9 +227,9 @@ def load(path: Path) -> Scenario:
         check=top.text("check"),
         apps=_apps(top),
         actions=actions,
-        retry=retry,
+        retry=top.selection("retry", actions),
         races=top.flag("races") is not False,
-        later=top.flag("later"),
+        later=_later(top),
         quiet=top.seconds("quiet"),
         timeout=top.seconds("timeout") or 120.0,
         ignore=top.texts("ignore"),
@@ -229,6 +239,15 @@ def load(path: Path) -> Scenario:
         routes=[_route(http, key) for key in http.values if key != "fake"],
         fake=fake,
     )
+
+
+def _later(top: _Table) -> int:
+    value = top.values.get("later", True)
+    if isinstance(value, bool):
+        return _DEFAULT_LATER if value else 0
+    if not isinstance(value, int) or not 0 < value <= LATER_MAX:
+        raise top.error("later", f"true, false, or a number of seconds up to {LATER_MAX}")
+    return value
 
 
 def _commands(top: _Table, key: str) -> dict[str, str]:
@@ -247,7 +266,9 @@ def _commands(top: _Table, key: str) -> dict[str, str]:
 
 
 def _apps(top: _Table) -> list[App]:
-    apps = [App(name, command, bool(_PORT.search(command))) for name, command in _commands(top, "apps").items()]
+    commands = _commands(top, "apps")
+    one_copy = top.selection("one_copy", commands)
+    apps = [App(name, command, bool(_PORT.search(command)), name in one_copy) for name, command in commands.items()]
     for app in apps:
         if app.is_server and app.variable in _TAKEN_VARIABLES:
             raise top.table("apps").error(app.name, f"a name that does not replace ${app.variable}", app.name)

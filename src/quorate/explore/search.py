@@ -1,29 +1,32 @@
-"""The search of a scenario: starts the jobs, records, and then tries one fault after another."""
+"""The search of a scenario: starts the jobs, records the actions, and hands the experiments to the scheduler.
 
+An application without workers is first assumed to be synchronous, which means that it works only while a request is
+open. Its runs then need no waits. One job checks that assumption while the others experiment, and if it is wrong, the
+search begins again. No finding is reported before that check has passed.
+"""
+
+import asyncio
+import math
 import tempfile
 import time
-from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
 from quorate.cluster.data_dir import reserved_ports, unavailable_reason
 from quorate.cluster.description import ClusterDescription
-from quorate.errors import UsageError
-from quorate.explore import clock, recording
-from quorate.explore.findings import Finding, Result, Verdict
-from quorate.explore.job import Job
-from quorate.explore.plan import Experiment
-from quorate.explore.pool import together
-from quorate.explore.processes import HOST
+from quorate.errors import QuorateError, UsageError
+from quorate.explore import coverage, recording, timings
+from quorate.explore.application.apps import HOST, ApplicationError
+from quorate.explore.baseline import Baseline
+from quorate.explore.events import SearchEvent, StageStarted
+from quorate.explore.runner import Job, JobSettings, LateWorkError, Profile
 from quorate.explore.scenario import Scenario
-from quorate.explore.trials import Examiner
-
-_PROGRESS_INTERVAL: Final = 15.0
-_JOBS_PER_KILLER: Final = 3
-"""Every third job begins with the kills, so that their long waits overlap with the quick faults."""
+from quorate.explore.scheduler import Limits, Scheduler
+from quorate.explore.tasks import together
+from quorate.explore.verdict.findings import Result
+from quorate.runtime.process import faketime
 
 
 @dataclass(frozen=True)
@@ -32,10 +35,12 @@ class Options:
 
     cluster: ClusterDescription
     jobs: int
+    synchronous_jobs: int
+    """The number of jobs for a synchronous application, whose runs compute more than they wait."""
     command: str
     """The command line, for the reports."""
-    budget: float = 0.0
-    """The seconds after the recordings in which trials may begin, or 0 for no limit."""
+    budget: float = math.inf
+    """The seconds after the start of the search in which recordings and experiments may begin."""
     replay: str = ""
     """The id of the only experiment to run."""
     reset: str = ""
@@ -45,92 +50,92 @@ class Options:
 class Search:
     """One search. Its ``result`` is valid at all times, also after an error or a cancellation."""
 
-    def __init__(
-        self, scenario: Scenario, options: Options, progress: Callable[[str], None], found: Callable[[Finding], None]
-    ) -> None:
+    def __init__(self, scenario: Scenario, options: Options, emit: Callable[[SearchEvent], None]) -> None:
         self.result = Result(str(scenario.path))
         self._scenario = scenario
         self._options = options
-        self._progress = progress
-        self._found = found
-        self._planned = 0
-        self._reported_at = 0.0
+        self._emit = emit
+        self._started_at = time.monotonic()
+        self._ports = (port for port in reserved_ports() if not unavailable_reason(port, HOST))
+        self._stacks: list[AsyncExitStack] = []
 
     async def run(self) -> None:
         """Search, and end all processes. Raises QuorateError if the scenario cannot be searched."""
-        scenario, options = self._scenario, self._options
-        started = time.monotonic()
-        ports = (port for port in reserved_ports() if not unavailable_reason(port, HOST))
-        stacks = [AsyncExitStack() for _ in range(options.jobs)]
         with tempfile.TemporaryDirectory(prefix="quorate-explore-") as folder:
-            later = self._clock(Path(folder))
+            library = faketime.find_library() if self._scenario.later else None
+            clock = faketime.FakeClock(library, Path(folder)) if library else None
             try:
-                self._progress(f"starting {', '.join(app.name for app in scenario.apps)} (--jobs {options.jobs})")
-                jobs = await together(
-                    stack.enter_async_context(Job.created(scenario, options.cluster, ports, options.reset))
-                    for stack in stacks
-                )
-                self._progress("recording the actions without faults")
-                baseline = await recording.record(scenario, jobs)
-                self.result.notes += baseline.notes
-                examiner = Examiner(baseline.checker, later, options.command, self.result.finding_for)
-                await self._try_all(jobs, examiner, self._chosen(baseline.experiments))
+                await self._search(clock, is_synchronous=all(app.is_server for app in self._scenario.apps))
+            except LateWorkError:
+                self._emit(StageStarted("the application also works outside requests, so the search begins again"))
+                self.result = Result(self.result.name)
+                await self._search(clock, is_synchronous=False)
+
+    async def _search(self, clock: faketime.FakeClock | None, *, is_synchronous: bool) -> None:
+        scenario, options = self._scenario, self._options
+        quiet = scenario.quiet or timings.QUIET_MIN
+        profile = Profile(is_synchronous, quiet, longest_sleep=quiet)
+        settings = JobSettings(scenario, options.cluster, self._ports, options.reset, clock, profile)
+        baseline = Baseline(scenario.ignore)
+        try:
+            jobs, survey = await self._prepare(settings, baseline)
+            limits = Limits(self._started_at + options.budget, options.replay, options.command)
+            scheduler = Scheduler(jobs[0], baseline, survey, self.result, limits, self._emit)
+
+            async def serve_further_job() -> None:
+                await scheduler.serve(await self._start_job(settings, baseline))
+
+            further = 0 if profile.is_synchronous else options.jobs - len(jobs)
+            try:
+                await together([*map(scheduler.serve, jobs), *(serve_further_job() for _ in range(further))])
             finally:
-                self.result.duration = time.monotonic() - started
-                await together(stack.aclose() for stack in stacks)
+                scheduler.conclude()
+                coverage.describe(self.result, jobs[0], scheduler.workloads, survey.apps, baseline.noise)
+            self._require_experiments()
+        finally:
+            self.result.duration = time.monotonic() - self._started_at
+            await together(stack.aclose() for stack in self._stacks)
 
-    def _clock(self, folder: Path) -> clock.Clock | None:
-        library = clock.find_library()
-        if self._scenario.later and not library:
-            self.result.notes.append(f"The scenario has later = true, but {clock.MISSING}.")
-        return clock.Clock(library, folder) if library and self._scenario.later is not False else None
+    async def _prepare(self, settings: JobSettings, baseline: Baseline) -> tuple[Sequence[Job], recording.Survey]:
+        options = self._options
+        count = options.synchronous_jobs if settings.profile.is_synchronous else options.jobs
+        remaining = self._started_at + options.budget - time.monotonic()
+        try:
+            async with asyncio.timeout(remaining if math.isfinite(remaining) else None) as budget:
+                self._emit(
+                    StageStarted(f"starting {', '.join(app.name for app in self._scenario.apps)} (--jobs {count})")
+                )
+                jobs = await together(self._start_job(settings, baseline) for _ in range(count))
+                if not settings.profile.is_synchronous and not all(job.knows_background for job in jobs):
+                    raise LateWorkError
+                self._emit(StageStarted("recording the fault-free runs"))
+                try:
+                    return jobs, await recording.survey(jobs, baseline)
+                except ApplicationError:
+                    await jobs[0].watch_for_late_work()  # The work that seems to be missing may only be late.
+                    raise
+        except TimeoutError:
+            if not budget.expired():
+                raise
+            raise QuorateError("the budget ended during the start and the recordings, so nothing was tested") from None
 
-    def _chosen(self, experiments: list[Experiment]) -> list[Experiment]:
-        replayed_id = self._options.replay
-        chosen = [one for one in experiments if replayed_id in ("", one.id)]
-        if replayed_id and not chosen:
+    async def _start_job(self, settings: JobSettings, baseline: Baseline) -> Job:
+        stack = AsyncExitStack()
+        self._stacks.append(stack)
+        job = await stack.enter_async_context(Job.started(settings))
+        baseline.add_job(job)
+        return job
+
+    def _require_experiments(self) -> None:
+        if self.result.trials:
+            return
+        if self.result.untried:
+            raise QuorateError("the budget ended before the first experiment, so nothing was tested")
+        if self._options.replay:
             raise UsageError(
-                f"--replay {replayed_id}: the application does not send that fault's request; search it again"
+                f"--replay {self._options.replay}: the application does not send that fault's request; search it again"
             )
-        return chosen
-
-    async def _try_all(self, jobs: Sequence[Job], examiner: Examiner, experiments: Sequence[Experiment]) -> None:
-        self._planned = len(experiments)
-        self._progress(f"faults to try: {self._planned} (quiet = {jobs[0].quiet:.2g})")
-        started = self._reported_at = time.monotonic()
-        quick = deque(one for one in experiments if not one.kind.kills)
-        kills = deque(one for one in experiments if one.kind.kills)
-        # A budget is spent on new causes first. Most wrong outcomes repeat one, and their restarts are slow.
-        postponed: deque[Experiment] = deque()
-
-        async def serve(job: Job, number: int) -> None:
-            preferred, other = (quick, kills) if number % _JOBS_PER_KILLER else (kills, quick)
-            while queue := preferred or other or postponed:
-                experiment = queue.popleft()
-                may_postpone = self._options.budget > 0 and queue is not postponed
-                trial = await examiner.examine(job, experiment, may_postpone=may_postpone)
-                if trial is None:
-                    postponed.append(experiment)
-                elif finding := self.result.add(trial):
-                    self._found(finding)
-                self._report_progress()
-                if 0 < self._options.budget < time.monotonic() - started:
-                    return
-
-        await together(serve(job, number) for number, job in enumerate(jobs, 1))
-        self.result.explain_unconfirmed()
-        if left := len(quick) + len(kills):
-            self.result.notes.append(f"The budget ended before {left} of {self._planned} faults were tried.")
-        if postponed:
-            self.result.notes.append(f"The budget left {len(postponed)} similar wrong outcomes unconfirmed.")
-        self.result.untried = self._planned - len(self.result.trials)
-        missed, tried = len(self.result.having(Verdict.NOT_REACHED)), len(self.result.trials)
-        if missed > tried / 2:
-            self.result.error = (
-                f"{missed} of {tried} faults were not reached: the apps did not repeat the writes that were recorded"
-            )
-
-    def _report_progress(self) -> None:
-        if time.monotonic() - self._reported_at > _PROGRESS_INTERVAL:
-            self._reported_at = time.monotonic()
-            self._progress(f"tried {len(self.result.trials)} of {self._planned} faults")
+        raise ApplicationError(
+            "no action made an app write anything, so there is no write to inject a fault into. The code to search "
+            "belongs under [apps], not under [actions]. If an app sleeps before it works, set quiet to that time"
+        )

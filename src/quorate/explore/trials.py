@@ -1,140 +1,246 @@
-"""Turns an experiment into a verdict. No run is wrong before recovery has had its chance, and a replay agrees."""
+"""Turns an experiment into a verdict.
+
+A difference is reported only if it survives three challenges: the fault-free runs are repeated on the same processes,
+the experiment is replayed, and the application gets its chances to recover. If one of them ends with an error, the
+difference stands, and the report says so.
+"""
 
 import time
-from collections.abc import Callable
-from dataclasses import dataclass, field, replace
-from typing import Final
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from fnmatch import fnmatchcase
+from typing import Final, NamedTuple
 
-from quorate.explore.clock import MISSING, Clock
-from quorate.explore.findings import ActionResult, Trial, Verdict, same_cause
-from quorate.explore.job import TIMER_WAIT, Job
-from quorate.explore.plan import Experiment, Kind
-from quorate.explore.processes import ApplicationError
-from quorate.explore.stores.store import StoreBusyError
-from quorate.explore.verdict import DataChecker
+from quorate.explore import timings
+from quorate.explore.application.apps import ApplicationError
+from quorate.explore.baseline import Baseline
+from quorate.explore.data import ActionResult, ChangeKind, Observation
+from quorate.explore.plan import Experiment, Later
+from quorate.explore.runner import ExperimentRun, Job
+from quorate.explore.stores.store import StoreError
+from quorate.explore.verdict.findings import Trial, Verdict
+from quorate.runtime.process.faketime import MISSING
 
-_LATER: Final = 2 * 3600
-_SHIFTS: Final = (_LATER, 2 * _LATER)
-"""A job queue may mark a job as lost in one pass, and act on that only in the next."""
-_RECOVERY_WAIT: Final = 1.0
-
-
-def _symptom(trial: Trial) -> str:
-    return trial.difference.signature if trial.difference else ""
+_REPLAYS: Final = 2
+RUN_ERRORS: Final = (ApplicationError, StoreError)
+"""The errors that end one run, but not the search."""
 
 
-@dataclass(frozen=True)
-class Examiner:
-    """Runs and judges experiments."""
+class _Snapshot(NamedTuple):
+    """The state of a run at one moment. It is compared again whenever the baseline has learned more."""
 
-    checker: DataChecker
-    clock: Clock | None
-    replay: str
-    """The command of the search, to which ``--replay`` is added."""
-    is_explained: Callable[[Trial], object]
-    """Whether a confirmed finding has the same cause as a wrong outcome, which then needs no replay."""
-    _confirmed: list[Trial] = field(default_factory=list)
-    """The confirmed wrong outcomes, as they were before any recovery."""
+    run: ExperimentRun
+    observation: Observation
+    failed_check: str | None
+    recovery: Sequence[Later] = ()
 
-    async def examine(self, job: Job, experiment: Experiment, *, may_postpone: bool) -> Trial | None:
-        """Return the verdict, or None to postpone the restarts for an outcome that resembles a confirmed one."""
-        started = time.monotonic()
+
+def untried(experiment: Experiment, command: str) -> Trial:
+    """Return the description of an experiment. ``command`` is that of the search."""
+    step, task = experiment.step, experiment.schedule[-1]
+    names = [name for name in (*experiment.schedule, experiment.competitor) if isinstance(name, str) and name]
+    return Trial(
+        experiment.kind.value,
+        str(step.point),
+        Verdict.NOT_TESTED,
+        actions=[ActionResult(name, False) for name in names],
+        app=step.point.app,
+        occurrence=step.occurrence,
+        when=str(task) if isinstance(task, Later) else "",
+        race=experiment.kind.is_race or bool(experiment.competitor),
+        replay=f"{command} --replay {experiment.id}",
+    )
+
+
+class Examination:
+    """One experiment on one job. Call ``attempt``, and if its outcome is wrong, ``confirm`` before any other run."""
+
+    def __init__(self, job: Job, baseline: Baseline, experiment: Experiment, command: str) -> None:
+        self.experiment = experiment
+        self.stopped_at_fault = False
+        self._job = job
+        self._baseline = baseline
+        self._blank = untried(experiment, command)
+        self._started_at = time.monotonic()
+        self._snapshots: list[_Snapshot] = []
+        """The states of the run that is being judged. It is right if any of them is."""
+
+    async def attempt(self) -> Trial:
+        job = self._job
         try:
-            trial = first = await self._reach(job, experiment)
-            if first.verdict is Verdict.WRONG:
-                if may_postpone and any(same_cause(first, known) for known in self._confirmed):
-                    return None
-                trial = await self._confirm(job, experiment, first)
-            if trial.verdict is Verdict.WRONG:
-                self._confirmed.append(first)
-        except (ApplicationError, StoreBusyError) as error:
-            job.needs_restart = True
-            trial = replace(self._blank(experiment), verdict=Verdict.UNDECIDED, failure=str(error))
-        return replace(trial, duration=time.monotonic() - started)
+            await self._baseline.prepare(job, self.experiment.serial_schedules)
+            snapshot = await self._run()
+            if not snapshot.run.was_injected:
+                job.replace_processes()  # An earlier fault may have ended a thread, or filled a cache.
+                snapshot = await self._run()
+        except RUN_ERRORS as error:
+            job.replace_processes()
+            return replace(self._blank, verdict=Verdict.UNDECIDED, failure=str(error))
+        self._snapshots, self.stopped_at_fault = [snapshot], snapshot.run.stopped_at_fault
+        return self.verdict()
 
-    async def _reach(self, job: Job, experiment: Experiment) -> Trial:
-        first = await self._attempt(job, experiment, _RECOVERY_WAIT)
-        if first.verdict is Verdict.NOT_REACHED:
-            # An earlier fault may have ended a thread, or filled a cache.
-            job.needs_restart = True
-            first = await self._attempt(job, experiment, _RECOVERY_WAIT)
-        return first
+    async def confirm(self, is_explained: Callable[[Trial], object]) -> Trial:
+        """Challenge a wrong outcome. One that ``is_explained`` by a confirmed finding needs no replay."""
+        try:
+            # After a failure, a difference is usually work that waits for a restart. After a race, it is seldom so.
+            if not self.experiment.kind.is_race:
+                await self._recover()
+            await self._repeat_fault_free_runs(is_explained)
+            if self._is_wrong() and not is_explained(self.verdict()):
+                if not await self._replay():
+                    return replace(self.verdict(), verdict=Verdict.UNCONFIRMED)
+                if self.experiment.kind.is_race:
+                    await self._recover()
+        except RUN_ERRORS as error:
+            self._job.replace_processes()
+            return replace(self.verdict(), recovery=f"The search could not finish its confirmation: {error}")
+        return replace(self.verdict(), recovery=self._chances())
 
-    async def _confirm(self, job: Job, experiment: Experiment, first: Trial) -> Trial:
-        trial = await self._recovered(job, first)
-        if trial.verdict is not Verdict.WRONG or self.is_explained(trial):
-            return trial
+    def verdict(self) -> Trial:
+        """Compare the run with the baseline as it is now."""
+        trials = [self._compare(snapshot) for snapshot in self._snapshots]
+        for trial in trials:
+            if trial.verdict is not Verdict.WRONG:
+                return trial
+        # A later clock also starts work that has nothing to do with the fault, so the smallest difference is shown.
+        return min(reversed(trials), key=lambda trial: len(trial.difference.changes) if trial.difference else 0)
 
-        # This would be a new finding, which is worth a long wait, and a replay on new processes.
-        wait = _RECOVERY_WAIT if job.scenario.quiet else TIMER_WAIT
-        await job.linger(wait)
-        if (late := await self._checked(job, first, Verdict.RECOVERED)).verdict is not Verdict.WRONG:
-            return late
-        job.needs_restart = True
-        again = await self._attempt(job, experiment, wait)
-        job.needs_restart = True
-        if again.verdict is Verdict.WRONG and _symptom(again) != _symptom(first):
-            again = await self._recovered(job, again)
-        return trial if again.verdict is Verdict.WRONG else replace(trial, verdict=Verdict.UNCONFIRMED)
+    def _is_wrong(self) -> bool:
+        return self.verdict().verdict is Verdict.WRONG
 
-    def _blank(self, experiment: Experiment) -> Trial:
-        step = experiment.step
-        return Trial(
-            experiment.kind.value,
-            str(step.point),
-            Verdict.NOT_REACHED,
-            actions=[ActionResult(experiment.action, False)],
-            process=step.point.process,
-            occurrence=step.occurrence,
-            race=experiment.kind is Kind.RACE,
-            replay=f"{self.replay} --replay {experiment.id}",
-        )
-
-    async def _attempt(self, job: Job, experiment: Experiment, wait: float) -> Trial:
-        """Run an experiment. If the data is wrong, wait longer and look again."""
-        trial = self._blank(experiment)
-        run, results = await job.perform(experiment)
-        if not run.fired:
-            return trial
-        trial = await self._checked(job, replace(trial, actions=results), Verdict.PASSED)
-        if trial.verdict is Verdict.WRONG:
-            await job.linger(job.quiet + job.longest_sleep + wait)
-            trial = await self._checked(job, trial, Verdict.PASSED)
-        return replace(trial, events=list(run.events))
-
-    async def _checked(self, job: Job, trial: Trial, if_right: Verdict) -> Trial:
-        checked = self.checker.check(await job.observe(trial.actions))
-        failure = await job.check()
-        difference = checked.difference
-        if failure:
-            verdict, difference = Verdict.WRONG, None if checked.accepted else difference
-        elif checked.accepted:
+    def _compare(self, snapshot: _Snapshot) -> Trial:
+        run = snapshot.run
+        if not run.was_injected:
+            return replace(self._blank, failure=run.untested_reason or "")
+        checker = self._baseline.checker(self._job, self.experiment, snapshot.recovery)
+        actions, difference, tolerated = checker.compare(snapshot.observation)
+        signature = difference.signature if difference else None
+        patterns = self._job.scenario.accept
+        is_accepted = signature and any(signature == pattern or fnmatchcase(signature, pattern) for pattern in patterns)
+        failure = snapshot.failed_check
+        if failure or (difference and not is_accepted):
+            verdict = Verdict.WRONG
+        elif run.untested_reason:
+            verdict, failure = Verdict.NOT_TESTED, run.untested_reason
+        elif is_accepted:
             verdict = Verdict.ACCEPTED
         else:
-            verdict = Verdict.WRONG if difference else if_right
-        return replace(trial, verdict=verdict, difference=difference, failure=failure, repeated=checked.repeated)
+            verdict = Verdict.RECOVERED if snapshot.recovery else Verdict.PASSED
+        return replace(
+            self._blank,
+            verdict=verdict,
+            actions=actions,
+            difference=None if is_accepted else difference,
+            failure=failure or "",
+            events=run.events,
+            tolerated=tolerated,
+            duration=time.monotonic() - self._started_at,
+        )
 
-    async def _recovered(self, job: Job, trial: Trial) -> Trial:
+    async def _run(self) -> _Snapshot:
+        """Run the experiment. If its outcome is wrong, give background work a little longer."""
+        job, profile = self._job, self._job.profile
+        run = await job.run(self.experiment, self._baseline.checker(job, self.experiment).has_failed)
+        snapshot = await self._snapshot(run._replace(events=list(run.events)))
+        if not profile.is_synchronous and self._may_recover(self._compare(snapshot)):
+            await job.linger(profile.quiet + profile.longest_sleep + timings.BACKOFF)
+            snapshot = await self._snapshot(run._replace(events=list(run.events)))
+        return snapshot
+
+    async def _snapshot(self, run: ExperimentRun, recovery: Sequence[Later] = ()) -> _Snapshot:
+        return _Snapshot(run, await self._job.observe(run.actions), await self._job.check(), recovery)
+
+    # ---- The challenges
+
+    async def _repeat_fault_free_runs(self, is_explained: Callable[[Trial], object]) -> None:
+        job, baseline, experiment = self._job, self._baseline, self.experiment
+        if self._is_wrong() and experiment.competitor and not job.profile.is_synchronous:
+            await baseline.record_backlogs(job, experiment)
+        if not self._is_wrong() or is_explained(self.verdict()):
+            return
+        await baseline.repeat(job, experiment)
+        if self._is_wrong() and not job.profile.background_apps.isdisjoint(experiment.second_copies):
+            job.replace_processes()  # A second worker has taken part, and the data may name the process.
+            await baseline.repeat(job, experiment)
+        if self._is_wrong() and self._has_time_changed_the_difference():
+            recovery = self._snapshots[-1].recovery
+            await baseline.prepare(job, [(*schedule, *recovery) for schedule in experiment.serial_schedules])
+
+    def _has_time_changed_the_difference(self) -> bool:
+        """Return whether the last state is worth a comparison with fault-free runs that are just as old."""
+        first, last = (self._compare(self._snapshots[index]).difference for index in (0, -1))
+        has_aged = any(later.seconds for later in self._snapshots[-1].recovery)
+        if not (first and last and has_aged) or set(first.changes) <= set(last.changes):
+            return False
+        # A doubled row stays a bug, even if a retention period deletes both copies later.
+        return not any(change.kind is ChangeKind.DOUBLED for change in first.changes)
+
+    async def _replay(self) -> bool:
+        """Run the experiment again, and wait long enough for any retry. Return whether it went wrong again."""
+        job = self._job
+        for _ in range(_REPLAYS):
+            snapshot = await self._run()
+            trial = self._compare(snapshot)
+            if trial.verdict is not Verdict.WRONG:
+                continue
+            if self.experiment.kind.is_race:
+                self._snapshots = [snapshot]
+            if self._may_recover(trial):
+                # In a race, only an error from a server would make a synchronous application try again later.
+                is_final = self.experiment.kind.is_race and job.profile.is_synchronous
+                await job.linger(timings.START_QUIET if is_final else job.timer_wait)
+                late = await self._snapshot(snapshot.run)
+                if self._compare(late).verdict is not Verdict.WRONG:
+                    self._snapshots = [late]
+            return True
+        return False
+
+    def _may_recover(self, trial: Trial) -> bool:
+        """Return whether an outcome is wrong in a way that later work could repair."""
+        difference = trial.difference
+        if trial.verdict is not Verdict.WRONG or difference is None:
+            return trial.verdict is Verdict.WRONG
+        sent = [change for change in difference.changes if change.entry.kind.is_message]
+        return difference.has_wrong_data and not any(change.kind is ChangeKind.DOUBLED for change in sent)
+
+    async def _recover(self) -> None:
         """Restart the apps, first now and then later, until the data is right."""
+        job, trial = self._job, self.verdict()
+        if not job.profile.recovering_apps or not self._may_recover(trial):
+            return
         await job.let_consumers_commit()
-        outcomes = []
-        for shift in (0, *_SHIFTS) if self.clock else (0,):
-            job.application.set_clock(self.clock if shift else None, shift)
-            await job.restart(_LATER if shift else 0)
-            await job.linger(max(job.longest_sleep, _RECOVERY_WAIT))
-            outcome = await self._checked(job, trial, Verdict.RECOVERED)
-            if outcome.verdict is not Verdict.WRONG:
-                return outcome
-            outcomes.append(outcome)
-        # A later clock also starts work that has nothing to do with the fault, so the smallest difference is shown.
-        clearest = min(reversed(outcomes), key=lambda one: len(one.difference.changes) if one.difference else 0)
-        return replace(clearest, recovery=self._chances(job))
+        await self._restart(Later())
+        # The expiry of a wrong key would hide it, and not repair it.
+        only_expires = trial.difference and all(change.entry.ttl is not None for change in trial.difference.changes)
+        if job.can_pass_time and not only_expires:
+            # A job queue may mark a job as lost in one pass, and act on that only in the next.
+            if await self._restart(Later(timings.LEASE)):
+                await self._restart(Later(timings.LEASE))
+            if not job.scenario.quiet and await self._restart(Later(speed=timings.FAST_CLOCK)):
+                await self._restart(Later(timings.LEASE))
 
-    def _chances(self, job: Job) -> str:
-        if self.clock:
+    async def _restart(self, later: Later) -> bool:
+        """Take one step of the recovery, if it is still needed. Return whether the apps have written anything."""
+        if not self._is_wrong():
+            return False
+        previous = self._snapshots[-1]
+        has_written = await self._job.pass_time(later)
+        self._snapshots.append(await self._snapshot(previous.run, (*previous.recovery, later)))
+        return has_written
+
+    def _chances(self) -> str:
+        job, recovery = self._job, self._snapshots[-1].recovery
+        if not job.profile.recovering_apps:
+            return "No app touches the data outside a request, so a restart would repair nothing."
+        if not recovery:
+            return ""
+        hours = sum(later.seconds for later in recovery) // 3600
+        if hours:
             return (
-                "The search waited, and restarted the apps at once, 2 hours later and 4 hours later. It cannot move "
-                "the clocks of Go, of Node.js with librdkafka, of static programs, and of servers, such as SQL's now()."
+                f"The search waited, and restarted the apps at once and up to {hours} hours later. It cannot move the "
+                "clocks of Go, of Node.js with librdkafka, of static programs, and of upstream servers."
             )
-        reason = "the scenario has later = false" if job.scenario.later is False else MISSING
+        if job.can_pass_time:
+            return "The search waited, and restarted the apps. The data stays wrong until its keys expire."
+        reason = MISSING if job.scenario.later else "the scenario has later = false"
         return f"The search waited, and restarted the apps. It did not move their clock, because {reason}."

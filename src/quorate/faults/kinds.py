@@ -1,7 +1,7 @@
 """One class for each kind of fault.
 
-A fault that ``FaultPolicy.arrived`` returns acts ``before`` the request is executed, and one that ``FaultPolicy.responded``
-returns acts ``after``. It acts through the interceptor of the request's connection.
+A fault that ``FaultPolicy.arrived`` returns acts ``before`` the request is executed, and one that
+``FaultPolicy.responded`` returns acts ``after``. It acts through the interceptor of the request's connection.
 """
 
 import os

@@ -35,8 +35,6 @@ class Request:
     """The sessions or group memberships in whose name it is sent. ``Adapter.outcome`` may set those that it began."""
     ends_sessions: bool = False
     """Whether it ends these sessions."""
-    race_point: bool = False
-    """Whether rivals may slip in before it: a transaction's first write or read-only COMMIT, FOR UPDATE, or WATCH."""
     blocking: bool = False
     """Whether the server may keep it until there is something to return, as with a long poll."""
     streams: bool = False

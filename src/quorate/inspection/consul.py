@@ -109,7 +109,11 @@ class ConsulInspector:
 
     async def write_nothing(self) -> None:
         """Commit a log entry that changes nothing: the end of a session that does not exist."""
-        require_registry(await self._request("PUT", f"/v1/session/destroy/{UUID(int=0)}", None))
+        await self.destroy_session(str(UUID(int=0)))
+
+    async def destroy_session(self, session: str) -> None:
+        """End a session, with the same effects as its expiry."""
+        require_registry(await self._request("PUT", f"/v1/session/destroy/{quote(session, safe='')}", None))
 
     async def _request(self, method: str, path: str, query: Mapping[str, object] | None, body: bytes = b"") -> Response:
         try:

@@ -1,13 +1,14 @@
 """``quorate explore``: searches an application for consistency bugs (docs/testing/explore.md).
 
-The exit status is 1 for a finding, 2 for a mistake in the options or the scenario, and 3 without a verdict.
+The exit status is 1 for a finding, 2 for a mistake in the options or the scenario, and 3 for an incomplete search.
 """
 
 import argparse
 import asyncio
+import logging
+import math
 import shlex
 import signal
-import sys
 from pathlib import Path
 from typing import Final
 
@@ -16,15 +17,18 @@ from quorate.cli.commands.run import report
 from quorate.cluster.description import ClusterDescription, Producer
 from quorate.ensembles.producer import Ensembles
 from quorate.errors import QuorateError, UsageError
-from quorate.explore.findings import Finding, Result, Verdict
-from quorate.explore.reports import html, junit, text
-from quorate.explore.scenario import TEMPLATE, Scenario, load
+from quorate.explore.reports import html, junit
+from quorate.explore.reports.terminal import TerminalReport
+from quorate.explore.scenario import LATER_MAX, TEMPLATE, Scenario, load
 from quorate.explore.search import Options, Search
+from quorate.explore.verdict.findings import Result, Verdict
 from quorate.runtime.process import syscalls
 
-_NO_VERDICT: Final = 3
+_INCOMPLETE: Final = 3
+_NOISY_LOGGERS: Final = ("mail.log", "quorate.faults.forwarder")
+"""They warn about each login, and about each connection to a process that the search has killed."""
 _CLUSTER_TIMEOUT: Final = 300.0
-_KAFKA_SETTINGS: Final = {"log.message.timestamp.after.max.ms": str(24 * 3600 * 1000)}
+_KAFKA_SETTINGS: Final = {"log.message.timestamp.after.max.ms": str(2 * LATER_MAX * 1000)}
 """Kafka must accept the records of an app whose clock the search has advanced."""
 
 
@@ -32,8 +36,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add("scenario", metavar="SCENARIO", nargs="?", default="explore.toml", help="a TOML file (default: %(default)s)")
     add("--init", action="store_true", help="write a commented scenario to that file")
-    add("--jobs", metavar="N", type=int, help="the copies of the application (default: two per processor, at most 8)")
-    add("--budget", metavar="DURATION", default="", help="try faults only for this time, such as 5m")
+    add("--jobs", metavar="N", type=int, help="the runs at a time (default: one or two per processor, at most 8)")
+    add("--budget", metavar="DURATION", default="", help="begin no run after this time, such as 5m")
     add("--replay", metavar="ID", default="", help="try only the fault of one finding")
     add("--junit-xml", metavar="FILE", help="also write the result as JUnit XML")
     add("--html", metavar="FILE", help="also write a report with sequence diagrams")
@@ -58,24 +62,31 @@ def run(arguments: argparse.Namespace) -> int:
     scenario = load(path)
     options = Options(
         cluster=_cluster(scenario, arguments),
-        jobs=_jobs(scenario, arguments),
+        jobs=_jobs(scenario, arguments, per_processor=2),
+        synchronous_jobs=_jobs(scenario, arguments, per_processor=1),
         command=_command(arguments),
-        budget=duration.seconds("--budget", arguments.budget),
+        budget=duration.seconds("--budget", arguments.budget) or math.inf,
         replay=arguments.replay,
         reset=arguments.reset,
     )
     # A path that cannot be written is found now, and a killed search does not leave an earlier, clean report.
     _write_reports(arguments, Result(str(path), error="the search did not finish"))
-    search = Search(scenario, options, report, _print_finding)
-    result = search.result
+    for name in _NOISY_LOGGERS:
+        logging.getLogger(name).setLevel(logging.ERROR)
+    terminal = TerminalReport(output.print_text, report)
+    search = Search(scenario, options, terminal.handle)
     was_interrupted = asyncio.run(_run_until_signal(search))
-    _write_reports(arguments, result)
-    output.print_text(text.closing(result) + "\n")
-    if was_interrupted:
-        return interrupts.INTERRUPTED
+    _write_reports(arguments, search.result)
+    terminal.finish(search.result)
+    return interrupts.INTERRUPTED if was_interrupted else exit_status(search.result, has_budget=bool(arguments.budget))
+
+
+def exit_status(result: Result, *, has_budget: bool) -> int:
+    """Return the status for a result. A budget accepts untested experiments, but not an outcome that may be wrong."""
     if result.findings:
         return 1
-    return _NO_VERDICT if result.error or result.having(Verdict.UNDECIDED) else 0
+    is_doubtful = result.error or result.having(Verdict.UNDECIDED) or result.having(Verdict.UNCONFIRMED)
+    return 0 if result.is_complete or (has_budget and not is_doubtful) else _INCOMPLETE
 
 
 async def _run_until_signal(search: Search) -> bool:
@@ -93,11 +104,6 @@ async def _run_until_signal(search: Search) -> bool:
     except (QuorateError, OSError) as error:
         search.result.error = str(error)
     return task.cancelled()
-
-
-def _print_finding(finding: Finding) -> None:
-    output.print_text(text.finding(finding) + "\n\n")
-    sys.stdout.flush()
 
 
 def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescription:
@@ -126,11 +132,11 @@ def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescri
     return ClusterDescription([producer], faults=faults, timeout=max(_CLUSTER_TIMEOUT, scenario.timeout))
 
 
-def _jobs(scenario: Scenario, arguments: argparse.Namespace) -> int:
-    """Return the number of jobs. Most of a run is waiting, but runs that share servers or ports cannot overlap."""
+def _jobs(scenario: Scenario, arguments: argparse.Namespace, per_processor: int) -> int:
+    """Return the number of jobs. Runs that share servers or ports cannot overlap."""
     is_shared = scenario.compose or arguments.upstream or arguments.reset
     if arguments.jobs is None:
-        return 1 if is_shared or arguments.replay else min(8, 2 * syscalls.cpu_count())
+        return 1 if is_shared or arguments.replay else min(8, per_processor * syscalls.cpu_count())
     if arguments.jobs < 1:
         raise UsageError(f"--jobs: expected at least 1, found {arguments.jobs}")
     if arguments.jobs > 1 and is_shared:
@@ -139,10 +145,10 @@ def _jobs(scenario: Scenario, arguments: argparse.Namespace) -> int:
 
 
 def _command(arguments: argparse.Namespace) -> str:
-    words = ["quorate", "explore", arguments.scenario, *(f"--upstream={one}" for one in arguments.upstream)]
-    words += [f"--compose-skip={names}" for names in arguments.compose_skip]
-    words += [f"--compose-allow={permission}" for permission in arguments.compose_allow]
-    return shlex.join([*words, "--reset", arguments.reset] if arguments.reset else words)
+    argv = ["quorate", "explore", arguments.scenario, *(f"--upstream={server}" for server in arguments.upstream)]
+    argv += [f"--compose-skip={names}" for names in arguments.compose_skip]
+    argv += [f"--compose-allow={permission}" for permission in arguments.compose_allow]
+    return shlex.join([*argv, "--reset", arguments.reset] if arguments.reset else argv)
 
 
 def _write_reports(arguments: argparse.Namespace, result: Result) -> None:

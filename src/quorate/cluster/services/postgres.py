@@ -25,6 +25,8 @@ CREATION = "creation.json"
 """The file with the member's ``Database``."""
 PENDING = "pending.sql"
 """The file with statements, one per line, that run once before the next start."""
+CLOCK_SHIFT = "clock-shift"
+"""The file with the seconds by which the server's clock is ahead after its next start. It needs libfaketime."""
 PROGRAM_SETTINGS = {
     "archive_mode": "off",
     "jit_provider": "llvmjit",

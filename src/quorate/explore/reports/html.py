@@ -5,9 +5,9 @@ from typing import Final, NamedTuple
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
-from quorate.explore.advice import diagnose
-from quorate.explore.findings import Event, Result
 from quorate.explore.reports import text
+from quorate.explore.verdict.advice import diagnose
+from quorate.explore.verdict.findings import Event, Result
 
 _STEPS_AROUND_FAULT: Final = 25
 _LANE_WIDTH: Final = 110

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from typing import Final
 from xml.etree.ElementTree import Element, SubElement, tostring
 
-from quorate.explore.findings import Result, Verdict
 from quorate.explore.reports import text
+from quorate.explore.verdict.findings import Result, Verdict
 
 _FORBIDDEN: Final = re.compile("[^\t\n -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 """The characters that XML 1.0 (section 2.2) cannot represent."""
@@ -38,7 +38,7 @@ def _suite(result: Result) -> Element:
         case = add_case(str(trial), trial.duration)
         if trial.verdict is Verdict.UNDECIDED:
             SubElement(case, "error", message=trial.verdict.value).text = trial.failure
-        elif trial.verdict in (Verdict.NOT_REACHED, Verdict.UNCONFIRMED):
+        elif trial.verdict in (Verdict.NOT_TESTED, Verdict.UNCONFIRMED):
             SubElement(case, "skipped", message=trial.verdict.value).text = trial.failure
 
     suite.set("tests", str(len(suite)))

@@ -7,20 +7,15 @@ from textwrap import fill, indent
 from typing import Final
 
 from quorate.common.text_table import printable
-from quorate.explore.advice import diagnose
 from quorate.explore.data import Change, Difference
-from quorate.explore.findings import Event, Finding, Result, Trial, Verdict
+from quorate.explore.verdict.advice import diagnose
+from quorate.explore.verdict.findings import Event, Finding, Result, Trial, Verdict
 
 _LISTED: Final = 8
 _VALUE_LENGTH: Final = 60
 _LABEL_WIDTH: Final = 12
 _PROSE_WIDTH: Final = 100
 _STEPS_AROUND_FAULT: Final = 8
-
-
-def render(result: Result) -> str:
-    """Return the whole report."""
-    return "\n\n".join([*map(finding, result.findings), closing(result)])
 
 
 def finding(found: Finding) -> str:
@@ -32,8 +27,8 @@ def finding(found: Finding) -> str:
         "Data": "\n".join(difference_lines(trial.difference)) if trial.difference else "",
         "Check": trial.failure.strip(),
         "Steps": _steps(excerpt(trial.events, _STEPS_AROUND_FAULT)),
-        "Recovery": fill(trial.recovery, _PROSE_WIDTH),
-        "Fix": fill(diagnose(trial).cure, _PROSE_WIDTH),
+        "Recovery": _wrapped(trial.recovery),
+        "Fix": fill(diagnose(trial).fix, _PROSE_WIDTH),
         "Replay": trial.replay,
         "Harmless?": "\n".join(acceptance(found)),
     }
@@ -42,6 +37,11 @@ def finding(found: Finding) -> str:
         if content:
             lines.append(f"  {label}".ljust(_LABEL_WIDTH) + indent(content, " " * _LABEL_WIDTH)[_LABEL_WIDTH:])
     return _for_terminal("\n".join(lines))
+
+
+def _wrapped(text: str, indentation: str = "") -> str:
+    lines = text.splitlines()
+    return "\n".join(fill(line, _PROSE_WIDTH, subsequent_indent=indentation, break_on_hyphens=False) for line in lines)
 
 
 def _for_terminal(text: str) -> str:
@@ -56,7 +56,9 @@ def title(found: Finding) -> str:
 
 
 def outcomes(trial: Trial) -> str:
-    return ", ".join(f"{name} {'reported success' if succeeded else 'failed'}" for name, succeeded in trial.actions)
+    return ", ".join(
+        f"{action.name} {'reported success' if action.succeeded else 'failed'}" for action in trial.actions
+    )
 
 
 def difference_lines(difference: Difference) -> list[str]:
@@ -64,7 +66,7 @@ def difference_lines(difference: Difference) -> list[str]:
     if difference.impossible:
         lines.append(f"{' and '.join(difference.impossible)} reported success, which no serial run allows.")
     if difference.changes:
-        lines.append(f"Compared with the nearest run without faults ({', then '.join(difference.serial) or 'idle'}):")
+        lines.append(f"Compared with the nearest fault-free run ({', then '.join(difference.serial) or 'idle'}):")
     counts = Counter(map(describe, difference.changes))
     return lines + _abridged([line if times == 1 else f"{line} ({times} times)" for line, times in counts.items()])
 
@@ -78,11 +80,17 @@ def describe(change: Change) -> str:
         return f"{subject}: {', '.join(_abridged(details))}" if details else subject
     if identity := [f"{name}={_value(entry.fields[name])}" for name in entry.identity if name in entry.fields]:
         subject += f" ({', '.join(identity)})"
-    details = [
-        f"{name} is {_value(entry.fields.get(name))}, expected {_value(change.expected.fields.get(name))}"
-        for name in change.columns
-    ]
+    details = [_contrast(name, entry.fields.get(name), change.expected.fields.get(name)) for name in change.columns]
     return f"{subject}: {'; '.join(_abridged(details))}"
+
+
+def _contrast(name: str, value: str | None, expected: str | None) -> str:
+    """Show two values. Long ones, such as pages, are shown from just before their first difference."""
+    pairs = enumerate(zip(value or "", expected or "", strict=False))
+    start = next((index for index, (found, allowed) in pairs if found != allowed), 0) - _VALUE_LENGTH // 2
+    if value and expected and start > 0:
+        value, expected = f"…{value[start:]}", f"…{expected[start:]}"
+    return f"{name} is {_value(value)}, expected {_value(expected)}"
 
 
 def _value(value: str | None) -> str:
@@ -97,8 +105,10 @@ def acceptance(found: Finding) -> list[str]:
     differences = [trial.difference for trial in found.trials if trial.difference and not trial.failure]
     if not differences:
         return []
-    lines = [f"accept = {_toml(one.signature for one in differences)}"]
-    if locations := [location for one in differences for change in one.changes for location in change.locations]:
+    lines = [f"accept = {_toml(difference.signature for difference in differences)}"]
+    changes = [change for difference in differences for change in difference.changes]
+    locations = [location for change in changes for location in change.locations]
+    if locations:
         lines.append(f"# or, for bookkeeping that never matters: ignore = {_toml(locations)}")
     return lines
 
@@ -137,7 +147,9 @@ def closing(result: Result) -> str:
             lines = _abridged([str(trial) for trial in found.others])
             if acceptance(found) != acceptance(Finding(found.number, found.trial)):
                 lines.append(f"If all of these are harmless: {acceptance(found)[0]}")
-            sections[f"Finding {found.number} also follows from"] = lines
+            sections[f"Finding {found.number} also follows from these faults, which were not confirmed one by one"] = (
+                lines
+            )
     sections |= remarks(result)
     blocks = [f"{heading}:\n" + indent("\n".join(lines), "  ") for heading, lines in sections.items()]
     return _for_terminal("\n\n".join([*blocks, summary(result)]))
@@ -145,16 +157,28 @@ def closing(result: Result) -> str:
 
 def remarks(result: Result) -> dict[str, list[str]]:
     """Return the lines about everything but the findings, by heading."""
-    repeated = {destination for trial in result.trials for destination in trial.repeated}
     sections = {
         "Tried": _coverage(result.trials),
         "Wrong once, but not confirmed by a replay": _explained(result.having(Verdict.UNCONFIRMED)),
         "Undecided": _explained(result.having(Verdict.UNDECIDED)),
-        "Not reached": _abridged([str(trial) for trial in result.having(Verdict.NOT_REACHED)]),
-        "Sent again with the same ids, so the receiver must ignore copies": sorted(repeated),
-        "Notes": list(dict.fromkeys(result.notes)),
+        "Not tested, so the search is incomplete": _untested(result),
+        "Not tested, by design": [_wrapped(limit, "  ") for limit in result.limits],
+        "Not compared": [_wrapped(line, "  ") for line in result.not_compared],
     }
     return {heading: lines for heading, lines in sections.items() if lines}
+
+
+def _untested(result: Result) -> list[str]:
+    by_reason = defaultdict(list)
+    for trial in result.having(Verdict.NOT_TESTED):
+        by_reason[trial.failure.partition("\n")[0]].append(trial)
+    lines = [_wrapped(gap, "  ") for gap in dict.fromkeys(result.gaps)]
+    for trials in by_reason.values():
+        lines += _abridged([str(trial) for trial in trials])
+        lines.append(indent(_wrapped(f"Reason: {trials[0].failure}"), "  "))
+    if result.untried:
+        lines.append(f"The search ended before {_count(result.untried, 'experiment')} had run.")
+    return lines
 
 
 def _coverage(trials: Sequence[Trial]) -> list[str]:
@@ -178,13 +202,15 @@ def _explained(trials: Sequence[Trial]) -> list[str]:
 
 def summary(result: Result) -> str:
     """Return the last line. Only a complete search reads as a clean result."""
-    reached = len(result.trials) - len(result.having(Verdict.NOT_REACHED))
-    totals = f"{_count(len(result.findings), 'finding')} from {_count(reached, 'fault')} in {result.duration:.0f} s"
-    for verdict in (Verdict.RAISED, Verdict.UNDECIDED, Verdict.UNCONFIRMED, Verdict.NOT_REACHED):
+    tested = [trial for trial in result.trials if trial.verdict not in (Verdict.NOT_TESTED, Verdict.UNDECIDED)]
+    races = sum(trial.race for trial in tested)
+    experiments = f"{_count(races, 'race')} and {_count(len(tested) - races, 'fault')}"
+    totals = f"{_count(len(result.findings), 'finding')} from {experiments} in {result.duration:.0f} s"
+    for verdict in (Verdict.UNDECIDED, Verdict.UNCONFIRMED, Verdict.NOT_TESTED):
         if trials := result.having(verdict):
             totals += f", {len(trials)} {verdict.value}"
     if result.untried:
-        totals += f", {result.untried} beyond the budget"
+        totals += f", {result.untried} not tried"
     if result.is_complete:
         return f"{result.name}: {totals}"
     if not result.error:

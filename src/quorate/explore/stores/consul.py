@@ -13,7 +13,7 @@ class ConsulStore(Store):
 
     def __init__(self, variables: Mapping[str, str]) -> None:
         """Connect as the application does. Without its token, Consul would hide the keys and report no error."""
-        self._client = ConsulInspector(variables["CONSUL_HOSTS"], token=variables.get("CONSUL_HTTP_TOKEN", ""))
+        self.client = ConsulInspector(variables["CONSUL_HOSTS"], token=variables.get("CONSUL_HTTP_TOKEN", ""))
         self._seed: dict[str, ConsulKey] = {}
 
     async def save_seed(self) -> None:
@@ -25,9 +25,9 @@ class ConsulStore(Store):
             found, saved = present.get(name), self._seed.get(name)
             index = found.modified if found else 0
             if saved is None:
-                restored = await self._client.delete(name, index)
+                restored = await self.client.delete(name, index)
             elif found is None or (found.value, found.flags) != (saved.value, saved.flags):
-                restored = await self._client.put(name, saved.value, index, saved.flags)
+                restored = await self.client.put(name, saved.value, index, saved.flags)
             else:
                 continue
             if not restored:
@@ -40,4 +40,4 @@ class ConsulStore(Store):
         ]
 
     async def _keys(self) -> dict[str, ConsulKey]:
-        return {key.key: key for key in await self._client.all_keys()}
+        return {key.key: key for key in await self.client.all_keys()}

@@ -1,6 +1,9 @@
-"""The messages that no server keeps: outgoing HTTP calls, and Redis publications."""
+"""The messages that no server keeps: outgoing HTTP calls, mail, and Redis publications."""
 
+import email
+import email.policy
 import re
+from collections.abc import Sequence
 from typing import Final
 from urllib.parse import parse_qsl
 
@@ -20,7 +23,9 @@ def call(method: str, path: str, idempotency_key: str | None, body: bytes) -> Da
         fields |= payloads.fields("query", _parameters(query))
     if body:
         fields |= payloads.fields("body", _parameters(payloads.text(body)) if _FORM.fullmatch(body) else body)
-    return DataEntry(EntryKind.CALL, f"{method} {path}", fields, (_KEY,) if idempotency_key else ())
+    # Some APIs take the key as a parameter instead of a header.
+    keys = tuple(name for name in fields if "idempoten" in name.lower())
+    return DataEntry(EntryKind.CALL, f"{method} {path}", fields, keys)
 
 
 def _parameters(form: str) -> dict[str, str]:
@@ -28,6 +33,15 @@ def _parameters(form: str) -> dict[str, str]:
     for name, value in parse_qsl(form, keep_blank_values=True):
         found[name] = f"{found[name]}, {value}" if name in found else value
     return found
+
+
+def mail(recipients: Sequence[str], content: bytes) -> DataEntry:
+    """Return the entry for a mail, without the headers that each attempt generates anew, such as Message-ID."""
+    message = email.message_from_bytes(content, policy=email.policy.default)
+    fields = {"to": ", ".join(sorted(recipients)), "subject": str(message.get("Subject", ""))}
+    parts = [part.get_payload(decode=True) for part in message.walk() if not part.is_multipart()]
+    fields |= payloads.fields("body", parts[0] if len(parts) == 1 else parts)
+    return DataEntry(EntryKind.MAIL, "mail", fields)
 
 
 def publication(channel: str | bytes, message: str | bytes) -> DataEntry:
@@ -42,11 +56,8 @@ class MessageStore(Store):
     def __init__(self) -> None:
         self._entries: list[DataEntry] = []
 
-    def add_call(self, method: str, path: str, idempotency_key: str | None, body: bytes) -> None:
-        self._entries.append(call(method, path, idempotency_key, body))
-
-    def add_publication(self, channel: str | bytes, message: str | bytes) -> None:
-        self._entries.append(publication(channel, message))
+    def add(self, message: DataEntry) -> None:
+        self._entries.append(message)
 
     async def save_seed(self) -> None:
         await self.mark()

@@ -2,14 +2,16 @@
 
 import json
 import re
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, Final
 
 from quorate.common.extras import importing
 from quorate.explore import payloads
 from quorate.explore.data import FIRST_NEW_ID, DataEntry, EntryKind
+from quorate.explore.footprints import Catalog, ForeignKey
 from quorate.explore.stores.store import Store, StoreBusyError, StoreError
 
 with importing("postgres", "Searching an application on PostgreSQL"):
@@ -22,16 +24,21 @@ _TABLES: Final = """
     SELECT nspname, relname, ARRAY(
         SELECT attname::text FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY(indkey)
         WHERE indrelid = class.oid AND indisprimary ORDER BY attnum
-    ), ARRAY(
-        SELECT ARRAY[attname::text, other_namespace.nspname::text, other.relname::text]
-        FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND conkey = ARRAY[attnum]
-        JOIN pg_class other ON other.oid = confrelid
-        JOIN pg_namespace other_namespace ON other_namespace.oid = other.relnamespace
-        WHERE conrelid = class.oid ORDER BY 1
     )
     FROM pg_class class JOIN pg_namespace namespace ON namespace.oid = relnamespace
     WHERE relkind = 'r' AND nspname !~ '^pg_' AND nspname <> 'information_schema'
     ORDER BY nspname, relname
+"""
+_OBJECTS: Final = """
+    SELECT relname::text, relkind = 'v' OR relispartition OR relrowsecurity,
+        relhasrules OR relispartition OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid = class.oid AND NOT tgisinternal)
+    FROM pg_class class WHERE oid >= 16384 AND relkind IN ('r', 'p', 'v')
+    UNION ALL SELECT proname::text, true, false FROM pg_proc WHERE oid >= 16384 AND prolang > 13 AND provolatile <> 'i'
+"""
+"""The user's relations and functions, and whether reading or writing each may reach other tables."""
+_FOREIGN_KEYS: Final = """
+    SELECT child.relname::text, parent.relname::text, confdeltype NOT IN ('a', 'r')
+    FROM pg_constraint JOIN pg_class child ON child.oid = conrelid JOIN pg_class parent ON parent.oid = confrelid
 """
 _ADVANCE_SEQUENCES: Final = """
     SELECT setval(seqrelid, %(first)s, false) FROM pg_sequence
@@ -49,18 +56,20 @@ class _Table:
     schema: str
     name: str
     primary_key: tuple[str, ...]
-    references: tuple[tuple[str, str], ...] = field(compare=False)
 
     @property
     def identifier(self) -> Identifier:
         return Identifier(self.schema, self.name)
 
-    def entry(self, row: str) -> DataEntry:
-        fields = {}
-        for column, value in json.loads(row, parse_float=str).items():
-            binary = _BYTEA.fullmatch(value) if isinstance(value, str) else None
-            fields.update(payloads.fields(column, bytes.fromhex(binary[1]) if binary else value))
-        return DataEntry(EntryKind.ROW, _resource(self.schema, self.name), fields, self.primary_key, self.references)
+
+@lru_cache(maxsize=1 << 16)
+def _entry(table: _Table, row: str) -> DataEntry:
+    """Parse a row. Most rows are the same in every run."""
+    fields = {}
+    for column, value in json.loads(row, parse_float=str).items():
+        binary = _BYTEA.fullmatch(value) if isinstance(value, str) else None
+        fields.update(payloads.fields(column, bytes.fromhex(binary[1]) if binary else value))
+    return DataEntry(EntryKind.ROW, _resource(table.schema, table.name), fields, table.primary_key)
 
 
 class PostgresStore(Store):
@@ -75,10 +84,21 @@ class PostgresStore(Store):
         self._connection: psycopg.AsyncConnection[tuple[Any, ...]] | None = None
         self._seed_rows: dict[_Table, list[str]] = {}
         self._seed_copies: dict[_Table, bytes] = {}
-        self._is_spared: Callable[[DataEntry], bool] = lambda _: False
+        self.spared_tables: Collection[str] = ()
+        """The tables that ``restore`` leaves alone, because the running processes have registered in them."""
 
-    def spare(self, is_registration: Callable[[DataEntry], bool]) -> None:
-        self._is_spared = is_registration
+    async def catalog(self) -> Catalog:
+        """Return the ways in which a statement can reach tables that it does not name."""
+        async with self._cursor("read") as cursor:
+            await cursor.execute(_OBJECTS)
+            objects = await cursor.fetchall()
+            await cursor.execute(_FOREIGN_KEYS)
+            foreign_keys = [ForeignKey(*row) for row in await cursor.fetchall()]
+        return Catalog(
+            indirect_readers=frozenset(name for name, reads, _ in objects if reads),
+            indirect_writers=frozenset(name for name, _, writes in objects if writes),
+            foreign_keys=tuple(foreign_keys),
+        )
 
     async def save_seed(self) -> None:
         async with self._transaction("save") as cursor:
@@ -106,7 +126,7 @@ class PostgresStore(Store):
             for table, rows in (await _rows(cursor)).items():
                 if rows == self._seed_rows.get(table, []):
                     continue
-                if rows and all(self._is_spared(table.entry(row)) for row in rows):
+                if _resource(table.schema, table.name) in self.spared_tables:
                     continue
                 # TRUNCATE would wait for every connection that has read the table and is idle in its transaction.
                 await cursor.execute(SQL("DELETE FROM ONLY {}").format(table.identifier))
@@ -116,7 +136,7 @@ class PostgresStore(Store):
     async def read(self) -> list[DataEntry]:
         async with self._transaction("read") as cursor:
             tables = await _rows(cursor)
-        return [table.entry(row) for table, rows in tables.items() for row in rows]
+        return [_entry(table, row) for table, rows in tables.items() for row in rows]
 
     async def close(self) -> None:
         if self._connection:
@@ -147,10 +167,7 @@ class PostgresStore(Store):
 async def _rows(cursor: _Cursor) -> dict[_Table, list[str]]:
     """Return the rows of each table as JSON. One statement reads them all, so they are from one moment."""
     await cursor.execute(_TABLES)
-    tables = []
-    for schema, name, primary_key, foreign_keys in await cursor.fetchall():
-        references = tuple((column, _resource(*target)) for column, *target in foreign_keys)
-        tables.append(_Table(schema, name, tuple(primary_key), references))
+    tables = [_Table(schema, name, tuple(primary_key)) for schema, name, primary_key in await cursor.fetchall()]
     rows: dict[_Table, list[str]] = {table: [] for table in tables}
     if tables:
         select = SQL("SELECT {}, row_to_json(one.*)::text FROM ONLY {} one")

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
@@ -17,11 +18,9 @@ local reads = {string = {'GET'}, hash = {'HGETALL'}, set = {'SMEMBERS'}, list = 
     zset = {'ZRANGE', 0, -1, 'WITHSCORES'}, stream = {'XRANGE', '-', '+'}}
 local found = {}
 for _, key in ipairs(redis.call('KEYS', '*')) do
-    if redis.call('PTTL', key) == -1 then
-        local kind = redis.call('TYPE', key).ok
-        local read = reads[kind] or {'DUMP'}
-        found[#found + 1] = {key, kind, redis.call(read[1], key, unpack(read, 2))}
-    end
+    local kind = redis.call('TYPE', key).ok
+    local read = reads[kind] or {'DUMP'}
+    found[#found + 1] = {key, kind, redis.call('PTTL', key), redis.call(read[1], key, unpack(read, 2))}
 end
 return found
 """
@@ -56,10 +55,7 @@ class _Dump(NamedTuple):
 
 
 class RedisStore(Store):
-    """One server, given as ``host:port`` or as a URL.
-
-    Keys with a TTL are restored but not compared. They are caches, locks and heartbeats, and will vanish anyway.
-    """
+    """One server, given as ``host:port`` or as a URL."""
 
     def __init__(self, address: str) -> None:
         url = urlsplit(address if "://" in address else f"redis://{address}")
@@ -88,8 +84,9 @@ class RedisStore(Store):
         entries: list[DataEntry] = []
         for database, keys in (await self._in_each_database(_READ)).items():
             prefix = "" if database == "0" else f"db{database}/"
-            for key, kind, value in sorted(keys):
-                entries += _entries(prefix + payloads.text(key), kind, value)
+            for key, kind, ttl_ms, value in sorted(keys):
+                ttl = None if ttl_ms < 0 else ttl_ms / 1000
+                entries += [replace(entry, ttl=ttl) for entry in _entries(prefix + payloads.text(key), kind, value)]
         return entries
 
     async def age(self, seconds: float) -> None:

@@ -1,7 +1,6 @@
 """The interface between the search and the data on one service."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
 
 from quorate.errors import QuorateError
 from quorate.explore.data import DataEntry
@@ -33,10 +32,6 @@ class Store(ABC):
     @abstractmethod
     async def read(self) -> list[DataEntry]:
         """Return the present data."""
-
-    def spare(self, is_registration: Callable[[DataEntry], bool]) -> None:
-        """Let ``restore`` keep the tables that hold only registrations. The seed's are those of dead processes."""
-        return
 
     async def mark(self) -> None:
         """Begin a run: ``read`` leaves out all earlier messages."""

@@ -6,8 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorate.explore import payloads
-from quorate.explore.data import DataEntry, EntryKind
-from quorate.explore.masks import NEW_ID
+from quorate.explore.data import NEW_ID, DataEntry, EntryKind
 from quorate.explore.stores.store import Store
 from quorate.inspection.errors import NotFoundError
 from quorate.inspection.zookeeper import Znode, ZooKeeperClient

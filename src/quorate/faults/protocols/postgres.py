@@ -8,7 +8,7 @@ Whether a request may write is predicted from its SQL. Whether it did is taken f
 """
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -66,6 +66,10 @@ class PostgresRequest(Request):
     statements: Sequence[Statement] = ()
     extended: bool = False
     """Whether it ends with a Sync."""
+    is_transaction: bool = False
+    """Whether it is a whole transaction that writes, and whose commit ``HoldCommit`` can separate from the rest."""
+    on_progress: Callable[[Sequence[str], str], None] | None = None
+    """Called after each of its statements, with the command tags so far, and the name of the error or ""."""
     outcome: RequestOutcome = field(default_factory=RequestOutcome)
 
 
@@ -159,8 +163,11 @@ class PostgresAdapter(Adapter[PostgresRequest]):
                 scripts, self._batch = self._batch or [], None
                 if kind == wire.QUERY:
                     scripts.append(analyze(body.rstrip(b"\0").decode(errors="replace")))
+                was_in_block = self._block is not None
                 request = self._describe(scripts)
                 request.extended = kind == wire.SYNC
+                is_whole = not was_in_block and not self._results.tags
+                request.is_transaction = is_whole and request.write and _commits_last(request)
                 return request
         return None
 
@@ -194,7 +201,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         statements = [self._resolve(one) for script in scripts for one in script.statements or [Statement()]]
         if not statements:
             return PostgresRequest("", {})
-        committed, race_point = self._predict(statements)
+        committed = self._predict(statements)
         main = max(statements, key=lambda one: (one.command in _ENDS, one.writes, one.command != "BEGIN"))
         named = committed or [one for one in statements if one.writes] or statements
         return PostgresRequest(
@@ -205,22 +212,17 @@ class PostgresAdapter(Adapter[PostgresRequest]):
             },
             write=bool(committed),
             client=self._client or "",
-            race_point=race_point,
             streams=any(one.command == "COPY" and one.writes for one in statements),
             statement="; ".join(dict.fromkeys(script.text for script in scripts))[:_TEXT_MAX],
             also=[_operation(one) for one in statements],
             statements=statements,
         )
 
-    def _predict(self, statements: list[Statement]) -> tuple[list[Statement], bool]:
-        """Return the writes that the statements commit if they succeed, and whether they are a point for races."""
+    def _predict(self, statements: list[Statement]) -> list[Statement]:
+        """Return the writes that the statements commit if they succeed."""
         in_block, writes = self._block is not None, self._block or []
         committed: list[Statement] = []
-        race_point = False
         for statement in statements:
-            # A transaction that has only read may pass its rows on to a later one, as JPA's find and save do.
-            ends_reading = in_block and not writes and (statement.writes or statement.command == "COMMIT")
-            race_point |= statement.locks or ends_reading
             if statement.command == "BEGIN":
                 in_block = True
             elif statement.command in _ENDS:
@@ -229,7 +231,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
             elif statement.writes and statement not in writes:
                 writes.append(statement)
         self._block = writes if in_block else None
-        return committed if in_block else committed + writes, race_point
+        return committed if in_block else committed + writes
 
     # ---- Responses
 
@@ -256,9 +258,11 @@ class PostgresAdapter(Adapter[PostgresRequest]):
     def _note(self, kind: int, body: bytes) -> None:
         if kind in (wire.COMPLETE, wire.EMPTY, wire.SUSPENDED):
             self._results.tags.append(body[:-1].decode("latin-1"))
+            self._report_progress()
         elif kind == wire.ERROR:
             code = wire.error_code(body)
             self._results.error = _ERROR_NAMES.get(code, code)
+            self._report_progress()
         elif kind == wire.COPY_IN:
             self._repeats_sync = bool(self._awaited) and self._awaited[0].extended
         elif kind == wire.READY and self._awaited:
@@ -267,6 +271,10 @@ class PostgresAdapter(Adapter[PostgresRequest]):
             self._completed.outcome = self._conclude(self._completed.statements, is_idle)
             if not self._awaited:  # The server's word replaces the prediction.
                 self._block = None if is_idle else self._block or []
+
+    def _report_progress(self) -> None:
+        if self._awaited and self._awaited[0].on_progress:
+            self._awaited[0].on_progress(self._results.tags, self._results.error)
 
     def _conclude(self, statements: Sequence[Statement], is_idle: bool) -> RequestOutcome:
         results, self._results = self._results, _Results()
@@ -319,6 +327,14 @@ class PostgresAdapter(Adapter[PostgresRequest]):
     def error(self, request: PostgresRequest, name: str, response: bytes) -> bytes:
         ready_for_query = response[-wire.HEAD - 1 :]
         return wire.error_response(ERRORS[name], f"{name}, injected by a fault rule") + ready_for_query
+
+
+def _commits_last(request: PostgresRequest) -> bool:
+    """Return whether only a request's Sync, the end of its Query, or a COMMIT at the end of its Query commits it."""
+    commands = [statement.command for statement in request.statements]
+    if not request.extended and commands[-1] == "COMMIT":
+        commands.pop()
+    return not request.streams and {*_ENDS, "COMMIT_PREPARED"}.isdisjoint(commands)
 
 
 def _operation(statement: Statement) -> str:

@@ -48,6 +48,12 @@ def own_request(*statements: str) -> bytes:
     return b"".join([*pieces, message(SYNC)])
 
 
+def execution(statement: bytes) -> bytes:
+    """Return the messages of the extended protocol that run a statement as a Query does, but do not commit it."""
+    parse, bind = message(PARSE, b"\0" + statement + bytes(3)), message(BIND, bytes(8))
+    return parse + bind + message(DESCRIBE, b"P\0") + message(EXECUTE, bytes(5))
+
+
 def error_response(code: str, text: str) -> bytes:
     return message(ERROR, f"SERROR\0VERROR\0C{code}\0M{text}\0\0".encode())
 

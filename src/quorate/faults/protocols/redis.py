@@ -115,6 +115,8 @@ class RedisRequest(Request):
 
     conditional: bool = False
     """Whether an empty reply means that it has changed nothing."""
+    is_queued: bool = False
+    """Whether it follows MULTI, so that the server executes it only at EXEC."""
     queued: tuple["RedisRequest", ...] = ()
     """For EXEC: the commands of its transaction."""
 
@@ -295,7 +297,6 @@ class RedisAdapter(Adapter[RedisRequest]):
             return RedisRequest("", {"key": []})  # It may be a password.
         names = {"key": [to_text(key) for key in keys]}
         request = RedisRequest(name, names, write=writes, client=self._name, blocking=blocks)
-        request.race_point = name == "WATCH"
         request.conditional = writes and bool(_NO_EFFECT_IF_EMPTY.fullmatch(name))
         if name in _SCRIPTS:
             names["script"] = [_script_name(name, script) for script in arguments[1:2]]
@@ -322,7 +323,7 @@ class RedisAdapter(Adapter[RedisRequest]):
                 request.write = any(one.write for one in queued)
         elif queued is not None:
             queued.append(request)
-            return RedisRequest(request.operation, request.names, client=request.client)
+            return RedisRequest(request.operation, request.names, client=request.client, is_queued=True)
         return request
 
     def response_id(self, message: bytes) -> bytes | None:

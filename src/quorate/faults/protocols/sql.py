@@ -47,6 +47,8 @@ class Statement(NamedTuple):
     """For PREPARE and EXECUTE: the name. The other fields of PREPARE describe the prepared statement."""
     defines: bool = False
     """True for PREPARE."""
+    names: frozenset[str] = frozenset()
+    """All of its identifiers and keywords. They include every table that it names, whatever the syntax."""
 
 
 class Script(NamedTuple):
@@ -148,6 +150,7 @@ def _plain(words: list[str]) -> Statement:
         # The usual poll of a job queue is a WITH whose one change is its main statement.
         counted=len(changes) == 1,
         locks=locks or any(name.startswith("pg_") and "advisory" in name and "_lock" in name for name in calls),
+        names=frozenset(word.strip('"') for word in words if _is_name(word)),
     )
 
 

@@ -45,6 +45,8 @@ _REQUEST: Final = Struct(">4xIi")
 """The xid and the op of a request."""
 _ERROR: Final = Struct(">16xi")
 """The error of a response."""
+_SESSION: Final = Struct(">12xq4x16s")
+"""The session id and the password of a ConnectResponse."""
 _PART: Final = Struct(">i?ii")
 """The result of one operation of a multi that failed: its header, and its error."""
 
@@ -61,6 +63,8 @@ class ZooKeeperAdapter(Adapter[Request]):
 
     def __init__(self) -> None:
         self._greeted = self._accepted = self._own = False
+        self.session: tuple[int, bytes] | None = None
+        """The id and the password of the connection's session, once the server has accepted it."""
 
     def parse(self, message: bytes) -> Request | None:
         if not self._greeted:
@@ -80,6 +84,8 @@ class ZooKeeperAdapter(Adapter[Request]):
     def response_id(self, message: bytes) -> bytes | None:
         if not self._accepted:
             self._accepted = True
+            if len(message) >= _SESSION.size:
+                self.session = _SESSION.unpack_from(message)
             return None
         return message[4:8]
 

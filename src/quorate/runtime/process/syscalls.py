@@ -529,6 +529,21 @@ def process_ids() -> list[int]:
     return sorted(found, key=lambda pid: pid <= newest)  # Higher ids are from before the counter wrapped around.
 
 
+def process_status(name: str) -> list[bytes]:
+    """Return the fields of proc_pid_stat(5) from the third on, for ``PID`` or ``PID/task/TID``, or none if it is gone.
+
+    Samplers call this thousands of times per second, so it avoids the cost of a file object.
+    """
+    try:
+        descriptor = os.open(f"/proc/{name}/stat", os.O_RDONLY)
+        try:
+            return os.read(descriptor, 1024).rpartition(b")")[2].split()
+        finally:
+            os.close(descriptor)
+    except OSError:
+        return []
+
+
 def thread_ids(pid: int) -> list[int]:
     """Return the ids of a process's threads, or none if it has ended or the system has no procfs."""
     try:

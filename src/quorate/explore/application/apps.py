@@ -12,11 +12,14 @@ from pathlib import Path
 from typing import Final
 
 from quorate.errors import QuorateError
-from quorate.explore import clock
-from quorate.explore.process import KeptProcess
+from quorate.explore.application.idle import process_tree
+from quorate.explore.application.reaped_process import ReapedProcess
 from quorate.explore.scenario import App
+from quorate.runtime.process import faketime
+from quorate.runtime.process.syscalls import process_status, read_procfs
 
 HOST: Final = "127.0.0.1"
+_SHELLS: Final = ("sh", "dash", "bash")
 _LINES_SHOWN: Final = 25
 _BYTES_SHOWN: Final = 4000
 _WATCHED: Final = 'exec 3<&0 </dev/null; ( { read -r _ <&3; kill -KILL 0; } & ); exec /bin/sh -c "$0" 3<&-'
@@ -39,7 +42,7 @@ def _kill_group(pid: int) -> None:
 
 
 class Command:
-    """A running shell command in a process group of its own. A keeper would take longer to start than most run."""
+    """A running shell command in a process group of its own. A reaper would take longer to start than most run."""
 
     def __init__(self, text: str, environment: Mapping[str, str], folder: Path) -> None:
         self._file = tempfile.TemporaryFile()  # noqa: SIM115
@@ -75,39 +78,66 @@ class AppProcess:
 
     def __init__(self, app: App, port: int, environment: Mapping[str, str], folder: Path) -> None:
         self.app = app
-        self.kept: KeptProcess | None = None
+        self.tree: ReapedProcess | None = None
         """The present process tree, unless the app is stopped."""
-        self._port = port
+        self.port = port
         self._environment = {"PYTHONUNBUFFERED": "1", **environment, **({"PORT": str(port)} if port else {})}
         self._folder = folder
         self._has_listened = False
 
     async def start(self, variables: Mapping[str, str]) -> None:
-        """Start the app with further ``variables``, which its keeper does not get."""
-        words = ["env", *(f"{name}={value}" for name, value in variables.items()), "/bin/sh", "-c", self.app.command]
+        """Start the app with further ``variables``, which its reaper does not get."""
+        argv = ["env", *(f"{name}={value}" for name, value in variables.items()), "/bin/sh", "-c", self.app.command]
         self._has_listened = False
-        self.kept = await asyncio.to_thread(KeptProcess, words, self._environment, str(self._folder))
-        self.kept.start()
+        self.tree = await asyncio.to_thread(ReapedProcess, argv, self._environment, str(self._folder))
 
     def is_listening(self) -> bool:
         """Return whether a server has opened its port since its start."""
         if not self._has_listened:
-            with suppress(OSError), socket.create_connection((HOST, self._port), timeout=0.1):
+            with suppress(OSError), socket.create_connection((HOST, self.port), timeout=0.1):
                 self._has_listened = True
         return self._has_listened
 
     def output(self) -> str:
-        return self.kept.output() if self.kept else ""
+        return self.tree.output() if self.tree else ""
+
+    def pids(self) -> list[int]:
+        """Return the ids of the app's processes, parents first."""
+        return (process_tree(self.tree.root)[1:] or [self.tree.pid]) if self.tree else []
+
+    def _main_pid(self) -> int:
+        """Return the process that a container's runtime would signal: the first one that is not a shell."""
+        pids = self.pids()
+        return next((pid for pid in pids if read_procfs(f"{pid}/comm").strip() not in _SHELLS), pids[0])
+
+    def handles_sigterm(self) -> bool:
+        """Return whether SIGTERM may do anything else than SIGKILL."""
+        status = process_status(str(self._main_pid()))
+        if not status:
+            return True
+        # Fields 32 to 34 of proc_pid_stat(5) are the masks of the blocked, ignored and caught signals.
+        return any(int(mask) & 1 << (signal.SIGTERM - 1) for mask in status[29:32])
+
+    def terminate(self) -> None:
+        """Send SIGTERM to the app's main process."""
+        with suppress(ProcessLookupError):
+            os.kill(self._main_pid(), signal.SIGTERM)
+
+    def signal_all(self, number: int) -> None:
+        """Send a signal to each of the app's processes."""
+        for pid in self.pids():
+            with suppress(ProcessLookupError):
+                os.kill(pid, number)
 
     def kill(self) -> None:
-        """Kill the app's process group now. The keeper then kills the descendants that have left the group."""
-        if self.kept:
-            _kill_group(self.kept.pid)
+        """Kill the app's process group now. The reaper then kills the descendants that have left the group."""
+        if self.tree:
+            _kill_group(self.tree.pid)
 
     async def stop(self) -> None:
         """Kill the app, and wait until all of its processes have ended."""
         self.kill()
-        kept, self.kept = self.kept, None
-        if kept:
-            clock.remove_remains(kept.pid)
-            await asyncio.to_thread(kept.close)
+        tree, self.tree = self.tree, None
+        if tree:
+            faketime.remove_remains(tree.pid)
+            await asyncio.to_thread(tree.close)

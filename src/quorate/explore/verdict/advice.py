@@ -1,15 +1,13 @@
-"""The cure for a wrong outcome. It follows from how the data differs, because one fault can expose many mistakes."""
+"""The fix for a wrong outcome. It follows from how the data differs, because one fault can expose many mistakes."""
 
 from enum import Enum
 
-from quorate.explore.data import ChangeKind, Difference
-from quorate.explore.findings import Trial
-from quorate.explore.masks import NEW_ID
-from quorate.explore.payloads import TIME
+from quorate.explore.data import NEW_ID, TIME, ChangeKind, Difference, EntryKind
+from quorate.explore.verdict.findings import Trial
 
 
 class Diagnosis(Enum):
-    """A kind of mistake, with its title and its cure."""
+    """A kind of mistake, with its title and its fix."""
 
     LOST_UPDATE = (
         "a concurrent update is lost or applied twice",
@@ -28,6 +26,23 @@ class Diagnosis(Enum):
         "the loser of a race fails, but changes data",
         "Put the loser's writes into one transaction. Treat the conflict as a normal outcome: repeat the transaction, "
         "or take the winner's result (ON CONFLICT DO NOTHING).",
+    )
+    SERVER_ERROR = (
+        "a request fails only because another one runs at the same time",
+        "Treat the conflict as a normal outcome. After a unique violation, take the winner's row (ON CONFLICT DO "
+        "NOTHING, get_or_create). Prevent a deadlock by locking rows in one order. Repeat the transaction after a "
+        "serialization failure, or respond with status 409.",
+    )
+    WRONG_RESPONSE = (
+        "a caller gets a response that no serial order gives",
+        "Take the result from the write itself (RETURNING, the reply of INCR, the row count) instead of reading it "
+        "in another step. Let a reader use one statement or one snapshot, and let a writer commit once.",
+    )
+    STALE_CACHE = (
+        "a cache keeps a value that is out of date",
+        "A reader has filled the cache with the old value after the writer had cleared it. Clear the cache after the "
+        "commit (transaction.on_commit). A slow reader can still lose that race, so also put the row's version into "
+        "the key, or fill the cache under a lock that the writer waits for.",
     )
     DUPLICATE = (
         "an effect happens twice",
@@ -62,15 +77,15 @@ class Diagnosis(Enum):
         "enough. See Quorate's docs/testing/recipes.md#an-update-applied-twice",
     )
     LEFTOVER = (
-        "data is left that no run without faults has",
+        "data is left that no fault-free run has",
         "If an error handler wrote it, check that the request had really failed. If it marks work in progress, give "
         "it a lease, so that another process finishes or removes it.",
     )
     FAILED_CHECK = ("a check fails", "")
 
-    def __init__(self, title: str, cure: str) -> None:
+    def __init__(self, title: str, fix: str) -> None:
         self.title = title
-        self.cure = cure
+        self.fix = fix
 
 
 def diagnose(trial: Trial) -> Diagnosis:
@@ -80,7 +95,7 @@ def diagnose(trial: Trial) -> Diagnosis:
         return Diagnosis.FAILED_CHECK
     has_failed = not all(action.succeeded for action in trial.actions)
     if trial.race:
-        return _diagnose_race(difference, has_failed=has_failed)
+        return _diagnose_race(trial, difference)
 
     kinds = {change.kind for change in difference.changes}
     # Rows that have only ids and times all look alike. Beside other new data, one more of them is no sign of a copy.
@@ -98,7 +113,15 @@ def diagnose(trial: Trial) -> Diagnosis:
     return Diagnosis.WRONG_VALUE if ChangeKind.CHANGED in kinds else Diagnosis.LEFTOVER
 
 
-def _diagnose_race(difference: Difference, *, has_failed: bool) -> Diagnosis:
+def _diagnose_race(trial: Trial, difference: Difference) -> Diagnosis:
+    has_failed = not all(action.succeeded for action in trial.actions)
+    if not difference.has_wrong_data and not difference.impossible:
+        has_server_error = any(action.status >= 500 for action in trial.actions)
+        return Diagnosis.SERVER_ERROR if has_server_error else Diagnosis.WRONG_RESPONSE
+    has_cleared_key = any(event.text.startswith(("DEL ", "UNLINK ")) for event in trial.events)
+    has_database = any(event.receiver == "postgres" for event in trial.events)
+    if has_cleared_key and has_database and {change.entry.kind for change in difference.changes} == {EntryKind.KEY}:
+        return Diagnosis.STALE_CACHE
     kinds = {change.kind for change in difference.changes}
     if kinds & {ChangeKind.DOUBLED, ChangeKind.EXTRA} or difference.impossible:
         return Diagnosis.CHECK_THEN_ACT

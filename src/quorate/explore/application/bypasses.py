@@ -13,7 +13,7 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from quorate.common.address import join_host_port
-from quorate.explore.processes import ApplicationError
+from quorate.explore.application.apps import ApplicationError
 from quorate.runtime.process.syscalls import read_procfs, socket_inodes
 
 _ESTABLISHED: Final = "01"

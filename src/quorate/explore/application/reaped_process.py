@@ -1,4 +1,4 @@
-"""A test's process, which leaves no descendant behind."""
+"""A process that leaves no descendant behind."""
 
 import os
 import re
@@ -6,8 +6,7 @@ import select
 import socket
 import subprocess
 import tempfile
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -16,23 +15,22 @@ from quorate.runtime.process import interpreter
 
 _OUTPUT_MAX: Final = 1 << 20
 _COLOR: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z]|\r")
-_POLL: Final = 0.1
 
 
-class KeptProcess:
-    """A command under ``explore.keeper``. It has its ``pid`` at once, but does not start yet. Close it after use.
+class ReapedProcess:
+    """A command under a ``reaper``. Close it after use.
 
-    Any thread may create one. Raises QuorateError if the keeper does not start.
+    Any thread may create one. Raises QuorateError if the reaper does not start.
     """
 
-    def __init__(self, words: Sequence[str], environment: Mapping[str, str], cwd: str | None = None) -> None:
+    def __init__(self, argv: Sequence[str], environment: Mapping[str, str], cwd: str) -> None:
         self._output = tempfile.TemporaryFile()  # noqa: SIM115
         self._socket, theirs = socket.socketpair()
         with theirs:
             for end in (self._socket, theirs):
                 end.setblocking(True)
-            self._keeper = subprocess.Popen(
-                interpreter.command("-m", "quorate.explore.keeper", *words),
+            self._reaper = subprocess.Popen(
+                interpreter.command("-m", "quorate.explore.application.reaper", *argv),
                 stdin=theirs.fileno(),
                 stdout=self._output,
                 stderr=subprocess.STDOUT,
@@ -42,7 +40,8 @@ class KeptProcess:
                 start_new_session=True,
             )
         self.pid = self._number()
-        self.root = self._keeper.pid
+        self._socket.send(b"\0")
+        self.root = self._reaper.pid
         """The ancestor of all of the command's processes."""
 
     def _number(self) -> int:
@@ -52,27 +51,11 @@ class KeptProcess:
             raise QuorateError(f"the process that watches the command has died: {output[-300:]}")
         return int(line)
 
-    def run(self, limit: float, stopped: Callable[[], bool] = lambda: False) -> int | None:
-        """Start the command, and return its exit status, which is negative for a signal.
-
-        Return None if it still runs after ``limit`` seconds, or when ``stopped`` returns True.
-        """
-        deadline = time.monotonic() + limit
-        self.start()
-        while (status := self.poll(_POLL)) is None:
-            if stopped() or time.monotonic() > deadline:
-                return None
-        return status
-
-    def start(self) -> None:
-        """Start the command without waiting for it."""
-        self._socket.send(b"\0")
-
-    def poll(self, timeout: float = 0.0) -> int | None:
+    def poll(self) -> int | None:
         """Return the exit status, once, when the command and its descendants have ended. Until then, return None."""
         poll = select.poll()
         poll.register(self._socket, select.POLLIN)
-        return self._number() if poll.poll(timeout * 1000) else None
+        return self._number() if poll.poll(0) else None
 
     def output(self) -> str:
         """Return the end of the command's standard output and error, without colors."""
@@ -84,5 +67,5 @@ class KeptProcess:
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
         self._socket.close()
-        self._keeper.wait()
+        self._reaper.wait()
         self._output.close()

@@ -2,17 +2,21 @@
 
 import asyncio
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import closing, suppress
-from dataclasses import replace
-from typing import Final
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
 from quorate.cluster.description import ClusterDescription
+from quorate.cluster.services.postgres import CLOCK_SHIFT
 from quorate.common.address import join_host_port, split_host_port
+from quorate.explore.application.apps import HOST
+from quorate.explore.application.sessions import ClientSessions
 from quorate.explore.data import DataEntry
-from quorate.explore.processes import HOST
+from quorate.explore.footprints import Catalog
 from quorate.explore.scenario import SERVICES, Scenario
+from quorate.explore.stores import messages
 from quorate.explore.stores.consul import ConsulStore
 from quorate.explore.stores.kafka import KafkaStore
 from quorate.explore.stores.messages import MessageStore
@@ -24,10 +28,17 @@ from quorate.faults.proxy import Proxy
 from quorate.inspection.errors import AlreadyExistsError
 from quorate.testing.kafka import KafkaService
 from quorate.testing.parts import ServiceSet
+from quorate.testing.postgres import PostgresService
 from quorate.testing.supervisor_process import SupervisorProcess
+from quorate.testing.zookeeper import ZooKeeperService
+from quorate.zookeeper.client.session import UnsentError
+
+if TYPE_CHECKING:
+    from quorate.explore.stores.postgres import PostgresStore
 
 _ADDRESS: Final = re.compile(r"[\w.-]+:\d+\b")
-_LOCAL_PORT: Final = re.compile(r"(?<=127\.0\.0\.1:)\d+")
+_LOCK_DELAY: Final = 15.0
+"""The seconds for which Consul, by default, refuses the lock of an expired session to all others."""
 
 
 class Servers:
@@ -45,7 +56,10 @@ class Servers:
         """The environment variables that lead directly to the servers."""
         self.kafka: KafkaStore | None = None
         self.pids: list[int] = []
+        self.clock_shift = 0
+        """The seconds by which the clocks of the apps and of PostgreSQL are ahead."""
         self._supervisor = SupervisorProcess(description)
+        self._postgres: PostgresStore | None = None
         self._own: list[Store] = [self.messages]
         self._upstream: list[Store] = []
         """The stores of the user's servers, which are only read."""
@@ -60,11 +74,11 @@ class Servers:
             (self._upstream if service in upstream else self._own).append(self._store(service))
 
     def _prepare(self, topics: Mapping[str, int]) -> list[str]:
-        with closing(self._supervisor.connect()) as parts:
+        with closing(self._supervisor.connect()) as services:
             for name, partitions in topics.items():
                 with suppress(AlreadyExistsError):
-                    parts.get(KafkaService).create_topic(name, partitions)
-            for service in parts.all():
+                    services.get(KafkaService).create_topic(name, partitions)
+            for service in services.all():
                 if service.name in SERVICES:
                     self.variables |= service.env()
                     self.addresses[service.name] = list(service.addresses)
@@ -73,14 +87,15 @@ class Servers:
                 password = self.variables.get("REDIS_PASSWORD")
                 login = f"default:{quote(password, safe='')}@" if password else ""
                 self.variables["REDIS_URL"] = f"redis://{login}{self.addresses['redis'][0]}"
-            return list(parts.upstream)
+            return list(services.upstream)
 
     def _store(self, service: str) -> Store:
         match service:
             case "postgres":
                 from quorate.explore.stores.postgres import PostgresStore  # It needs the extra.
 
-                return PostgresStore(self.variables["DATABASE_URL"])
+                self._postgres = PostgresStore(self.variables["DATABASE_URL"])
+                return self._postgres
             case "redis":
                 return RedisStore(self.variables["REDIS_URL"])
             case "kafka":
@@ -108,10 +123,15 @@ class Servers:
         for store in self._own:
             await store.save_seed()
 
-    async def restore(self, is_spared: Callable[[DataEntry], bool]) -> None:
+    async def catalog(self) -> Catalog:
+        return await self._postgres.catalog() if self._postgres else Catalog()
+
+    async def restore(self, spared_tables: Collection[str]) -> None:
         """Put the seed back. Raises StoreBusyError if the application holds a lock."""
+        await self._shift_clock(0)
+        if self._postgres:
+            self._postgres.spared_tables = spared_tables
         for store in self._own:
-            store.spare(is_spared)
             await store.restore()
         for store in self._upstream:
             await store.mark()
@@ -122,30 +142,61 @@ class Servers:
         self._recorder.calls.clear()
         await self.messages.mark()
 
-    async def age(self, seconds: float) -> None:
-        """Let the keys and the sessions expire that would not survive this time without the apps."""
+    async def pass_time(self, seconds: int) -> None:
+        """Let time pass while the apps are stopped: keys and sessions expire, and SQL's ``now()`` advances."""
         for store in self._own:
             await store.age(seconds)
-        await asyncio.to_thread(self._expire_sessions, seconds)
+        await asyncio.to_thread(self._advance, seconds, "zookeeper", "consul")
+        await self._shift_clock(self.clock_shift + seconds)
 
-    def _expire_sessions(self, seconds: float) -> None:
-        with closing(ServiceSet(self._supervisor.data_dir)) as parts:
-            for service in parts.all():
-                if service.name in ("zookeeper", "consul") and service.name not in parts.upstream:
+    def _advance(self, seconds: float, *names: str) -> None:
+        with closing(ServiceSet(self._supervisor.data_dir)) as services:
+            for service in services.all():
+                if service.name in names and service.name not in services.upstream:
                     service.advance(seconds)
 
+    async def _shift_clock(self, seconds: int) -> None:
+        previous, self.clock_shift = self.clock_shift, seconds
+        if seconds != previous and self._postgres in self._own:
+            assert self._postgres is not None
+            await self._postgres.close()
+            await asyncio.to_thread(self._restart_postgres)
+
+    def _restart_postgres(self) -> None:
+        with closing(ServiceSet(self._supervisor.data_dir)) as services:
+            for member in services.get(PostgresService):
+                file = Path(member.log).with_name(CLOCK_SHIFT)
+                if self.clock_shift:
+                    file.write_text(str(self.clock_shift))
+                else:
+                    file.unlink()
+                member.stop()
+                member.start()
+            self.pids = [member.pid for service in services.all() for member in service if member.pid]
+
+    async def expire(self, sessions: ClientSessions) -> None:
+        """End the sessions and group memberships of a process, as their timeouts would."""
+        if self.kafka:
+            await sessions.leave_groups(self.kafka.client)
+        while sessions.zookeeper:
+            await asyncio.to_thread(self._expire_in_zookeeper, sessions.zookeeper.pop())
+        if sessions.consul:
+            while sessions.consul:
+                await ConsulStore(self.variables).client.destroy_session(sessions.consul.pop())
+            await asyncio.to_thread(self._advance, _LOCK_DELAY, "consul")
+
+    def _expire_in_zookeeper(self, session: tuple[int, bytes]) -> None:
+        # The session may have ended already, and then it cannot be taken over.
+        with closing(ServiceSet(self._supervisor.data_dir)) as services, suppress(UnsentError):
+            services.get(ZooKeeperService).expire(session)
+
     async def read(self) -> list[DataEntry]:
-        """Return all data, without the local ports in it, which differ between jobs."""
+        """Return all data."""
         for call in self._recorder.calls:
             if call.write:
-                self.messages.add_call(call.method, call.path, call.idempotency_key, call.body)
+                self.messages.add(messages.call(call.method, call.path, call.idempotency_key, call.body))
         self._recorder.calls.clear()
-        entries = []
-        for store in self._own + self._upstream:
-            for entry in await store.read():
-                fields = {name: _LOCAL_PORT.sub("<port>", value) for name, value in entry.fields.items()}
-                entries.append(replace(entry, fields=fields))
-        return entries
+        return [entry for store in self._own + self._upstream for entry in await store.read()]
 
     async def close(self) -> None:
         self._recorder.close()

@@ -10,12 +10,12 @@ import time
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from quorate.runtime.process.syscalls import cpu_count, process_ids, read_procfs, thread_ids
+from quorate.runtime.process.syscalls import cpu_count, process_ids, process_status, thread_ids
 
-TICK: Final = 0.025
-"""The seconds between two samples."""
+TICK: Final = 0.02
+"""The seconds between two samples. Each wait is too long by up to this time, and a sample costs about a millisecond."""
 LONG_TICK: Final = 0.1
-"""The same amid a long silence. A sample reads the state of every thread, which takes the apps' processor time."""
+"""The same during a start or a long silence, when frequent samples would only take the apps' processor time."""
 _DELAY_MAX: Final = TICK
 """A sample's delay counts no more than this, because the proxies were delayed with it."""
 _SLOWDOWN_MAX: Final = 5.0
@@ -33,8 +33,8 @@ class _Status(NamedTuple):
 
 def _status(name: str) -> _Status:
     """Return fields 3, 4 and 20 of proc_pid_stat(5) for a process or thread. One that has ended has no parent."""
-    fields = read_procfs(f"{name}/stat").rpartition(")")[2].split(maxsplit=18)
-    return _Status(fields[0] in "RD", int(fields[1]), int(fields[17])) if fields else _Status(False, 0, 0)
+    fields = process_status(name)
+    return _Status(fields[0] in b"RD", int(fields[1]), int(fields[17])) if fields else _Status(False, 0, 0)
 
 
 def _can_run(pid: int) -> bool:
@@ -42,6 +42,39 @@ def _can_run(pid: int) -> bool:
     if main.can_run or main.threads <= 1:
         return main.can_run
     return any(_status(f"{pid}/task/{thread}").can_run for thread in thread_ids(pid) if thread != pid)
+
+
+class _ProcessTable:
+    """The parents and children of all processes. The jobs share it, because listing the processes is expensive."""
+
+    def __init__(self) -> None:
+        self._listed_at = 0.0
+        self._parents: dict[int, int] = {}
+        self._children: dict[int, list[int]] = {}
+
+    def tree(self, root: int) -> list[int]:
+        """Return a process and its descendants, parents first."""
+        if time.monotonic() - self._listed_at > TICK / 2:
+            self._refresh()
+        found = [root]
+        for pid in found:
+            found += [child for child in self._children.get(pid, ()) if child != root]
+        return found
+
+    def _refresh(self) -> None:
+        alive = dict.fromkeys(process_ids())
+        self._listed_at = time.monotonic()
+        if alive.keys() == self._parents.keys():
+            return
+        known, self._parents, self._children = self._parents, {}, {}
+        for pid in alive:
+            # A process gets another parent only when its own ends.
+            parent = known[pid] if known.get(pid) in alive else _status(str(pid)).parent
+            self._parents[pid] = parent
+            self._children.setdefault(parent, []).append(pid)
+
+
+process_tree: Final = _ProcessTable().tree
 
 
 class IdleClock:
@@ -58,8 +91,6 @@ class IdleClock:
         self._processors = cpu_count()
         self._sampled_at = time.monotonic()
         self._seen_idle: set[int] = set()
-        self._parents: dict[int, int] = {}
-        self._children: dict[int, list[int]] = {}
 
     def sample(self, roots: Iterable[int], interval: float, *, has_polled: bool) -> None:
         """Account for the time since the previous sample, which was meant to be ``interval``."""
@@ -68,29 +99,10 @@ class IdleClock:
         slowdown = min(max(1.0, os.getloadavg()[0] / self._processors), _SLOWDOWN_MAX)
         self.fair_time += step / slowdown
 
-        self._list_processes()
         awaited = set(roots) - self._seen_idle
-        self._seen_idle |= {root for root in awaited if not any(map(_can_run, self.tree(root)))}
+        self._seen_idle |= {root for root in awaited if not any(map(_can_run, process_tree(root)))}
         if awaited <= self._seen_idle:
             self._seen_idle.clear()
             self.now += step
         elif has_polled:
             self.now += interval * _POLLING_RATE
-
-    def tree(self, root: int) -> list[int]:
-        """Return a process and its descendants, as of the latest sample."""
-        found = [root]
-        for pid in found:
-            found += [child for child in self._children.get(pid, ()) if child != root]
-        return found
-
-    def _list_processes(self) -> None:
-        alive = set(process_ids())
-        if alive == self._parents.keys():
-            return
-        known, self._parents, self._children = self._parents, {}, {}
-        for pid in alive:
-            # A process gets another parent only when its own ends.
-            parent = known[pid] if known.get(pid) in alive else _status(str(pid)).parent
-            self._parents[pid] = parent
-            self._children.setdefault(parent, []).append(pid)

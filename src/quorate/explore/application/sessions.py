@@ -1,23 +1,46 @@
-"""Keeps the Kafka groups of a restarted process as they would be in a long-running system."""
+"""The sessions of a process in ZooKeeper and Consul, and its memberships of Kafka groups."""
 
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
+from quorate.faults.policy import Exchange
+from quorate.faults.protocols.zookeeper import ZooKeeperAdapter
 from quorate.faults.request import Request
 from quorate.inspection.errors import NotFoundError
 from quorate.inspection.kafka import KafkaClient
 from quorate.testing import kafka_admin
 
 
-class Groups:
-    """The groups of one process, as its requests show them."""
+class ClientSessions:
+    """The sessions of one process, as its requests show them."""
 
     def __init__(self) -> None:
+        self.zookeeper: set[tuple[int, bytes]] = set()
+        """The id and the password of each session."""
+        self.consul: set[str] = set()
         self._members: dict[str, set[str]] = {}
         self._topics: dict[str, set[str]] = {}
 
-    def note(self, request: Request) -> None:
+    def __bool__(self) -> bool:
+        return bool(self.zookeeper or self.consul or self._members)
+
+    def note(self, exchange: Exchange) -> None:
+        """Remember the sessions that an executed request has used, or forget those that it has ended."""
+        request, adapter = exchange.request, exchange.sender.adapter
+        if isinstance(adapter, ZooKeeperAdapter) and adapter.session:
+            if request.operation == "closeSession":
+                self.zookeeper.discard(adapter.session)
+            else:
+                self.zookeeper.add(adapter.session)
+        elif exchange.service == "consul" and request.ends_sessions:
+            self.consul.difference_update(request.sessions)
+        elif exchange.service == "consul":
+            self.consul.update(request.sessions)
+        elif exchange.service == "kafka":
+            self._note_groups(request)
+
+    def _note_groups(self, request: Request) -> None:
         for session in request.sessions:
             group, _, member = session.partition("\0")
             self._members.setdefault(group, set()).add(member)
@@ -25,8 +48,8 @@ class Groups:
             for group in request.names.get("group", ()):
                 self._topics.setdefault(group, set()).update(request.names.get("topic", ()))
 
-    async def leave(self, client: KafkaClient) -> None:
-        """Remove the members of a dead process, for which its successor would otherwise wait 45 s."""
+    async def leave_groups(self, client: KafkaClient) -> None:
+        """Remove the process from its groups, as the session timeout would after 45 s."""
         while self._members:
             group, members = self._members.popitem()
             with suppress(NotFoundError):

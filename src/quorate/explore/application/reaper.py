@@ -1,8 +1,8 @@
 """A program that runs a command, and then ends all processes that the command has left, also in other sessions.
 
 Its arguments are the command. Its standard input is a socket, to which it writes the command's PID. The command starts
-when a byte arrives, so that a rule can name the PID first. At the end, the keeper writes the exit status. If the socket
-is closed before that, for example because the search was killed, the keeper ends the command.
+when a byte arrives, so that the two numbers never arrive together. At the end, the reaper writes the exit status. If
+the socket is closed before that, for example because the search was killed, the reaper ends the command.
 """
 
 import os
@@ -16,21 +16,20 @@ from contextlib import suppress
 from quorate.runtime.process import syscalls
 
 _GRACE = 1.0
-"""The seconds between SIGINT and SIGKILL, in which a test can remove its files."""
+"""The seconds between SIGINT and SIGKILL, in which a program can remove its files."""
 
 
-def _become(words: list[str]) -> None:
+def _become(argv: list[str]) -> None:
     os.setpgid(0, 0)
     os.write(0, b"%d\n" % os.getpid())
     if os.read(0, 1):
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them.
             signal.signal(number, signal.SIG_DFL)
-        os.environ.pop("QUORATE_EXPLORE_SCRIPT", None)  # It has kept this program from counting as the test's script.
         try:
-            os.execvp(words[0], words)
+            os.execvp(argv[0], argv)
         except OSError as error:
-            os.write(2, f"{words[0]} cannot be executed: {error.strerror}\n".encode(errors="replace"))
+            os.write(2, f"{argv[0]} cannot be executed: {error.strerror}\n".encode(errors="replace"))
     os._exit(126)
 
 
@@ -39,19 +38,16 @@ def _signal(pid: int, number: int) -> None:
         os.kill(pid, number)
 
 
-def main(words: list[str]) -> None:
+def main(argv: list[str]) -> None:
     syscalls.adopt_orphans()
     gate, opener = os.pipe()
     if not (command := os.fork()):
-        _become(words)
+        _become(argv)
     os.close(opener)
     os.read(gate, 1)  # The pipe closes when the command starts. Until then, the socket's byte is for the child.
 
-    closed = threading.Event()
-
     def end_on_close() -> None:
         select.select([0], [], [])
-        closed.set()
         _signal(-command, signal.SIGINT)
         time.sleep(_GRACE)
         _signal(-command, signal.SIGKILL)
@@ -61,12 +57,6 @@ def main(words: list[str]) -> None:
     while (ended := os.wait())[0] != command:
         pass
     _signal(-command, signal.SIGKILL)
-    # SIGINT has not reached other groups. A test cluster's supervisor cleans up only now that its owner has ended.
-    deadline = time.monotonic() + _GRACE
-    with suppress(ChildProcessError):
-        while closed.is_set() and time.monotonic() < deadline:
-            if not os.waitpid(-1, os.WNOHANG)[0]:
-                time.sleep(_GRACE / 50)
     # The children of each killed process become this one's.
     with suppress(ChildProcessError, PermissionError):
         while True:

@@ -1,4 +1,4 @@
-"""Starts a process with a later wall clock, through the system's libfaketime."""
+"""Starts a process with a later or a faster clock, through the system's libfaketime."""
 
 import glob
 import os
@@ -21,13 +21,29 @@ def find_library() -> Path | None:
     return next((Path(name) for name in candidates if os.path.isfile(name)), None)
 
 
-class Clock:
+def variables(library: Path, seconds: int, speed: int = 1) -> dict[str, str]:
+    """Return the environment variables with which a program's wall clock is ``seconds`` ahead.
+
+    With a ``speed`` above 1, all of its clocks also run that many times as fast, and its sleeps are shorter.
+    """
+    return {
+        "LD_PRELOAD": f"{library} {os.environ.get('LD_PRELOAD', '')}".strip(),
+        "FAKETIME": f"+{seconds}" if speed == 1 else f"+{seconds} x{speed}",
+        "FAKETIME_DONT_FAKE_MONOTONIC": "1" if speed == 1 else "0",
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # With it, the timed waits of a JVM return at once.
+        "NO_FAKE_STAT": "1",
+        "FAKE_UTIME": "0",  # A gunicorn worker reports its heartbeat as the time of a file.
+    }
+
+
+class FakeClock:
     """Private copies of libfaketime in ``folder``, which leave timed waits as they are.
 
     No setting keeps the library from replacing a function, so a copy exports that function under another name.
     """
 
     def __init__(self, library: Path, folder: Path) -> None:
+        self._original = library
         self._usual, self._for_librdkafka = folder / "usual.so", folder / "for-librdkafka.so"
         # Python's time.sleep needs its monotonic deadline unchanged.
         usual = _without(library.read_bytes(), b"clock_nanosleep")
@@ -35,17 +51,14 @@ class Clock:
         # librdkafka computes deadlines with these two for C11's cnd_timedwait, which uses the true clock.
         self._for_librdkafka.write_bytes(_without(_without(usual, b"gettimeofday"), b"timespec_get"))
 
-    def variables(self, seconds: int, pids: Iterable[int]) -> dict[str, str]:
-        """Return the environment variables that put the clock ahead in the successor of the processes ``pids``."""
-        has_librdkafka = any("rdkafka" in read_procfs(f"{pid}/maps") for pid in pids)
-        library = self._for_librdkafka if has_librdkafka else self._usual
-        return {
-            "LD_PRELOAD": f"{library} {os.environ.get('LD_PRELOAD', '')}".strip(),
-            "FAKETIME": f"+{seconds}",
-            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-            "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # With it, the timed waits of a JVM return at once.
-            "NO_FAKE_STAT": "1",
-        }
+    def variables(self, pids: Iterable[int], seconds: int, speed: int = 1) -> dict[str, str]:
+        """Return the environment variables that change the clock in the successor of the processes ``pids``.
+
+        A program with librdkafka keeps the usual speed, because the library's timed waits would never end.
+        """
+        if any("rdkafka" in read_procfs(f"{pid}/maps") for pid in pids):
+            return variables(self._for_librdkafka, seconds)
+        return variables(self._usual if speed == 1 else self._original, seconds, speed)
 
 
 def _without(library: bytes, function: bytes) -> bytes:

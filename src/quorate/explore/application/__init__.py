@@ -1,0 +1,1 @@
+"""The application under test: its processes and their copies, the proxies around them, and its servers."""

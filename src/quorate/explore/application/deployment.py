@@ -1,0 +1,353 @@
+"""One running instance of the application: the copies of its apps, their proxies, and the ways to wait for them.
+
+Nothing here runs in the background. Every wait consists of ``tick``, which advances the idle clock and restarts the
+processes that have died, so an error always reaches the run that caused it.
+"""
+
+import asyncio
+import os
+import re
+import tempfile
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AsyncExitStack, closing, contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from string import Template
+from typing import Final, NamedTuple
+
+from quorate.common.address import join_host_port
+from quorate.errors import UsageError
+from quorate.explore import timings
+from quorate.explore.application.apps import HOST, ApplicationError, AppProcess, Command, with_output
+from quorate.explore.application.bypasses import BypassDetector
+from quorate.explore.application.idle import LONG_TICK, TICK, IdleClock
+from quorate.explore.application.mail import start_mail_server
+from quorate.explore.application.reverse_proxy import ReverseProxy
+from quorate.explore.application.servers import Servers
+from quorate.explore.application.traffic import Tap, Traffic
+from quorate.explore.scenario import App, Scenario
+from quorate.explore.verdict.findings import ANY_APP
+from quorate.faults.proxy import Proxy
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.testing.frameworks import framework_variables
+
+_DEATHS_MAX: Final = 5
+_SERVER_VARIABLE: Final = re.compile(
+    r"DATABASE_URL|PG(HOST|HOSTADDR|PORT|SERVICE)|KAFKA_BOOTSTRAP_SERVERS|(REDIS|REDIS_SENTINEL|ZOOKEEPER)_HOSTS"
+    r"|CONSUL_HTTP_ADDR"
+)
+_SERVER_URL: Final = re.compile(r"(\w+[:+])?(postgres|postgresql|postgis|rediss?|valkeys?|sentinel|kafka)(\+\w+)?://")
+
+
+class SecondCopyError(ApplicationError):
+    """The second copy of an app does not work beside the first."""
+
+    def __init__(self, app: str, problem: str) -> None:
+        super().__init__(
+            f"the second copy of apps.{app} {problem}\n"
+            "Races need two copies, as in production. Put the files that the copies cannot share, such as a PID file, "
+            "into $SCRATCH, listen only on $PORT, and give both the same secrets under [env]. "
+            f'If production runs only one copy, set one_copy = ["{app}"]'
+        )
+
+
+@dataclass(eq=False)
+class Copy:
+    """A process of an app, with the policy of the proxy through which it reaches everything."""
+
+    process: AppProcess
+    tap: Tap
+    is_starting: bool = False
+    is_terminating: bool = False
+    clock_variables: Mapping[str, str] = field(default_factory=dict)
+    last_exit: str = ""
+    """The status and the output with which the process has last ended by itself."""
+
+    @property
+    def is_running(self) -> bool:
+        return self.process.tree is not None
+
+
+class Entrance(NamedTuple):
+    """The way from an action to the first copies of the servers, or to the second ones."""
+
+    proxy: ReverseProxy
+    environment: Mapping[str, str]
+
+
+class Deployment:
+    """The apps of a scenario on connected servers. Call ``wire`` first. ``cleanup`` ends all that it starts."""
+
+    def __init__(self, scenario: Scenario, servers: Servers, cleanup: AsyncExitStack) -> None:
+        self.clock = IdleClock()
+        self.traffic = Traffic(self.clock, servers.messages, self._has_open_request)
+        self.first_copies: dict[str, Copy] = {}
+        self.second_copies: dict[str, Copy] = {}
+        self.entrances: list[Entrance] = []
+        self.tolerates_deaths = False
+        """Whether a process that exits is restarted. During the first start, an exit is an error."""
+        self.checks_bypasses = True
+        self._scenario = scenario
+        self._servers = servers
+        self._cleanup = cleanup
+        self._network = AsyncioEnvironment(asyncio.get_running_loop())
+        self._commands: list[Command] = []
+        self._bypasses = BypassDetector(scenario.outside)
+        self._direct: Mapping[str, str]
+        self._fake: AppProcess
+
+    # ---- Wiring
+
+    async def wire(self, ports: Iterator[int]) -> None:
+        """Open the proxies, and prepare the environment of each process."""
+        scenario, servers = self._scenario, self._servers
+        # A command may store one of these addresses, for example as a webhook, and then any app may use it.
+        stored = Tap(self.traffic, ANY_APP, ANY_APP, is_server=True)
+        for_commands = await self._outside_variables(stored, self._proxy(stored))
+        through_proxy = servers.variables_through(self._proxy(Tap(self.traffic)))
+        between_apps = self._cleanup.enter_context(closing(ReverseProxy(self._network)))
+        for copies, prefix in ((self.first_copies, ""), (self.second_copies, "second ")):
+            proxy = self._cleanup.enter_context(closing(ReverseProxy(self._network)))
+            routes = {app: partial(self._port, copies, app.name) for app in scenario.apps if app.is_server}
+            urls = {app.variable: _url(proxy.listen(route)) for app, route in routes.items()}
+            self.entrances.append(Entrance(proxy, self._environment(through_proxy | for_commands | urls)))
+            if copies is self.first_copies:
+                self._direct = self._environment(servers.variables | for_commands | urls)
+            internal = {app: between_apps.listen(route) for app, route in routes.items()}
+            for app in scenario.apps:
+                tap = Tap(self.traffic, app.name, prefix + app.name, is_server=app.is_server)
+                environment = self._environment(urls | await self._app_variables(tap, internal))
+                process = AppProcess(app, next(ports) if app.is_server else 0, environment, scenario.folder)
+                self._cleanup.push_async_callback(process.stop)
+                copies[app.name] = Copy(process, tap)
+        self._fake = AppProcess(App("http.fake", scenario.fake, True), servers.fake_port, self._direct, scenario.folder)
+        self._cleanup.push_async_callback(self._fake.stop)
+
+    def _port(self, copies: Mapping[str, Copy], app: str) -> int:
+        return (copies if copies[app].is_running else self.first_copies)[app].process.port
+
+    def _has_open_request(self) -> bool:
+        return any(entrance.proxy.has_open_request for entrance in self.entrances)
+
+    def _proxy(self, tap: Tap) -> Proxy:
+        return self._cleanup.enter_context(closing(Proxy(self._network, tap)))
+
+    async def _app_variables(self, tap: Tap, internal: Mapping[App, tuple[str, int]]) -> dict[str, str]:
+        proxy = self._proxy(tap)
+        variables = self._servers.variables_through(proxy) | await self._outside_variables(tap, proxy)
+        for server, address in internal.items():
+            if server.name != tap.app:
+                variables[server.variable] = _url(proxy.listen("http", [address]))
+        return variables
+
+    async def _outside_variables(self, tap: Tap, proxy: Proxy) -> dict[str, str]:
+        """Return the variables for outgoing HTTP calls, for mail, and for a new scratch folder."""
+        mail_server = self._cleanup.enter_context(closing(await start_mail_server(tap)))
+        mail_port = str(mail_server.sockets[0].getsockname()[1])
+        scratch = tempfile.TemporaryDirectory(prefix="quorate-explore-", ignore_cleanup_errors=True)
+        return {
+            "HTTP_URL": _url(proxy.listen("http", [self._servers.http])),
+            "SMTP_HOST": HOST,
+            "SMTP_PORT": mail_port,
+            "SPRING_MAIL_HOST": HOST,
+            "SPRING_MAIL_PORT": mail_port,
+            "SCRATCH": self._cleanup.enter_context(scratch),
+        }
+
+    def _environment(self, variables: Mapping[str, str]) -> dict[str, str]:
+        """Return a process's environment. Only ``[env]`` passes on the addresses of the user's own servers."""
+        environment = {name: value for name, value in os.environ.items() if not _is_address(name, value)}
+        environment |= {**variables, **framework_variables(variables)}
+        for name, value in self._scenario.env.items():
+            template, known = Template(value), os.environ | environment
+            unknown = [identifier for identifier in template.get_identifiers() if identifier not in known]
+            if unknown:
+                raise UsageError(
+                    f"{self._scenario.path}: env.{name}: ${unknown[0]} is not set, expected $$ for a dollar sign, "
+                    f"or a variable such as {', '.join(sorted(variables))}"
+                )
+            environment[name] = template.safe_substitute(known)
+        return environment
+
+    # ---- Processes
+
+    @property
+    def running(self) -> list[Copy]:
+        return [copy for copy in [*self.first_copies.values(), *self.second_copies.values()] if copy.is_running]
+
+    async def start_fake(self) -> None:
+        if self._scenario.fake:
+            await self._fake.start({})
+            await self.wait_until(self._fake.is_listening, "http.fake did not listen on $PORT")
+
+    async def start(self, *copies: Copy) -> None:
+        """Start processes, without waiting until they are ready."""
+        for copy in copies:
+            await self._skip_earlier_runs(copy)
+        for copy in copies:
+            copy.tap.sent.clear()
+            copy.tap.is_stopped, copy.is_terminating, copy.is_starting = False, False, True
+            await copy.process.start(copy.clock_variables)
+        self.traffic.touch()
+
+    async def start_second_copies(self, apps: list[str]) -> None:
+        """Start those that are not running, and wait until they are ready. Raises SecondCopyError."""
+        copies = [self.second_copies[app] for app in apps if not self.second_copies[app].is_running]
+        for copy in copies:
+            first = self.first_copies[copy.tap.app]
+            copy.clock_variables, copy.tap.is_consumer = first.clock_variables, first.tap.is_consumer
+            self.traffic.note(copy.tap.name, "starts")
+            await self.start(copy)
+        await self.wait_until(lambda: not self.is_starting or self.silence > timings.RESPONSE_WAIT)
+        for copy in copies:
+            if not copy.is_running:
+                raise SecondCopyError(copy.tap.app, copy.last_exit)
+            if copy.is_starting:
+                raise SecondCopyError(copy.tap.app, with_output("did not listen on $PORT", copy.process.output()))
+
+    async def stop(self, *copies: Copy) -> None:
+        """Kill processes, and end their sessions and group memberships, as their timeouts would."""
+        for copy in copies:
+            copy.tap.is_stopped = True
+            copy.process.kill()
+        for copy in copies:
+            await copy.process.stop()
+            await self._servers.expire(copy.tap.sessions)
+
+    async def expire_sessions(self, copy: Copy) -> None:
+        await self._servers.expire(copy.tap.sessions)
+        await self._skip_earlier_runs(copy)
+
+    async def _skip_earlier_runs(self, copy: Copy) -> None:
+        kafka = self._servers.kafka
+        if kafka:
+            await copy.tap.sessions.skip_earlier_runs(kafka.client, kafka.starts)
+
+    async def _restart_if_dead(self, copy: Copy) -> None:
+        status = copy.process.tree.poll() if copy.process.tree else None
+        if status is None:
+            return
+        name, output = copy.tap.name, copy.process.output()
+        copy.last_exit = with_output(f"exited with status {status}", output)
+        await self.stop(copy)
+        if copy.is_terminating or copy in self.second_copies.values():
+            self.traffic.note(name, f"exits with status {status}")
+            return
+        self.traffic.run.deaths[name] += 1
+        if not self.tolerates_deaths or self.traffic.run.deaths[name] > _DEATHS_MAX:
+            when = "again and again" if self.tolerates_deaths else "at its start"
+            problem = f"apps.{name} exited with status {status} {when}, but must keep running"
+            raise ApplicationError(with_output(problem, output))
+        self.traffic.note(name, f"exits with status {status}, and is restarted")
+        await self.start(copy)
+
+    def _has_started(self, copy: Copy) -> bool:
+        """Return whether a process is ready for work: it listens, has its partitions, and polls as it did before."""
+        app, tap = copy.process.app, copy.tap
+        if app.is_server and not copy.process.is_listening():
+            return False
+        if self.silence > timings.TIMER_WAIT:
+            return True
+        if tap.is_consumer:
+            return any(point.operation == "Fetch" for point in tap.sent)
+        polls = {} if self.traffic.is_learning else self.traffic.polls(app.name)
+        if polls:
+            return max(polls, key=lambda point: len(polls[point])) in tap.sent
+        return app.is_server or bool(tap.sent)
+
+    @contextmanager
+    def command(self, text: str, environment: Mapping[str, str]) -> Iterator[Command]:
+        """Run a command until the end of the block."""
+        with closing(Command(text, environment, self._scenario.folder)) as command:
+            self._commands.append(command)
+            try:
+                yield command
+            finally:
+                self._commands.remove(command)
+
+    async def execute(self, key: str, text: str) -> str | None:
+        """Run the command of a scenario's key directly on the servers. If it fails, return a description of that."""
+        if not text:
+            return None
+        with self.command(text, self._direct) as command:
+            await self.wait_until(lambda: command.status is not None, f"{key} did not end")
+        return with_output(f"{key} exited with status {command.status}", command.output) if command.status else None
+
+    def with_outputs(self, message: str) -> str:
+        """Append the output of the apps, which usually has the reason for a failure."""
+        for name, copy in self.first_copies.items():
+            if copy.process.output():
+                message += "\n" + with_output(f"apps.{name} was running", copy.process.output())
+        return message
+
+    # ---- Waiting
+
+    @property
+    def silence(self) -> float:
+        """The idle seconds for which the application has done nothing but poll."""
+        return self.clock.now - self.traffic.active_at
+
+    @property
+    def is_starting(self) -> bool:
+        return any(copy.is_starting for copy in self.running)
+
+    async def tick(self) -> None:
+        interval = LONG_TICK if self.is_starting or self.silence > timings.BACKOFF else TICK
+        await asyncio.sleep(interval)
+        status = self._fake.tree.poll() if self._fake.tree else None
+        if status is not None:
+            raise UsageError(with_output(f"http.fake exited with status {status}", self._fake.output()))
+        for copy in self.running:
+            await self._restart_if_dead(copy)
+            if copy.is_starting and self._has_started(copy):
+                copy.is_starting = False
+                self.traffic.touch()
+        processes = [self._fake, *(copy.process for copy in self.running)]
+        roots = [process.tree.root for process in processes if process.tree]
+        roots += [command.pid for command in self._commands]
+        self.clock.sample(roots + self._servers.pids, interval, has_polled=self.traffic.has_polled)
+        self.traffic.has_polled = False
+        if self.checks_bypasses:
+            self._bypasses.check({copy.tap.name: copy.process.pids() for copy in self.running})
+
+    async def wait_until(self, condition: Callable[[], bool], problem: str = "", *, sleep: float = 0.0) -> None:
+        """Wait for a condition. Raises ApplicationError after the scenario's timeout, plus an expected ``sleep``."""
+        deadline = self.clock.fair_time + self._scenario.timeout + sleep
+        while not condition():
+            if self.clock.fair_time > deadline:
+                reason = problem or self._reason_for_timeout()
+                raise ApplicationError(f"after the timeout of {self._scenario.timeout:g} s, {reason}")
+            await self.tick()
+
+    async def wait_at_most(self, seconds: float, condition: Callable[[], bool] = lambda: False) -> None:
+        """Wait for a condition, but for no more than some idle seconds."""
+        limit = self.clock.now + seconds
+        await self.wait_until(lambda: condition() or self.clock.now >= limit, sleep=seconds)
+
+    def is_idle(self, silence: float) -> bool:
+        """Return whether all processes have started, and have done nothing but poll for some idle seconds."""
+        if self.silence < silence or self.is_starting:
+            return False
+        # A competitor that waits for the locks of a paused request is idle: that is the correct program.
+        wait = silence if self.traffic.run.pauses else timings.RESPONSE_WAIT
+        return all(self.clock.now - arrival >= wait for arrival in self.traffic.pending.values())
+
+    async def wait_until_idle(self, silence: float) -> None:
+        await self.wait_until(lambda: self.is_idle(silence), sleep=silence)
+
+    def _reason_for_timeout(self) -> str:
+        for copy in self.running:
+            process = copy.process
+            if process.app.is_server and not process.is_listening():
+                return with_output(f"apps.{process.app.name} did not listen on {HOST}:$PORT", process.output())
+        latest = "; ".join(f"{event.sender}: {event.text}" for event in self.traffic.run.events[-3:])
+        return f"the application was still computing or writing (last seen: {latest or 'no request'})"
+
+
+def _is_address(name: str, value: str) -> bool:
+    """Return whether an inherited variable leads to a server, where writes would be neither judged nor undone."""
+    return bool(_SERVER_VARIABLE.fullmatch(name) or _SERVER_URL.match(value))
+
+
+def _url(address: tuple[str, int]) -> str:
+    return f"http://{join_host_port(*address)}"

@@ -1,0 +1,165 @@
+"""The reverse proxy behind ``$WEB``, from which the search knows when a request is open, and what it has returned.
+
+It relays the bytes unchanged, and only reads along. A protocol that is not HTTP/1 therefore works too. Its connection
+then counts as one open request without a response.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+import h11
+
+from quorate.common.environment import Handler, Listener
+from quorate.common.time_units import SECOND
+from quorate.explore import payloads
+from quorate.explore.application.apps import HOST
+from quorate.explore.data import DataEntry, EntryKind
+from quorate.faults.forwarder import Forwarder, Rewriter
+from quorate.faults.protocols.http import SAFE_METHODS
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+
+_CONNECT_TIMEOUT: Final = 30 * SECOND
+"""A connection on loopback waits only if the server's backlog is full."""
+_BODY_MAX: Final = 4 << 20
+"""The number of bytes of a body that are compared."""
+
+
+@dataclass
+class WebExchange:
+    """A request of an action, and as much of its response as has arrived."""
+
+    method: str
+    status: int = 502
+    """If the server closes the connection without a response, the users of a reverse proxy see this status."""
+    location: bytes = b""
+    body: bytearray = field(default_factory=bytearray)
+
+
+def decisive_response(action: str, exchanges: list[WebExchange]) -> DataEntry | None:
+    """Return the response by which an action is judged: a server error, or else that to its last writing request.
+
+    Other requests may come between those of one action without any race, so its responses need not all be those of the
+    same serial order.
+    """
+    if not exchanges:
+        return None
+    writes = [exchange for exchange in exchanges if exchange.method not in SAFE_METHODS]
+    exchange = exchanges[-1] if exchanges[-1].status >= 500 or not writes else writes[-1]
+    fields = {"status": str(exchange.status)}
+    if exchange.location:
+        fields["location"] = payloads.text(exchange.location)
+    if exchange.body:
+        fields |= payloads.fields("body", bytes(exchange.body))
+    return DataEntry(EntryKind.RESPONSE, f"response to {action}", fields)
+
+
+class ReverseProxy:
+    """The ports through which one caller reaches the application's servers."""
+
+    def __init__(self, network: AsyncioEnvironment) -> None:
+        self.exchanges: list[WebExchange] = []
+        self._network = network
+        self._listeners: list[Listener] = []
+        self._relays: set[_Relay] = set()
+
+    @property
+    def has_open_request(self) -> bool:
+        return any(relay.reader.has_open_request for relay in self._relays)
+
+    def listen(self, server_port: Callable[[], int]) -> tuple[str, int]:
+        """Return a new address, whose connections lead to the port that ``server_port`` returns at that time."""
+
+        def accept() -> Handler:
+            connect = partial(self._network.connect, HOST, server_port(), timeout=_CONNECT_TIMEOUT)
+            relay = _Relay(connect, _Reader(self.exchanges), self._relays.discard)
+            self._relays.add(relay)
+            return relay
+
+        self._listeners.append(self._network.listen(HOST, 0, accept))
+        return self._listeners[-1].address
+
+    def close(self) -> None:
+        for listener in self._listeners:
+            listener.close()
+        for relay in list(self._relays):
+            relay.abort()
+
+
+class _Reader(Rewriter):
+    """Follows both directions of one connection. Each message gets a new parser, so pipelining needs no care."""
+
+    def __init__(self, exchanges: list[WebExchange]) -> None:
+        self._exchanges = exchanges
+        self._awaited: deque[WebExchange] = deque()
+        self._requests = h11.Connection(h11.SERVER)
+        self._responses: h11.Connection | None = None
+        self._is_http: bool | None = None
+
+    @property
+    def has_open_request(self) -> bool:
+        return not self._is_http or bool(self._awaited)
+
+    def request(self, data: bytes) -> bytes:
+        return self._follow(self._read_requests, data)
+
+    def response(self, data: bytes) -> bytes:
+        return self._follow(self._read_responses, data)
+
+    def _follow(self, read: Callable[[bytes], None], data: bytes) -> bytes:
+        if self._is_http is not False:
+            try:
+                read(data)
+            except h11.ProtocolError:  # This includes an upgrade to another protocol.
+                self._is_http = False
+                for exchange in self._awaited:
+                    exchange.status = 101
+        return data
+
+    def _read_requests(self, data: bytes) -> None:
+        self._requests.receive_data(data)
+        while (event := self._requests.next_event()) is not h11.NEED_DATA:
+            if isinstance(event, h11.Request):
+                self._is_http = event.http_version.startswith(b"1")
+                if not self._is_http:
+                    return
+                self._awaited.append(WebExchange(event.method.decode()))
+                self._exchanges.append(self._awaited[-1])
+            elif isinstance(event, h11.EndOfMessage):
+                rest, self._requests = self._requests.trailing_data[0], h11.Connection(h11.SERVER)
+                if rest:
+                    self._requests.receive_data(rest)
+
+    def _read_responses(self, data: bytes) -> None:
+        while data and self._awaited:
+            exchange = self._awaited[0]
+            if self._responses is None:
+                self._responses = h11.Connection(h11.CLIENT)
+                method = "HEAD" if exchange.method == "HEAD" else "GET"
+                self._responses.send(h11.Request(method=method, target="/", headers=[("Host", "")]))
+            self._responses.receive_data(data)
+            while not isinstance(event := self._responses.next_event(), h11.EndOfMessage):
+                if event is h11.NEED_DATA:
+                    return
+                if isinstance(event, h11.Response):
+                    exchange.status = event.status_code
+                    exchange.location = dict(event.headers).get(b"location", b"")
+                elif isinstance(event, h11.Data):
+                    exchange.body += event.data[: _BODY_MAX - len(exchange.body)]
+            data, self._responses = self._responses.trailing_data[0], None
+            self._awaited.popleft()
+
+
+class _Relay(Forwarder):
+    def __init__(
+        self, connect: Callable[[Handler], None], reader: _Reader, on_closed: Callable[["_Relay"], None]
+    ) -> None:
+        super().__init__([connect], reader)
+        self.reader = reader
+        self._on_closed = on_closed
+
+    def closed(self, reason: str) -> None:
+        self._on_closed(self)
+        super().closed(reason)

@@ -1,0 +1,358 @@
+"""Watches the requests that a job's processes send to their servers.
+
+It tells work from polling, records the work as steps, and injects the one fault of an experiment. A request counts as
+polling if the idle application has sent it too, and has got a response of the same form.
+"""
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from enum import Enum
+from functools import partial
+from typing import Final, NamedTuple
+
+from quorate.explore.application.idle import IdleClock
+from quorate.explore.application.sessions import ClientSessions
+from quorate.explore.footprints import Catalog, Footprint, footprint_of
+from quorate.explore.plan import OCCURRENCES, Experiment, Kind, Point, Step
+from quorate.explore.stores.messages import MessageStore, publication
+from quorate.explore.verdict.findings import Event
+from quorate.faults import kinds
+from quorate.faults.clients import Sender
+from quorate.faults.policy import Exchange, Fault, FaultPolicy
+from quorate.faults.protocols.postgres import PostgresRequest
+from quorate.faults.protocols.postgres_commit import HoldCommit
+from quorate.faults.request import Request, RequestOutcome
+
+_READS_MAX: Final = OCCURRENCES + 1
+"""A read that is repeated more often with no effect in between is a poll, even if the idle application sent none."""
+_JOINS: Final = ("JoinGroup", "ConsumerGroupHeartbeat")
+_SUBSCRIPTIONS: Final = ("LISTEN", "SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "addWatch", *_JOINS)
+_UPKEEP: Final = ("Heartbeat", "ConsumerGroupHeartbeat", "ping", "PING")
+
+
+class Injection(Enum):
+    """The thing that a proxy must do to a request. The value is its label in reports."""
+
+    PAUSE = "paused"
+    PAUSE_COMMIT = "paused before its commit"
+    REFUSE = "refused"
+    LOSE_RESPONSE = "response lost"
+
+
+_INJECTIONS: Final = {
+    Kind.PAUSE_COMMIT: Injection.PAUSE_COMMIT,
+    Kind.LOST_RESPONSE: Injection.LOSE_RESPONSE,
+    Kind.ERROR: Injection.REFUSE,
+}
+"""All other kinds begin with a pause, during which the runner acts."""
+
+
+class Signature(NamedTuple):
+    """A request and the form of its response."""
+
+    point: Point
+    outcome: RequestOutcome
+
+
+@dataclass(eq=False)
+class Call:
+    """A request of a process, on its way to a server and back."""
+
+    tap: "Tap"
+    request: Request
+    point: Point
+    footprint: Footprint
+    in_request: bool
+    can_fault: bool = True
+    is_empty_poll: bool = False
+
+
+@dataclass
+class Trace:
+    """The record of a run. Times are those of the idle clock."""
+
+    experiment: Experiment | None = None
+    """The experiment whose fault is still to be injected."""
+    events: list[Event] = field(default_factory=list)
+    steps: list[Step] = field(default_factory=list)
+    """The steps of the present task."""
+    occurrences: Counter[Point] = field(default_factory=Counter)
+    direct: list[Footprint] = field(default_factory=list)
+    """The requests that the present task's command has sent by itself."""
+    sleeps: dict[str, float] = field(default_factory=dict)
+    """By app, the longest silence that it has ended, and after which the application still had an effect."""
+    silences: list[tuple[str, float]] = field(default_factory=list)
+    """The silences since the latest effect, each with the app that ended it."""
+    hit: Call | None = None
+    """The request into which the fault was injected."""
+    after_hit: list[Call] = field(default_factory=list)
+    """The requests since then. Those during a pause are the evidence of an overlap."""
+    pauses: list[Callable[[], None]] = field(default_factory=list)
+    """For each paused request, the function that releases it."""
+    defers_background: bool = False
+    """Whether all background work is paused, so that jobs pile up."""
+    deaths: Counter[str] = field(default_factory=Counter)
+
+
+class Traffic:
+    """The requests of all processes of a job."""
+
+    def __init__(self, clock: IdleClock, messages: MessageStore, has_open_request: Callable[[], bool]) -> None:
+        self.clock = clock
+        self.messages = messages
+        self.has_open_request = has_open_request
+        self.catalog = Catalog()
+        self.run = Trace()
+        self.pending: dict[Call, float] = {}
+        """The arrival of each request to which a server should respond at once."""
+        self.active_at = 0.0
+        self.has_polled = False
+        self.background: dict[Signature, list[float]] = {}
+        """The polls and heartbeats of the idle application, with the times at which they were seen."""
+        self.is_learning = True
+        """Whether every request joins the background."""
+        self.unprompted: set[str] = set()
+        """The apps that have touched data while no request was open and no fault had been injected."""
+        self._reads: Counter[Signature] = Counter()
+
+    def begin_run(self) -> Trace:
+        self.release()
+        self.run = Trace()
+        return self.run
+
+    def begin_task(self, experiment: Experiment | None = None) -> None:
+        """Count the steps from here, and inject the experiment's fault at one of them."""
+        run = self.run
+        run.experiment, run.steps, run.direct, run.occurrences = experiment, [], [], Counter()
+
+    def release(self) -> None:
+        """Let all paused requests continue."""
+        self.run.defers_background = False
+        while self.run.pauses:
+            self.run.pauses.pop(0)()
+        self.pending = dict.fromkeys(self.pending, self.clock.now)
+        self.touch()
+
+    def touch(self) -> None:
+        """Note that something has happened to which the application may react."""
+        self.active_at = self.clock.now
+        self._reads.clear()
+
+    def note(self, sender: str, text: str) -> None:
+        """Record what has happened to a process or an action."""
+        self.run.events.append(Event(sender, "", text))
+        self.run.silences.clear()
+        self.touch()
+
+    def polls(self, app: str) -> dict[Point, list[float]]:
+        """Return the times of the requests with which an idle app looks for work."""
+        found: dict[Point, list[float]] = {}
+        for (point, outcome), times in self.background.items():
+            if point.app == app and not outcome.effect and point.operation not in _UPKEEP:
+                found.setdefault(point, []).extend(times)
+        return found
+
+    # ---- The life of a request
+
+    def before(self, call: Call) -> Injection | None:
+        """Note a request that the server has not seen yet, and return its fault."""
+        run, point = self.run, call.point
+        in_flight = sum(other.point == point for other in self.pending)
+        if not call.request.blocking:
+            self.pending[call] = self.clock.now
+        if run.hit:
+            run.after_hit.append(call)
+        elif call.footprint and not call.in_request and call.tap.app:
+            self.unprompted.add(call.tap.app)
+        if not call.tap.app:
+            run.direct.append(call.footprint)
+            return None
+        if run.defers_background and call.footprint and (not call.in_request or self._is_poll(call)):
+            return Injection.PAUSE
+        return self._injection(call, run.occurrences[point] + in_flight + 1, at_response=False)
+
+    def after(self, call: Call, outcome: RequestOutcome) -> Injection | None:
+        """Note a response that the client has not seen yet, and return its fault."""
+        self.abandon(call)
+        request, run, point = call.request, self.run, call.point
+        if not call.tap.app:
+            return None
+        if not self._is_work(Signature(point, outcome)):
+            self.has_polled = call.is_empty_poll = True
+            return None
+        is_offset_commit = request.operation == "OffsetCommit"
+        is_effect = request.write and outcome.effect and (bool(call.footprint) or is_offset_commit)
+        run.silences.append((point.app, self.clock.now - self.active_at))
+        self.active_at = self.clock.now
+        if is_effect:
+            self._reads.clear()
+        if is_effect and not is_offset_commit:  # Clients commit on a timer, long after the work.
+            while run.silences:
+                app, silence = run.silences.pop()
+                run.sleeps[app] = max(run.sleeps.get(app, 0.0), silence)
+        if not outcome.error:
+            for channel, message in request.publications:
+                self.messages.add(publication(channel, message))
+
+        is_repeated_by_client = outcome.error == "NOSCRIPT" or point.service == "kafka"
+        if is_effect or (call.footprint and not is_repeated_by_client):
+            run.occurrences[point] += 1
+            run.steps.append(self._step(call, is_effect=is_effect))
+            if injection := self._injection(call, run.occurrences[point], at_response=True):
+                return injection
+        if (request.write or call.footprint) and (call is not run.hit or outcome.error):
+            text = f"{request.text}: {outcome.error}" if outcome.error else request.text
+            run.events.append(Event(call.tap.name, point.service, text))
+        return None
+
+    def abandon(self, call: Call) -> None:
+        """Stop waiting for the response to a request."""
+        self.pending.pop(call, None)
+
+    def executed(self, call: Call, *, has_rows: bool) -> bool:
+        """Return whether a transaction stays paused before its commit. A poll that has found nothing does not."""
+        if self.run.experiment is None or (self.run.experiment.step.is_poll and not has_rows):
+            return False
+        self._hit(call, Injection.PAUSE_COMMIT.value)
+        return True
+
+    def _step(self, call: Call, *, is_effect: bool) -> Step:
+        is_poll = self._is_poll(call)
+        return Step(
+            call.point,
+            self.run.occurrences[call.point],
+            call.footprint,
+            is_effect=is_effect,
+            is_poll=is_poll,
+            is_transaction=_is_transaction(call.request),
+            in_request=call.in_request and not is_poll,
+            in_session=bool(call.tap.sessions),
+        )
+
+    def _is_poll(self, call: Call) -> bool:
+        return call.request.blocking or any(known.point == call.point for known in self.background)
+
+    def _is_work(self, signature: Signature) -> bool:
+        is_known = signature in self.background
+        if self.is_learning:
+            self.background.setdefault(signature, []).append(self.clock.now)
+        if is_known or signature.point.operation in _UPKEEP:
+            return False
+        if signature.point.operation == "Metadata" and not (signature.outcome.error or self.run.hit):
+            return False  # Kafka's clients refresh it on a timer. After an error, it shows that they are retrying.
+        self._reads[signature] += 1
+        return signature.outcome.effect or self._reads[signature] <= _READS_MAX
+
+    def _injection(self, call: Call, occurrence: int, *, at_response: bool) -> Injection | None:
+        experiment = self.run.experiment
+        if experiment is None or not call.can_fault or experiment.at_response != at_response:
+            return None
+        if call.point != experiment.step.point or occurrence < experiment.step.occurrence:
+            return None
+        injection = _INJECTIONS.get(experiment.kind, Injection.PAUSE)
+        if injection is Injection.PAUSE_COMMIT:
+            return injection if _is_transaction(call.request) else None
+        self._hit(call, "response paused" if at_response and injection is Injection.PAUSE else injection.value)
+        return injection
+
+    def _hit(self, call: Call, label: str) -> None:
+        self.run.hit, self.run.experiment = call, None
+        self.run.events.append(Event(call.tap.name, call.point.service, call.request.text, label))
+        self.touch()
+
+
+def _is_transaction(request: Request) -> bool:
+    return isinstance(request, PostgresRequest) and request.is_transaction
+
+
+class Tap(FaultPolicy):
+    """The policy of one process's proxy.
+
+    Args:
+        traffic: The traffic of the whole job.
+        app: The app of which the process is a copy. It is empty for the actions' commands, which get no faults.
+        name: The name of the copy in reports.
+        is_server: Whether the process handles the actions' requests.
+    """
+
+    def __init__(self, traffic: Traffic, app: str = "", name: str = "", *, is_server: bool = False) -> None:
+        self.traffic = traffic
+        self.app = app
+        self.name = name
+        self.services: set[str] = set()
+        """The services that the process has ever used."""
+        self.is_consumer = False
+        """Whether it has ever joined a Kafka group."""
+        self.is_subscriber = False
+        """Whether it has ever asked a server to wake it when there is work."""
+        self.sent: set[Point] = set()
+        """The points that it has reached since its start."""
+        self.long_polls: set[Point] = set()
+        self.committed_at = -1.0
+        """The time of its latest OffsetCommit."""
+        self.sessions = ClientSessions()
+        self.is_stopped = False
+        self._is_server = is_server
+        self._calls: dict[Exchange, Call] = {}
+        self._held_commits: dict[Exchange, HoldCommit] = {}
+
+    @property
+    def has_joined(self) -> bool:
+        """Whether a Kafka consumer has got partitions since ``sent`` was cleared."""
+        return any(point.operation == "OffsetFetch" for point in self.sent)
+
+    def call(self, service: str, request: Request) -> Call:
+        """Describe a request that the process sends now."""
+        point = Point.of(self.app, service, request)
+        in_request = self._is_server and self.traffic.has_open_request()
+        self.services.add(service)
+        self.sent.add(point)
+        if request.blocking:
+            self.long_polls.add(point)
+        self.is_consumer |= point.operation in _JOINS
+        self.is_subscriber |= not in_request and (request.blocking or point.operation in _SUBSCRIPTIONS)
+        return Call(self, request, point, footprint_of(service, request, self.traffic.catalog), in_request)
+
+    def arrived(self, exchange: Exchange) -> Fault | None:
+        call = self._calls[exchange] = self.call(exchange.service, exchange.request)
+        call.can_fault = exchange.can_fault
+        return self._fault(self.traffic.before(call), exchange)
+
+    def responded(self, exchange: Exchange, outcome: RequestOutcome) -> Fault | None:
+        self.sessions.note(exchange)
+        if exchange.request.operation == "OffsetCommit":
+            self.committed_at = self.traffic.clock.now
+        call = self._calls.pop(exchange)
+        call.can_fault = exchange.can_fault
+        fault = self._fault(self.traffic.after(call, outcome), exchange)
+        return self._held_commits.pop(exchange, None) or fault
+
+    def abandoned(self, exchange: Exchange) -> None:
+        self._held_commits.pop(exchange, None)
+        self.traffic.abandon(self._calls.pop(exchange))
+
+    def was_killed(self, sender: Sender) -> bool:
+        return self.is_stopped
+
+    def _fault(self, injection: Injection | None, exchange: Exchange) -> Fault | None:
+        match injection:
+            case Injection.REFUSE:
+                return kinds.failure_for(exchange)
+            case Injection.LOSE_RESPONSE:
+                return kinds.DropResponse()
+            case Injection.PAUSE:
+                hold = kinds.Hold()
+                self.traffic.run.pauses.append(hold.release)
+                return hold
+            case Injection.PAUSE_COMMIT:
+                self._held_commits[exchange] = HoldCommit(partial(self._executed, exchange))
+                return self._held_commits[exchange]
+        return None
+
+    def _executed(self, exchange: Exchange, has_rows: bool) -> None:
+        hold = self._held_commits[exchange]
+        if self.traffic.executed(self._calls[exchange], has_rows=has_rows):
+            self.traffic.run.pauses.append(hold.release)
+        else:
+            hold.release()

@@ -1,0 +1,148 @@
+"""The fault-free runs with which the experiments are compared. Each is recorded only when an experiment needs it.
+
+A job is compared only with its own runs, because its seed has its own salts and ids. The noise that one job has learned
+serves all of them.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+
+from quorate.explore.application.apps import ApplicationError
+from quorate.explore.data import Observation
+from quorate.explore.plan import Experiment, Later, Point, Schedule, Step
+from quorate.explore.runner import Job, Recording, effects_of
+from quorate.explore.verdict.comparison import Checker
+from quorate.explore.verdict.noise import Noise
+
+
+class Baseline:
+    """The recordings of all jobs."""
+
+    def __init__(self, ignore: Sequence[str]) -> None:
+        self.noise = Noise(ignore)
+        self._recordings: dict[tuple[Job, Schedule], list[Recording]] = defaultdict(list)
+        self._backlogs: dict[tuple[Job, Schedule], list[Observation]] = {}
+        self._begun: set[Schedule] = set()
+        self._repeated: set[Schedule] = set()
+        """The schedules that some job has recorded twice, so that their noise is known."""
+
+    def add_job(self, job: Job) -> None:
+        self.noise.learn_seed(job.seed)
+        self.noise.learn((job, ()), job.seed)
+
+    def add(self, job: Job, recording: Recording) -> None:
+        schedule, (actions, data) = recording.workload.schedule, recording.observation
+        self._recordings[job, schedule].append(recording)
+        if len(self._recordings[job, schedule]) > 1:
+            self._repeated.add(schedule)
+        self.noise.learn((job, schedule), [*data, *(action.response for action in actions if action.response)])
+
+    def has(self, job: Job, schedule: Schedule) -> bool:
+        return bool(self._recordings[job, schedule])
+
+    def cost(self, job: Job, experiment: Experiment) -> tuple[int, int]:
+        """Return how many of an experiment's serial runs a job lacks, and how many of those another job has begun."""
+        missing = [schedule for schedule in experiment.serial_schedules if schedule and not self.has(job, schedule)]
+        return len(missing), sum(schedule in self._begun for schedule in missing)
+
+    def checker(self, job: Job, experiment: Experiment, recovery: Sequence[Later] = ()) -> Checker:
+        """Return the checker for a run of an experiment, after which the steps of ``recovery`` have been taken."""
+        runs = []
+        for schedule in experiment.serial_schedules:
+            if not schedule:
+                runs.append(Observation((), job.seed))
+            # A race must not be excused by data that time has changed in the serial runs too.
+            for length in range(1 if experiment.kind.is_race else len(recovery) + 1):
+                runs += [recording.observation for recording in self._recordings[job, (*schedule, *recovery[:length])]]
+            runs += self._backlogs.get((job, schedule), [])
+        return Checker(
+            self.noise,
+            job.seed,
+            runs,
+            is_race=experiment.kind.is_race,
+            has_workers=bool(job.profile.background_apps),
+            true_dates=_true_dates(experiment, recovery),
+        )
+
+    async def prepare(self, job: Job, schedules: Sequence[Schedule]) -> None:
+        """Record the schedules that a job lacks. The longest come first, because they include their beginnings."""
+        self._begun.update(schedules)
+        for schedule in sorted(filter(None, schedules), key=len, reverse=True):
+            while not self.has(job, schedule) or schedule not in self._repeated:
+                await self.record(job, schedule, first_entrance=int(self.has(job, schedule)))
+
+    async def repeat(self, job: Job, experiment: Experiment) -> None:
+        """Record an experiment's serial runs once more, on the job's present processes."""
+        schedules = experiment.serial_schedules
+        for schedule in schedules:
+            if not schedule or not any(other[:-1] == schedule for other in schedules):
+                await self.record(job, schedule)
+
+    async def record(self, job: Job, schedule: Schedule, *, first_entrance: int = 0) -> Recording:
+        """Record a schedule. Raises ApplicationError if its first action does not work even on new processes."""
+        recordings = await job.record(schedule, first_entrance=first_entrance)
+        if _malfunction(job, recordings[0]):
+            # An earlier fault may have ended a thread. Its missing work must not become an allowed result.
+            job.replace_processes()
+            recordings = await job.record(schedule, first_entrance=first_entrance)
+        problem = _malfunction(job, recordings[0]) or await job.check()
+        if problem:
+            raise ApplicationError(f"in the fault-free run of {', '.join(map(str, schedule)) or 'the seed'}, {problem}")
+        for recording in recordings:
+            self.add(job, recording)
+        return recordings[-1]
+
+    async def record_backlogs(self, job: Job, experiment: Experiment) -> None:
+        """Record each order of two actions with slow workers, which may then merge or skip jobs by design."""
+        for schedule in experiment.serial_schedules:
+            actions = [task for task in schedule if isinstance(task, str)]
+            if len(actions) == len(schedule) == 2 and (job, schedule) not in self._backlogs:
+                backlog = await job.record_backlog(actions)
+                alone = [self._recordings[job, (action,)][-1].workload.steps for action in actions]
+                is_serial = not _has_interleaved(backlog.workload.steps, alone)
+                self._backlogs[job, schedule] = [backlog.observation] if is_serial else []
+
+
+def _malfunction(job: Job, first: Recording) -> str | None:
+    schedule = first.workload.schedule
+    missing = job.profile.effects.get(schedule[0], set()) - effects_of(first.workload.steps) if schedule else set()
+    if first.failure is None and missing and isinstance(schedule[0], str):
+        return f"the application did not repeat a write that it had sent before ({min(missing)})"
+    return first.failure
+
+
+def _has_interleaved(backlog: Sequence[Step], alone: Sequence[Sequence[Step]]) -> bool:
+    """Return whether workers have run two jobs at once, so that the run may itself contain a race.
+
+    A write then follows more unconsumed reads of its data than it does when its action runs alone.
+    """
+    usual: Counter[Point] = Counter()
+    for steps in alone:
+        usual |= _reads_before_writes(steps)
+    return any(count > usual[point] > 0 for point, count in _reads_before_writes(backlog).items())
+
+
+def _reads_before_writes(steps: Sequence[Step]) -> Counter[Point]:
+    """Return, for each effect of background work, the most conflicting requests since the previous such effect."""
+    most: Counter[Point] = Counter()
+    earlier: list[Step] = []
+    for step in steps:
+        if step.in_request or step.is_poll:
+            continue
+        if step.is_effect:
+            unrelated = [other for other in earlier if not other.footprint.conflicts_with(step.footprint)]
+            most[step.point] = max(most[step.point], len(earlier) - len(unrelated))
+            earlier = unrelated
+        else:
+            earlier.append(step)
+    return most
+
+
+def _true_dates(experiment: Experiment, recovery: Sequence[Later]) -> dict[str, str]:
+    """Return the dates that the clock shows after a recovery, in UTC and in local time, each with that before it."""
+    usual = timedelta(seconds=sum(task.seconds for task in experiment.schedule if isinstance(task, Later)))
+    further = timedelta(seconds=sum(later.seconds for later in recovery))
+    return {
+        str((now + usual + further).date()): str((now + usual).date()) for now in (datetime.now(UTC), datetime.now())
+    }

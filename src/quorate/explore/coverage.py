@@ -1,0 +1,58 @@
+"""States what a search has not tested and not compared, so that a pass promises no more than was checked."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+
+from quorate.explore import timings
+from quorate.explore.plan import OCCURRENCES, AppTraits, Later, Workload
+from quorate.explore.runner import Job
+from quorate.explore.verdict.findings import Result
+from quorate.explore.verdict.noise import Noise
+from quorate.runtime.process.faketime import MISSING
+
+
+def describe(
+    result: Result, job: Job, workloads: Sequence[Workload], apps: Mapping[str, AppTraits], noise: Noise
+) -> None:
+    """Add the gaps, the limits, and the data that was not compared to a result."""
+    result.gaps += _gaps(job, workloads)
+    result.limits += _limits(job, workloads, apps)
+    locations = defaultdict(list, noise.not_compared)
+    for reason, location in sorted({tolerated for trial in result.trials for tolerated in trial.tolerated}):
+        locations[reason].append(location)
+    locations["The data on these servers"] += job.scenario.outside
+    result.not_compared = [f"{reason}: {', '.join(names)}" for reason, names in locations.items() if names]
+    result.not_compared.append(
+        "Files, the order of effects, and all responses of an action but that to its last write."
+    )
+
+
+def _gaps(job: Job, workloads: Sequence[Workload]) -> Iterator[str]:
+    """Yield what the scenario asks for, but the search could not do."""
+    if job.scenario.later and job.profile.background_apps and not job.can_pass_time:
+        yield f"Work that a timer starts, because {MISSING}. Set later = false to do without it."
+    for workload in workloads:
+        if not workload.footprint and isinstance(workload.schedule[-1], str):
+            yield f"The action {workload.schedule[-1]}, because it has touched no data. Check its URL and its login."
+
+
+def _limits(job: Job, workloads: Sequence[Workload], apps: Mapping[str, AppTraits]) -> Iterator[str]:
+    """Yield what the search leaves out by design, or because the scenario says so."""
+    scenario = job.scenario
+    steps = [step for workload in workloads for step in workload.steps]
+    for app in scenario.apps:
+        if not any(step.is_effect and step.point.app == app.name for step in steps):
+            yield f"Faults in the app {app.name}, because it has written nothing."
+        elif scenario.races and not apps[app.name].has_second_copy:
+            reason = "the scenario has one_copy" if app.one_copy else "Kafka gives each partition to one consumer"
+            yield f"Races between two copies of {app.name}, because {reason}."
+    for point in sorted({str(step.point) for step in steps if step.occurrence > OCCURRENCES}):
+        yield f"Faults after the first {OCCURRENCES} occurrences of {point}."
+    if not scenario.races:
+        yield "Races, because the scenario has races = false."
+    if job.can_pass_time and job.profile.recovering_apps:
+        sleep = job.timer_wait if scenario.quiet else timings.TIMER_WAIT * timings.FAST_CLOCK
+        yield f"Work that is due more than {Later(scenario.later)}, or for which a process sleeps over {sleep:g} s."
+    else:
+        yield f"Work that starts more than {job.timer_wait:g} s after its action."
+    yield "Several faults in one run, races of three requests, and races for the memory of one process."

@@ -1,0 +1,39 @@
+"""The events that a running search emits for its reports."""
+
+from typing import NamedTuple
+
+from quorate.explore.verdict.findings import Finding, Trial
+
+
+class StageStarted(NamedTuple):
+    """The search has begun a part of its work."""
+
+    description: str
+
+
+class Progressed(NamedTuple):
+    """An experiment has got its verdict. The total grows if the search finds work that a timer starts."""
+
+    finished: int
+    total: int
+
+
+class Suspected(NamedTuple):
+    """An outcome is wrong, and its confirmation begins."""
+
+    trial: Trial
+
+
+class Cleared(NamedTuple):
+    """A suspected outcome has turned out to be right."""
+
+    trial: Trial
+
+
+class Confirmed(NamedTuple):
+    """A new finding has been confirmed."""
+
+    finding: Finding
+
+
+SearchEvent = StageStarted | Progressed | Suspected | Cleared | Confirmed

@@ -1,0 +1,129 @@
+"""The data that a request reads and writes, from which the plan knows which requests can conflict.
+
+A footprint may be too large, which costs some needless races. It must never be too small, because the search would then
+skip a race that matters. So a request whose reach is unknown, such as a script, counts as touching its whole service.
+"""
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from quorate.faults.protocols.postgres import PostgresRequest
+from quorate.faults.protocols.redis import RedisRequest
+from quorate.faults.protocols.sql import Statement
+from quorate.faults.request import Request
+
+_EVERYTHING: Final = "*"
+_GENERATED: Final = re.compile(
+    r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|(?<![^\W_])(?!v\d\b)[^\W_\d]*\d[^\W_]*", re.I
+)
+"""A UUID, or a word with a digit that is not the version of an API."""
+_KEYLESS_READS: Final = ("KEYS", "SCAN", "DBSIZE", "RANDOMKEY")
+_KAFKA_WRITES: Final = ("Produce", "EndTxn")
+
+
+@lru_cache(maxsize=1 << 14)
+def stable_name(name: str) -> str:
+    """Return a name without the parts that may be generated anew in each run."""
+    return _GENERATED.sub("*", name)
+
+
+class ForeignKey(NamedTuple):
+    """A reference from one table to another."""
+
+    child: str
+    parent: str
+    cascades: bool
+    """Whether deleting the parent's row changes the child's."""
+
+
+class Catalog(NamedTuple):
+    """The objects of a SQL database through which a statement reaches tables that it does not name."""
+
+    indirect_readers: frozenset[str] = frozenset()
+    """The views, partitions and functions."""
+    indirect_writers: frozenset[str] = frozenset()
+    """The views, the partitions, and the tables with triggers."""
+    foreign_keys: tuple[ForeignKey, ...] = ()
+
+
+@dataclass(frozen=True)
+class Footprint:
+    """Pairs of a service and the name of a table, key or topic. Locking counts as writing."""
+
+    reads: frozenset[tuple[str, str]] = frozenset()
+    writes: frozenset[tuple[str, str]] = frozenset()
+
+    def __bool__(self) -> bool:
+        return bool(self.reads or self.writes)
+
+    def conflicts_with(self, other: "Footprint") -> bool:
+        """Return whether the order of the two can matter, because one writes what the other reads or writes."""
+        return _intersect(self.writes, other.reads | other.writes) or _intersect(other.writes, self.reads)
+
+
+def union(footprints: Iterable[Footprint]) -> Footprint:
+    reads: set[tuple[str, str]] = set()
+    writes: set[tuple[str, str]] = set()
+    for footprint in footprints:
+        reads |= footprint.reads
+        writes |= footprint.writes
+    return Footprint(frozenset(reads), frozenset(writes))
+
+
+def _intersect(first: frozenset[tuple[str, str]], second: frozenset[tuple[str, str]]) -> bool:
+    return (
+        not first.isdisjoint(second)
+        or any((service, _EVERYTHING) in second for service, _ in first)
+        or any((service, _EVERYTHING) in first for service, _ in second)
+    )
+
+
+def footprint_of(service: str, request: Request, catalog: Catalog) -> Footprint:
+    """Return the footprint of a request. It is empty if the request touches no data, as BEGIN or a ping."""
+    if isinstance(request, PostgresRequest):
+        footprints = [_of_statement(statement, catalog) for statement in request.statements]
+        if request.write:  # A commit publishes the writes of earlier requests.
+            tables = request.names["table"]
+            is_known = tables and not request.names["function"] and catalog.indirect_writers.isdisjoint(tables)
+            footprints.append(_named(service, (), tables if is_known else [_EVERYTHING]))
+        return union(footprints)
+    names = _names(service, request)
+    return _named(service, (), names) if request.write else _named(service, names, ())
+
+
+def _named(service: str, reads: Iterable[str], writes: Iterable[str]) -> Footprint:
+    return Footprint(frozenset((service, name) for name in reads), frozenset((service, name) for name in writes))
+
+
+def _names(service: str, request: Request) -> list[str]:
+    if isinstance(request, RedisRequest):
+        keys = request.names["key"]
+        if request.is_queued:
+            return []
+        if request.names.get("script") or request.operation in _KEYLESS_READS or (request.write and not keys):
+            return [_EVERYTHING]
+        return [stable_name(key) for key in keys]
+    if service == "kafka":
+        return list(request.names.get("topic", [_EVERYTHING])) if request.operation in _KAFKA_WRITES else []
+    # A path affects its parent and the queries for its prefixes, and the state behind a URL is unknown.
+    return [_EVERYTHING] if request.write or request.names.get("path") else []
+
+
+def _of_statement(statement: Statement, catalog: Catalog) -> Footprint:
+    tables = {table for table in statement.tables if not table.startswith("pg_")}
+    reads = {*tables, *statement.names} if tables else set()
+    if not catalog.indirect_readers.isdisjoint(statement.names):
+        reads.add(_EVERYTHING)
+    writes: set[str] = set()
+    if statement.locks:
+        writes = tables or {"advisory lock"}
+    if statement.writes:
+        deletes = "delete" in statement.names or statement.command == "TRUNCATE"
+        cascades = deletes and any(key.cascades and key.parent in tables for key in catalog.foreign_keys)
+        is_indirect = cascades or statement.calls or not catalog.indirect_writers.isdisjoint(tables)
+        writes = {_EVERYTHING} if is_indirect or not tables else tables
+        reads |= {key.parent for key in catalog.foreign_keys if key.child in tables}
+    return _named("postgres", reads, writes)

@@ -1,0 +1,580 @@
+"""A job runs schedules and experiments on its own deployment, one after another, each from the same seed."""
+
+import signal
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from dataclasses import dataclass, field, replace
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from quorate.cluster.description import ClusterDescription
+from quorate.explore import timings
+from quorate.explore.application.apps import ApplicationError, with_output
+from quorate.explore.application.deployment import Copy, Deployment, Entrance, SecondCopyError
+from quorate.explore.application.idle import TICK
+from quorate.explore.application.reverse_proxy import decisive_response
+from quorate.explore.application.servers import Servers
+from quorate.explore.application.traffic import Trace
+from quorate.explore.data import ActionResult, DataEntry, Observation
+from quorate.explore.footprints import union
+from quorate.explore.plan import Experiment, Kind, Later, Point, Schedule, Step, Task, Workload
+from quorate.explore.scenario import Scenario
+from quorate.explore.stores.store import StoreBusyError
+from quorate.explore.verdict.findings import ANY_APP, Event
+from quorate.runtime.process.faketime import FakeClock
+
+_RETRIES: Final = 3
+_SILENCES_MAX: Final = 3
+
+
+class LateWorkError(Exception):
+    """An application that seemed to work only during requests has worked outside one. Its runs may be incomplete."""
+
+
+@dataclass
+class Profile:
+    """The knowledge about the application that all jobs share. The recordings fill it in."""
+
+    is_synchronous: bool
+    """Whether the application is assumed to work only during requests, so that a run ends with its last response."""
+    quiet: float
+    """The silence after which the application has finished its work."""
+    longest_sleep: float
+    """Unlike ``quiet``, this covers a first request's sleeps, and the polls of an app that is usually woken."""
+    background_apps: set[str] = field(default_factory=set)
+    """The apps that look for work by themselves. Their second copies run only during a pause."""
+    recovering_apps: set[str] = field(default_factory=set)
+    """These, and the apps that touch data when they start. A restart of any other app cannot repair anything."""
+    effects: dict[Task, set[Point]] = field(default_factory=dict)
+    """The effects that each task always has when it runs alone."""
+    spared_tables: Collection[str] = ()
+    """The tables in which the processes register. A restore must not take its row from a running process."""
+
+
+class JobSettings(NamedTuple):
+    """The things that a search gives to each of its jobs."""
+
+    scenario: Scenario
+    cluster: ClusterDescription
+    ports: Iterator[int]
+    reset: str
+    """The command that resets the upstream servers."""
+    clock: FakeClock | None
+    profile: Profile
+
+
+class Recording(NamedTuple):
+    """A fault-free run."""
+
+    workload: Workload
+    observation: Observation
+    sleeps: dict[str, float]
+    failure: str | None
+    """The status and the output of the last task's command, if it has failed."""
+
+
+class ExperimentRun(NamedTuple):
+    """A run with a fault or a pause."""
+
+    actions: Sequence[ActionResult]
+    events: Sequence[Event]
+    untested_reason: str | None
+    """The reason why the run proves nothing: the fault was not injected, or the competitor did not overlap."""
+    was_injected: bool
+    stopped_at_fault: bool
+    """Whether the application sent no write after the fault."""
+
+
+def effects_of(steps: Iterable[Step]) -> set[Point]:
+    return {step.point for step in steps if step.is_effect and step.point.operation != "OffsetCommit"}
+
+
+class Job:
+    """A started application with its seed. All waits are in idle time, and raise ApplicationError if they time out."""
+
+    def __init__(self, settings: JobSettings, servers: Servers, deployment: Deployment) -> None:
+        self.scenario = settings.scenario
+        self.profile = settings.profile
+        self.deployment = deployment
+        self.seed: Sequence[DataEntry] = ()
+        self.timer_wait = (
+            max(timings.START_QUIET, 2 * self.scenario.quiet) if self.scenario.quiet else timings.TIMER_WAIT
+        )
+        """The silence after which no timer of the application is expected to fire any more."""
+        self.knows_background = False
+        """Whether it has watched the idle application, which is needless for a synchronous one."""
+        self._settings = settings
+        self._servers = servers
+        self._traffic = deployment.traffic
+        self._needs_restart = False
+
+    @classmethod
+    @asynccontextmanager
+    async def started(cls, settings: JobSettings) -> AsyncIterator["Job"]:
+        """Start the servers and the application, and end them after the block."""
+        async with AsyncExitStack() as cleanup:
+            servers = Servers(settings.cluster, next(settings.ports) if settings.scenario.fake else 0)
+            cleanup.push_async_callback(servers.close)
+            await servers.connect(settings.scenario)
+            deployment = Deployment(settings.scenario, servers, cleanup)
+            await deployment.wire(settings.ports)
+            job = cls(settings, servers, deployment)
+            await job._start()
+            yield job
+
+    async def _start(self) -> None:
+        deployment, scenario, traffic, profile = self.deployment, self.scenario, self._traffic, self.profile
+        await deployment.start_fake()
+        await self._require("--reset", self._settings.reset)
+        await self._require("schema", scenario.schema)
+        traffic.catalog = await self._servers.catalog()
+        await deployment.start(*deployment.first_copies.values())
+        await deployment.wait_until_idle(timings.QUIET_MIN)
+        profile.recovering_apps |= traffic.unprompted
+        traffic.unprompted.clear()
+        if not profile.is_synchronous:
+            await deployment.wait_until_idle(max(profile.quiet, timings.START_QUIET))
+        elif profile.recovering_apps:
+            await deployment.wait_at_most(timings.START_QUIET)  # Its first request may have been a poll.
+        await self._require("setup", scenario.setup)
+        if traffic.unprompted or any(copy.tap.is_subscriber for copy in deployment.running):
+            profile.is_synchronous = False
+        if not profile.is_synchronous:
+            await self._learn_background()
+        else:
+            traffic.background.clear()
+        traffic.is_learning = False
+        traffic.catalog = await self._servers.catalog()
+        deployment.tolerates_deaths = True
+        await self._servers.save_seed()
+        await self._begin()
+        self.seed = await self._servers.read()
+
+    async def _learn_background(self) -> None:
+        deployment, traffic = self.deployment, self._traffic
+        if self.scenario.setup:
+            traffic.touch()
+            await deployment.wait_until_idle(self.scenario.quiet or timings.TIMER_WAIT)
+        # The start and the set-up did work. Only what the application sends from now on is its background.
+        traffic.background.clear()
+        traffic.unprompted.clear()
+        await deployment.wait_at_most(self.timer_wait)
+        self.knows_background = True
+        for name, copy in deployment.first_copies.items():
+            if name in traffic.unprompted or copy.tap.is_subscriber or not copy.process.app.is_server:
+                self.profile.background_apps.add(name)
+                self.profile.recovering_apps.add(name)
+
+    async def _require(self, key: str, command: str) -> None:
+        failure = await self.deployment.execute(key, command)
+        if failure:
+            raise ApplicationError(self.deployment.with_outputs(failure))
+
+    # ---- Between runs
+
+    @property
+    def can_pass_time(self) -> bool:
+        return self._settings.clock is not None
+
+    @property
+    def clock_shift(self) -> int:
+        return self._servers.clock_shift
+
+    def replace_processes(self) -> None:
+        """Give the next run new processes, because the present ones may carry the traces of a fault."""
+        self._needs_restart = True
+
+    def poll_interval(self, app: str) -> float:
+        """Return the longest sleep between the polls of an idle app, or 0 if a server wakes it."""
+        copy = self.deployment.first_copies.get(app)
+        times = []
+        for point, seen in self._traffic.polls(app).items():
+            if copy and point.service != "kafka" and point not in copy.tap.long_polls:
+                times += seen
+        return max((later - earlier for earlier, later in pairwise(sorted(times))), default=0.0)
+
+    async def _begin(self, *, with_second_copies: bool = False) -> Trace:
+        """Put the seed back, and begin a run."""
+        deployment, background = self.deployment, self.profile.background_apps
+        self._traffic.begin_run()
+        await deployment.stop(*(deployment.second_copies[app] for app in background))
+        if self._needs_restart:
+            await deployment.stop(*deployment.running)
+            await self._restore(spared_tables=())
+            for copy in deployment.first_copies.values():
+                copy.clock_variables = {}
+            await deployment.start(*deployment.first_copies.values())
+            await deployment.wait_until_idle(self.profile.quiet)
+        has_restored, self._needs_restart = self._needs_restart, False
+        standing = [app.name for app in self.scenario.apps if not app.one_copy and app.name not in background]
+        missing = [app for app in standing if not deployment.second_copies[app].is_running]
+        if with_second_copies and self.scenario.races and missing:
+            await deployment.start_second_copies(missing)
+            await deployment.wait_until_idle(timings.QUIET_MIN)
+        if not has_restored:
+            try:
+                await self._restore(self.profile.spared_tables)
+            except StoreBusyError:
+                self.replace_processes()
+                return await self._begin(with_second_copies=with_second_copies)
+        await self._servers.forget_messages()
+        self._traffic.unprompted.clear()
+        return self._traffic.begin_run()
+
+    async def _restore(self, spared_tables: Collection[str]) -> None:
+        await self._require("--reset", self._settings.reset)
+        await self._servers.restore(spared_tables)
+
+    async def observe(self, actions: Sequence[ActionResult]) -> Observation:
+        return Observation(tuple(actions), await self._servers.read())
+
+    async def check(self) -> str | None:
+        """Run the scenario's ``check``. If it fails, return a description of that."""
+        return await self.deployment.execute("check", self.scenario.check)
+
+    # ---- Waiting
+
+    @property
+    def _settle_time(self) -> float:
+        return timings.SETTLE if self.profile.is_synchronous else self.profile.quiet
+
+    async def linger(self, silence: float) -> None:
+        """Wait for a long silence. A heartbeat that is too rare to learn may prevent it, so the wait is limited."""
+        await self.deployment.wait_at_most(_SILENCES_MAX * silence, lambda: self.deployment.is_idle(silence))
+        await self.deployment.wait_until_idle(self._settle_time)
+
+    async def watch_for_late_work(self) -> None:
+        """Check that a synchronous application stays silent after its runs. Raises LateWorkError."""
+        if self.profile.is_synchronous:
+            await self.deployment.wait_at_most(self.timer_wait, lambda: bool(self._traffic.unprompted))
+            self._refuse_late_work()
+
+    def _refuse_late_work(self) -> None:
+        if self.profile.is_synchronous and self._traffic.unprompted:
+            raise LateWorkError
+
+    async def let_consumers_commit(self) -> None:
+        """Wait for the offsets of the work so far. A restart before that would bring back a record that was dropped."""
+        await self._wait_for_offsets(self.deployment.running, since=self._traffic.active_at)
+
+    async def _wait_for_offsets(self, copies: Iterable[Copy], since: float) -> None:
+        """Wait until each Kafka consumer has committed offsets, or has let its timer pass."""
+        consumers = [copy.tap for copy in copies if copy.tap.is_consumer]
+        remaining = since + timings.TIMER_WAIT - self.deployment.clock.now
+        await self.deployment.wait_at_most(remaining, lambda: all(tap.committed_at >= since for tap in consumers))
+
+    # ---- Time
+
+    async def pass_time(self, later: Later) -> bool:
+        """Restart the apps at a later time, and wait for their work. Return whether they have written anything."""
+        deployment = self.deployment
+        self._traffic.begin_task()
+        await self._restart(later)
+        await deployment.wait_until(lambda: not deployment.is_starting)
+        if later.speed > 1:
+            # A process with a fast clock is hardly ever idle, so this wait is in real time.
+            end = deployment.clock.fair_time + timings.TIMER_WAIT
+            await deployment.wait_until(lambda: deployment.clock.fair_time > end)
+        else:
+            expected = self.profile.effects.get(later)
+            await deployment.wait_at_most(later.wait, lambda: bool(expected) and self._has_had(expected))
+            await self.linger(max(self.profile.longest_sleep, timings.START_QUIET))
+        self._traffic.unprompted.clear()
+        return bool(effects_of(self._traffic.run.steps))
+
+    async def _restart(self, later: Later) -> None:
+        deployment, clock = self.deployment, self._settings.clock
+        if clock and (later.seconds or later.speed > 1):
+            self.replace_processes()
+            # The other apps cannot act on the time. With the true clock, they still accept the actions' logins.
+            for name, copy in deployment.first_copies.items():
+                if name in self.profile.recovering_apps:
+                    shift = self.clock_shift + later.seconds
+                    copy.clock_variables = clock.variables(copy.process.pids(), shift, later.speed)
+        await deployment.stop(*deployment.running)
+        if later.seconds:
+            await self._servers.pass_time(later.seconds)
+        self._traffic.note("all apps", f"are restarted {later}" if later.seconds else "are restarted")
+        await deployment.start(*deployment.first_copies.values())
+
+    async def restart_gracefully(self) -> None:
+        """Send SIGTERM to the apps that can recover, and start them again once they have ended."""
+        copies = [copy for copy in self.deployment.running if copy.tap.app in self.profile.recovering_apps]
+        await self._terminate([copy for copy in copies if copy.process.handles_sigterm()])
+        await self.deployment.wait_until_idle(self.profile.quiet)
+        self._traffic.unprompted.clear()
+
+    # ---- Fault-free runs
+
+    async def record(self, schedule: Schedule, *, first_entrance: int = 0, silence: float = 0.0) -> list[Recording]:
+        """Run tasks one after another, and return the state after each. Actions take turns between the two copies."""
+        action_count = sum(isinstance(task, str) for task in schedule)
+        run = await self._begin(with_second_copies=first_entrance + action_count > 1)
+        if not schedule:
+            return [Recording(Workload((), ()), await self.observe(()), {}, None)]
+        recordings: list[Recording] = []
+        actions: list[ActionResult] = []
+        for length, task in enumerate(schedule, 1):
+            failure = None
+            if isinstance(task, Later):
+                await self.pass_time(task)
+            else:
+                caller = await self._act(task, (first_entrance + len(actions)) % 2, silence)
+                if length == 1 or effects_of(run.steps):
+                    await self._wait_for_usual_effects(task)
+                self._refuse_late_work()
+                actions.append(caller.result._replace(has_written=bool(effects_of(run.steps))))
+                failure = caller.failure
+            workload = Workload(schedule[:length], list(run.steps), union(run.direct))
+            recordings.append(Recording(workload, await self.observe(actions), dict(run.sleeps), failure))
+        return recordings
+
+    async def record_backlog(self, actions: Sequence[str]) -> Recording:
+        """Run actions one after another while the workers are paused, as if they were busy, and then the workers."""
+        deployment = self.deployment
+        run = await self._begin()
+        run.defers_background = True
+        results = []
+        for action in actions:
+            with ExitStack() as stack:
+                caller = _Caller(self, action, 0, stack)
+                await self._wait_until_blocked(caller)
+                if not caller.has_ended():  # It waits for its job.
+                    self._traffic.release()
+                await deployment.wait_until(caller.has_ended)
+            results.append(caller.result)
+        self._traffic.begin_task()
+        self._traffic.release()
+        await self.linger(self.profile.longest_sleep)
+        return Recording(Workload(tuple(actions), run.steps), await self.observe(results), {}, None)
+
+    async def _act(self, action: str, entrance: int = 0, silence: float = 0.0) -> "_Caller":
+        """Run an action, and wait for all that follows from it."""
+        self._traffic.begin_task()
+        with ExitStack() as stack:
+            caller = _Caller(self, action, entrance, stack)
+            await self.deployment.wait_until(caller.has_ended)
+        await self.deployment.wait_until_idle(silence or self._settle_time)
+        return caller
+
+    def _has_had(self, effects: Collection[Point] | None) -> bool:
+        return effects_of(self._traffic.run.steps).issuperset(effects or ())
+
+    async def _wait_for_usual_effects(self, action: str) -> None:
+        """Wait longer if an action has done less than usual, because an app may sleep longer than it did at first."""
+        expected = self.profile.effects.get(action)
+        if not self.profile.is_synchronous and not self._has_had(expected):
+            await self.deployment.wait_at_most(self.timer_wait, lambda: self._has_had(expected))
+            await self.deployment.wait_until_idle(self.profile.quiet)
+
+    # ---- Experiments
+
+    async def run(self, experiment: Experiment, has_failed: Callable[[ActionResult], bool]) -> ExperimentRun:
+        """Run an experiment until the application is idle. ``has_failed`` tells whether a caller would retry."""
+        deployment = self.deployment
+        deployment.checks_bypasses = False  # The recordings have run every action.
+        *earlier, task = experiment.schedule
+        run = await self._begin(with_second_copies=bool(experiment.competitor))
+        results = [(await self._act(str(action))).result for action in earlier]
+        self._traffic.begin_task(experiment)
+        with ExitStack() as stack:
+            callers = []
+            if isinstance(task, Later):
+                await self._restart(task)
+            else:
+                callers.append(_Caller(self, task, 0, stack))
+            await self._wait_for_injection(task, callers)
+            run.experiment = None
+            untested_reason = None
+            if run.hit is None:
+                untested_reason = "the application did not send this request again"
+            elif experiment.kind.is_race:
+                untested_reason = await self._compete(experiment, callers, stack)
+                self._resume()
+            elif experiment.kind is Kind.EXPIRY:
+                await self._expire(experiment, callers, stack)
+            elif experiment.kind is Kind.SIGTERM:
+                await self._terminate(self._senders())
+            elif experiment.kind in (Kind.KILL_BEFORE, Kind.KILL_AFTER):
+                await self._kill(experiment)
+            await deployment.wait_until(lambda: _have_ended(callers))
+        await self._wait_for_consequences(experiment, has_failed=any(has_failed(caller.result) for caller in callers))
+        stopped_at_fault = run.hit is not None and not any(call.request.write for call in run.after_hit)
+        for caller in callers:
+            result = caller.result._replace(is_response_ordered=experiment.step.in_request)
+            results.append(await self._retried(result, has_failed))
+        return ExperimentRun(results, run.events, untested_reason, run.hit is not None, stopped_at_fault)
+
+    async def _wait_for_injection(self, task: Task, callers: Sequence["_Caller"]) -> None:
+        silence = self.profile.quiet if self.profile.is_synchronous else self.profile.quiet + timings.TIMER_WAIT
+        sleep = task.wait if isinstance(task, Later) else 0.0
+        run = self._traffic.run
+        await self.deployment.wait_at_most(sleep, lambda: run.hit is not None)
+        await self.deployment.wait_until(lambda: _have_ended(callers) or run.hit is not None)
+        await self.deployment.wait_at_most(
+            timings.CALLER_TIMEOUT + silence, lambda: run.hit is not None or self.deployment.is_idle(silence)
+        )
+        for copy in self._senders():
+            copy.is_starting = False  # It may be paused in the work that it does at its start.
+
+    def _senders(self) -> list[Copy]:
+        """Return the process that has met the fault, or all if it has used an address that a command has stored."""
+        hit = self._traffic.run.hit
+        if hit and hit.point.app == ANY_APP:
+            return list(self.deployment.first_copies.values())
+        return [copy for copy in self.deployment.running if hit and copy.tap is hit.tap]
+
+    async def _compete(self, experiment: Experiment, callers: list["_Caller"], stack: ExitStack) -> str | None:
+        """Let the competitor run until it ends or is blocked. Return the reason if it has not overlapped."""
+        deployment, run, task = self.deployment, self._traffic.run, experiment.schedule[-1]
+        try:
+            await deployment.start_second_copies(list(experiment.second_copies))
+        except SecondCopyError as error:
+            if deployment.is_starting:
+                await deployment.stop(*deployment.second_copies.values())
+            return str(error)
+        if experiment.competitor:
+            run.after_hit.clear()
+            callers.append(_Caller(self, experiment.competitor, 1, stack))
+            await self._wait_until_blocked(callers[-1])
+            if self._has_overlapped(experiment):
+                return None
+            await deployment.wait_at_most(self.timer_wait, lambda: self._has_overlapped(experiment))
+            await self._wait_until_blocked(callers[-1])
+            if self._has_overlapped(experiment):
+                return None
+            state = "ended" if callers[-1].has_ended() else "waited inside the application"
+            return f"{experiment.competitor} {state}, and sent no conflicting request during the pause"
+
+        await deployment.wait_at_most(task.wait if isinstance(task, Later) else 0.0)
+        await deployment.wait_until_idle(self.profile.longest_sleep)
+        for app in experiment.second_copies:
+            copy = deployment.second_copies[app]
+            if not any(call.tap is copy.tap and call.footprint for call in run.after_hit):
+                return str(SecondCopyError(app, "did not look for work" if copy.is_running else copy.last_exit))
+        return None
+
+    def _has_overlapped(self, experiment: Experiment) -> bool:
+        calls = [call for call in self._traffic.run.after_hit if not call.is_empty_poll]
+        return any(call.footprint.conflicts_with(experiment.contested) for call in calls)
+
+    async def _wait_until_blocked(self, caller: "_Caller") -> None:
+        """Wait until an action and its background work have either ended, or wait for something that is paused."""
+        await self.deployment.wait_until(
+            lambda: self.deployment.is_idle(self._settle_time if caller.has_ended() else self.profile.quiet)
+        )
+
+    def _resume(self) -> None:
+        events = self._traffic.run.events
+        events += [replace(event, fault="resumed") for event in events if event.fault]
+        self._traffic.release()
+
+    async def _expire(self, experiment: Experiment, callers: list["_Caller"], stack: ExitStack) -> None:
+        """Freeze a process for longer than its sessions last, as a long garbage collection does."""
+        self.replace_processes()
+        senders = self._senders()
+        for copy in senders:
+            copy.process.signal_all(signal.SIGSTOP)
+            await self.deployment.expire_sessions(copy)
+            self._traffic.note(copy.tap.name, "freezes, and its sessions expire")
+        if experiment.second_copies:
+            await self._compete(experiment, callers, stack)
+        for copy in senders:
+            copy.tap.sent.clear()
+            copy.process.signal_all(signal.SIGCONT)
+        self._resume()
+        consumers = [copy.tap for copy in senders if copy.tap.is_consumer]
+        await self.deployment.wait_at_most(timings.RESPONSE_WAIT, lambda: all(tap.has_joined for tap in consumers))
+
+    async def _terminate(self, copies: Sequence[Copy]) -> None:
+        deployment = self.deployment
+        for copy in copies:
+            copy.is_terminating = True
+            copy.process.terminate()
+            self._traffic.note(copy.tap.name, "gets SIGTERM")
+        await deployment.wait_until_idle(timings.QUIET_MIN)
+        self._resume()
+        await deployment.wait_at_most(timings.GRACE_PERIOD, lambda: not any(copy.is_running for copy in copies))
+        await deployment.stop(*copies)
+        await deployment.start(*copies)
+
+    async def _kill(self, experiment: Experiment) -> None:
+        deployment, victims = self.deployment, self._senders()
+        if experiment.kind is Kind.KILL_BEFORE:
+            # The other threads continue during the pause, and one of them may acknowledge the unfinished work.
+            if experiment.step.point.operation != "OffsetCommit":
+                await self._wait_for_offsets(victims, since=deployment.clock.now + TICK)
+            await deployment.wait_until_idle(timings.QUIET_MIN)
+        await deployment.stop(*victims)
+        self._traffic.run.pauses.clear()
+        for victim in victims:
+            self._traffic.note(victim.tap.name, "is killed, and restarted")
+        await deployment.start(*victims)
+
+    async def _wait_for_consequences(self, experiment: Experiment, *, has_failed: bool) -> None:
+        deployment, run, kind = self.deployment, self._traffic.run, experiment.kind
+        if kind.is_race or run.hit is None:
+            await deployment.wait_until_idle(self._settle_time)
+            return
+        if kind not in (Kind.LOST_RESPONSE, Kind.ERROR):
+            await deployment.wait_until_idle(self.profile.longest_sleep)
+            return
+        sender = run.hit.tap.name
+
+        def has_reacted() -> bool:
+            return not next(event for event in reversed(run.events) if event.sender == sender).fault
+
+        # A process that is silent after its error, and has not passed it on to the caller, may yet repeat the write.
+        if not has_failed and not self.scenario.quiet and experiment.step.point.operation != "OffsetCommit":
+            await deployment.wait_at_most(timings.TIMER_WAIT, has_reacted)
+        await deployment.wait_until_idle(self._settle_time + timings.BACKOFF)
+
+    async def _retried(self, result: ActionResult, has_failed: Callable[[ActionResult], bool]) -> ActionResult:
+        """Return the result of an action, after repeating it if the scenario says that its callers do so."""
+        for _ in range(_RETRIES):
+            if result.name in self.scenario.retry and has_failed(result):
+                result = (await self._act(result.name)).result._replace(is_response_ordered=False)
+        return result
+
+
+class _Caller:
+    """A running action. It is killed when ``stack`` closes."""
+
+    def __init__(self, job: Job, name: str, entrance: int, stack: ExitStack) -> None:
+        self._name = name
+        self._deployment = job.deployment
+        self._entrance: Entrance = job.deployment.entrances[entrance]
+        self._entrance.proxy.exchanges.clear()
+        self._deployment.traffic.note(name, "starts")
+        command = job.deployment.command(job.scenario.actions[name], self._entrance.environment)
+        self._command = stack.enter_context(command)
+        self._result: ActionResult | None = None
+
+    @property
+    def result(self) -> ActionResult:
+        assert self._result is not None
+        return self._result
+
+    @property
+    def failure(self) -> str | None:
+        """A description of the action's failure, if it has failed. It has the output once the stack is closed."""
+        if not self.result.succeeded:
+            return with_output(f"actions.{self._name} exited with status {self._command.status}", self._command.output)
+        return f"actions.{self._name} got status {self.result.status}" if self.result.status >= 500 else None
+
+    def has_ended(self) -> bool:
+        """Return whether the action has ended or is stuck, and record that the first time."""
+        status = self._command.status
+        if self._result is None and (status is not None or self._deployment.is_idle(timings.CALLER_TIMEOUT)):
+            response = decisive_response(self._name, self._entrance.proxy.exchanges)
+            self._result = ActionResult(self._name, status == 0, response)
+            ending = {0: "succeeds", None: "times out"}.get(status, "fails")
+            has_response = response and status is not None
+            self._deployment.traffic.note(self._name, f"gets status {self._result.status}" if has_response else ending)
+        return self._result is not None
+
+
+def _have_ended(callers: Sequence[_Caller]) -> bool:
+    """Ask every caller, so that each records its end at the right time."""
+    running = [caller for caller in callers if not caller.has_ended()]
+    return not running

@@ -1,0 +1,311 @@
+"""The verdict on one run: its data and its responses must equal those of some fault-free serial run.
+
+That serial run must have every action that has reported success. How much else must match depends on the experiment.
+
+After a **failure**, a caller that got an error cannot know what has happened, so its action may be absent or complete.
+A message may be repeated, because no sender can avoid that after a lost response.
+
+In a **race**, nothing was refused or lost. Each response must then be that of the serial run too, and a call or a mail
+may be repeated only under an idempotency key. An action may report a conflict instead, if it changes nothing.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from itertools import permutations
+from typing import Final, NamedTuple
+
+from quorate.explore import timings
+from quorate.explore.data import (
+    NEW_ID,
+    TIME,
+    ActionResult,
+    Change,
+    ChangeKind,
+    DataEntry,
+    Difference,
+    EntryKind,
+    Observation,
+    differing_fields,
+)
+from quorate.explore.verdict.noise import Groups, Noise, by_resource, without_ids_and_times, without_times
+
+_CORRELATION: Final = re.compile(r"headers\..*correlation[-_]?id", re.IGNORECASE)
+"""It names a conversation, not a message. An id in any other header may be the one by which receivers drop copies."""
+_RETRY_RECORD: Final = re.compile(r"attempt|retry|retries|(^|_)tries|(^|_)try$|last_?error|^errors\b", re.IGNORECASE)
+_IDEMPOTENT_METHODS: Final = ("PUT ", "DELETE ")
+"""RFC 9110, section 9.2.2."""
+_TRY_AGAIN: Final = (409, 412, 423, 429)
+
+
+class Tolerated(NamedTuple):
+    """A difference that a rule has allowed. The report lists it, so that the user can disagree."""
+
+    reason: str
+    location: str
+
+
+class Comparison(NamedTuple):
+    """The verdict on a run. ``difference`` is None if the run is right."""
+
+    actions: Sequence[ActionResult]
+    """The run's actions, in which ``succeeded`` also takes the responses into account."""
+    difference: Difference | None
+    tolerated: frozenset[Tolerated] = frozenset()
+
+
+@dataclass(frozen=True)
+class Checker:
+    """Compares the runs of one experiment with its serial runs."""
+
+    noise: Noise
+    seed: Sequence[DataEntry]
+    serial_runs: Sequence[Observation]
+    """They must include each subset of the actions."""
+    is_race: bool = False
+    has_workers: bool = False
+    true_dates: Mapping[str, str] = field(default_factory=dict)
+    """For each date that an advanced clock may have shown, the one that the true clock shows."""
+
+    def compare(self, observation: Observation) -> Comparison:
+        """Return how a run differs from the nearest serial run that is allowed for its actions."""
+        actions = [action._replace(succeeded=not self.has_failed(action)) for action in observation.actions]
+        found, copies = self._data(observation.data)
+        redeliveries = self._redeliveries(observation.data)
+        candidates = []
+        for serial in self.serial_runs:
+            pairings = list(_pairings(actions, serial.actions))
+            if not pairings:
+                continue
+            expected, expected_copies = self._data(serial.data)
+            surplus = (found - expected) & redeliveries
+            changes, tolerated = self._without_tolerated(self._changes(expected, found - surplus), actions, found)
+            for entry in copies - expected_copies + surplus:
+                tolerated.add(Tolerated("Copies of a message, which the receiver must ignore, in", entry.resource))
+            for pairs in pairings:
+                is_possible = all(not self.has_failed(twin) for action, twin in pairs if twin and action.succeeded)
+                impossible = () if is_possible else tuple(action.name for action in actions if action.succeeded)
+                wrong = changes or (self._wrong_responses(pairs) if self.is_race else [])
+                if not wrong and is_possible:
+                    return Comparison(actions, None, frozenset(tolerated))
+                candidates.append(Difference(tuple(wrong), tuple(twin.name for twin in serial.actions), impossible))
+        return Comparison(actions, min(candidates, key=_distance))
+
+    def changes(self, before: Sequence[DataEntry], after: Sequence[DataEntry]) -> list[Change]:
+        return self._changes(self.noise.apply(before), self.noise.apply(after))
+
+    # ---- Responses
+
+    def has_failed(self, action: ActionResult) -> bool:
+        """Return whether an action has reported an error or a conflict, in whatever way its API does that.
+
+        Many APIs report errors with status 200 and a code in the body. So a response counts as a success only if it has
+        the values that all successful responses of its action share.
+        """
+        results = [other for run in self.serial_runs for other in run.actions if other.name == action.name]
+        successes = [other for other in results if other.succeeded and other.response]
+        if not action.succeeded or action.status >= 500:
+            return True
+        if not successes or action.response is None:
+            return False
+        if action.status >= 400:
+            return True
+        shape = self._shape(action)
+        writing = [self._shape(other) for other in successes if other.has_written]
+        if not writing:
+            # The values are a reader's result, and cannot tell an error. But an error has other fields.
+            return all(shape.keys() != self._shape(other).keys() for other in successes)
+        return not set.intersection(*(set(other.items()) for other in writing)) <= set(shape.items())
+
+    def _response(self, action: ActionResult | None) -> DataEntry | None:
+        return self.noise.mask(action.response) if action and action.response else None
+
+    def _shape(self, action: ActionResult) -> dict[str, str]:
+        response = self._response(action)
+        fields = response.fields if response else {}
+        return {name: without_ids_and_times(value) for name, value in fields.items() if name != "status"}
+
+    def _wrong_responses(self, pairs: Sequence[tuple[ActionResult, ActionResult | None]]) -> list[Change]:
+        changes = []
+        for action, twin in pairs:
+            response, expected = self._response(action), self._response(twin)
+            if response is None or response == expected:
+                continue
+            is_free = not action.is_response_ordered or self._reports_conflict(action, twin)
+            if action.status >= 500 or not is_free:
+                changes.append(_response_change(response, expected))
+        twins = [twin for _, twin in pairs if twin]
+        if not changes and len(twins) == len(pairs):
+            shared = self._shared_ids([action for action, _ in pairs]) - self._shared_ids(twins)
+            changes = [Change(ChangeKind.DOUBLED, entry) for entry in shared]
+        return changes
+
+    def _reports_conflict(self, action: ActionResult, twin: ActionResult | None) -> bool:
+        """Return whether an action has declined its work. ``twin`` is the same action in the serial run."""
+        if action.succeeded or (twin and twin.has_written and not self.has_failed(twin)):
+            return False
+        results = [other for run in self.serial_runs for other in run.actions if other.name == action.name]
+        if any(other.has_written for other in results):
+            return True
+        # A reader that misses its data for a moment has seen a half-done write, and that is no conflict.
+        has_empty_result = not {"[]", "{}"}.isdisjoint(self._shape(action).values())
+        return action.status in _TRY_AGAIN or (action.status < 400 and not has_empty_result)
+
+    def _shared_ids(self, actions: Sequence[ActionResult]) -> set[DataEntry]:
+        """Return the fields in which two callers have got the same generated id, which the masks would hide."""
+        callers: Counter[tuple[str, str]] = Counter()
+        for action in actions:
+            masked = self._response(action)
+            if masked and action.response:
+                callers.update(
+                    item for item in action.response.fields.items() if NEW_ID in masked.fields.get(item[0], "")
+                )
+        return {DataEntry(EntryKind.RESPONSE, "response", {name: NEW_ID}) for (name, _), n in callers.items() if n > 1}
+
+    # ---- Data
+
+    def _data(self, data: Sequence[DataEntry]) -> tuple[Counter[DataEntry], Counter[DataEntry]]:
+        """Return the masked data without the permitted copies of messages, and these copies."""
+        entries: Counter[DataEntry] = Counter()
+        copies: Counter[DataEntry] = Counter()
+        sent: set[tuple[DataEntry, tuple[str, ...]]] = set()
+        for entry in data:
+            masked = self.noise.mask(entry)
+            if masked is None:
+                continue
+            if self._may_be_repeated(entry):
+                message = (masked, self._ids_of_message(entry))
+                if message in sent:
+                    copies[masked] += 1
+                    continue
+                sent.add(message)
+            entries[masked] += 1
+        return entries, copies
+
+    def _may_be_repeated(self, entry: DataEntry) -> bool:
+        if self.is_race and entry.kind in (EntryKind.CALL, EntryKind.MAIL):
+            return bool(entry.identity) or entry.resource.startswith(_IDEMPOTENT_METHODS)
+        return entry.kind.is_message
+
+    def _ids_of_message(self, entry: DataEntry) -> tuple[str, ...]:
+        """Return the values by which a receiver can recognise a copy. A retry with a new key is a second message."""
+        if entry.identity:
+            return (entry.resource, *(entry.fields[name] for name in entry.identity))
+        normal = self.noise.normalize(entry) or entry
+        return tuple(sorted(map(without_times, normal.fields.values())))
+
+    def _redeliveries(self, data: Sequence[DataEntry]) -> Counter[DataEntry]:
+        """Return the masked records that repeat another one in everything but its correlation id."""
+        records = [entry for entry in data if entry.kind is EntryKind.RECORD]
+        uncorrelated = []
+        for record in records:
+            masked = self.noise.mask(record) or record
+            headers = {name: value for name, value in masked.fields.items() if _CORRELATION.fullmatch(name)}
+            uncorrelated.append(replace(record, fields={**record.fields, **headers}))
+        return self._data(records)[0] - self._data(uncorrelated)[0]
+
+    def _changes(self, expected: Counter[DataEntry], found: Counter[DataEntry]) -> list[Change]:
+        missing = by_resource((expected - found).elements())
+        changes = []
+        for entry in (found - expected).elements():
+            versions = [other for other in missing[entry.resource] if _same_identity(entry, other)]
+            if versions:
+                version = min(versions, key=lambda other: len(differing_fields(entry, other)))
+                missing[entry.resource].remove(version)
+                kind = ChangeKind.STALE if self._is_stale(entry, version) else ChangeKind.CHANGED
+                changes.append(Change(kind, entry, version))
+            else:
+                changes.append(Change(ChangeKind.DOUBLED if entry in expected else ChangeKind.EXTRA, entry))
+        for entries in missing.values():
+            changes += [Change(ChangeKind.MISSING, entry) for entry in entries]
+        return sorted(changes, key=lambda change: (change.entry.resource, change.kind.value))
+
+    def _originals(self, entry: DataEntry) -> list[DataEntry]:
+        return [original for original in self._seed_groups[entry.resource] if _same_identity(entry, original)]
+
+    @cached_property
+    def _seed_groups(self) -> Groups:
+        return by_resource(self.noise.apply(self.seed))
+
+    def _is_stale(self, entry: DataEntry, expected: DataEntry) -> bool:
+        wrong_fields = set(differing_fields(entry, expected))
+        return any(wrong_fields.isdisjoint(differing_fields(entry, original)) for original in self._originals(entry))
+
+    # ---- Differences that a correct application can have
+
+    def _without_tolerated(
+        self, changes: Sequence[Change], actions: Sequence[ActionResult], found: Counter[DataEntry]
+    ) -> tuple[list[Change], set[Tolerated]]:
+        has_failure = not self.is_race and not all(action.succeeded for action in actions)
+        remaining, tolerated = [], set()
+        for change in changes:
+            key_reason = self._reason_for_expiring_key(change, found, has_failure=has_failure)
+            reasons = [self._reason_for_field(change, name, has_failure=has_failure) for name in change.columns]
+            if key_reason:
+                tolerated.add(Tolerated(key_reason, change.entry.resource))
+            elif reasons and all(reasons):
+                tolerated.update(map(Tolerated, filter(None, reasons), change.locations))
+            else:
+                remaining.append(change)
+        return remaining, tolerated
+
+    def _reason_for_expiring_key(self, change: Change, found: Counter[DataEntry], *, has_failure: bool) -> str | None:
+        entry = change.entry
+        if entry.ttl is None:
+            return None
+        if change.kind is ChangeKind.MISSING:
+            is_member = "member" in {name.partition(".")[0] for name in entry.fields}
+            if not (is_member and any(_same_identity(entry, other) for other in found)):
+                return "The absence of a key with a TTL, which a cache may always drop"
+        is_repeated_write = change.kind in (ChangeKind.CHANGED, ChangeKind.DOUBLED) and not has_failure
+        if not self.is_race and entry.ttl <= timings.LEASE and not is_repeated_write:
+            return f"After a failure, keys that expire within {timings.LEASE // 3600} hours"
+        return None
+
+    def _reason_for_field(self, change: Change, name: str, *, has_failure: bool) -> str | None:
+        assert change.expected is not None
+        value, expected = change.entry.fields.get(name, ""), change.expected.fields.get(name, "")
+        if any(value.replace(shown, true) == expected for shown, true in self.true_dates.items()):
+            return "The date of work that was done after the clock had advanced, in"
+        if has_failure and TIME in (value, expected) and without_times(value) == without_times(expected):
+            return "After a failed action, the time of the last access in"
+        is_new_job = self.has_workers and not change.entry.kind.is_message and not self._originals(change.entry)
+        if not self.is_race and is_new_job and _RETRY_RECORD.search(name):
+            return "After a failure, a job's record of its attempts in"
+        return None
+
+
+def _pairings(
+    actions: Sequence[ActionResult], serial: Sequence[ActionResult]
+) -> Iterator[list[tuple[ActionResult, ActionResult | None]]]:
+    """Yield each way to pair a run's actions with those of a serial run, which may lack the failed ones."""
+    if len(serial) > len(actions):
+        return
+    for twins in permutations([*serial, *[None] * (len(actions) - len(serial))]):
+        pairs = list(zip(actions, twins, strict=True))
+        if all(twin.name == action.name if twin else not action.succeeded for action, twin in pairs):
+            yield pairs
+
+
+def _response_change(response: DataEntry, expected: DataEntry | None) -> Change:
+    """Describe a wrong response. If its status is wrong, the body is that of an error page, and says no more."""
+    if expected and expected.fields.get("status") == response.fields.get("status"):
+        return Change(ChangeKind.CHANGED, response, expected)
+    status = replace(response, fields={"status": response.fields.get("status", "")})
+    if expected is None:
+        return Change(ChangeKind.EXTRA, status)
+    return Change(ChangeKind.CHANGED, status, replace(expected, fields={"status": expected.fields.get("status", "")}))
+
+
+def _same_identity(entry: DataEntry, other: DataEntry) -> bool:
+    same_resource = (entry.kind, entry.resource) == (other.kind, other.resource)
+    return same_resource and all(entry.fields.get(name) == other.fields.get(name) for name in entry.identity)
+
+
+def _distance(difference: Difference) -> tuple[bool, bool, int, int, int]:
+    """Order differences by size. A tie goes to the longer run: "the event is missing" says more than "a row is new"."""
+    columns = sum(len(change.columns) for change in difference.changes)
+    size = len(difference.changes)
+    return bool(difference.impossible), difference.has_wrong_data, size, -len(difference.serial), columns

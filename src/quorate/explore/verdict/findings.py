@@ -1,0 +1,209 @@
+"""The results of a search, and the grouping of its wrong outcomes into one finding for each cause."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import Final
+
+from quorate.explore.data import ActionResult, ChangeKind, Difference
+from quorate.explore.verdict.comparison import Tolerated
+
+ANY_APP: Final = "an app"
+"""The sender of the calls to a URL that a command has stored, such as that of a webhook."""
+
+
+@dataclass(frozen=True)
+class Event:
+    """One step of a run's interleaving."""
+
+    sender: str
+    """The process or the action."""
+    receiver: str
+    """The service. It is empty for what happens to the sender itself, such as "starts" or "is killed"."""
+    text: str
+    fault: str = ""
+    """The search's intervention, such as "response lost", "paused" or "resumed"."""
+
+
+class Verdict(Enum):
+    """The result of a trial."""
+
+    PASSED = "passed"
+    RECOVERED = "passed after recovery"
+    """The data became right only after a restart, or after the clock had moved."""
+    ACCEPTED = "accepted"
+    EQUIVALENT = "like an error there"
+    """A kill was not run, because an error at the same step has already ended the request with the same data."""
+    WRONG = "wrong"
+    """The outcome was wrong, and a replay has confirmed it, or another outcome with the same cause."""
+    UNCONFIRMED = "not repeated"
+    NOT_TESTED = "not tested"
+    """The fault was not injected, or the requests of a race did not overlap. ``Trial.failure`` says why."""
+    UNDECIDED = "undecided"
+    """The run could not be judged, for example because it never became idle. ``Trial.failure`` says why."""
+
+
+@dataclass(frozen=True)
+class Trial:
+    """One run with one fault."""
+
+    fault: str
+    """The kind of fault, such as "lost response"."""
+    point: str
+    """The fault point, without the occurrence: ``web: postgres COMMIT orders``."""
+    verdict: Verdict
+    actions: Sequence[ActionResult] = ()
+    """The actions that ran, beginning with the one that met the fault."""
+    app: str = ""
+    """The app that met the fault."""
+    occurrence: int = 1
+    when: str = ""
+    """For work that a timer starts: the time that had passed."""
+    race: bool = False
+    """Whether another action or a second worker ran while the request was paused."""
+    difference: Difference | None = None
+    failure: str = ""
+    """The output of a failed ``check``, or the reason why the trial is undecided or not tested."""
+    events: Sequence[Event] = ()
+    replay: str = ""
+    """The command that repeats this trial."""
+    recovery: str = ""
+    """The chances that the application had to recover, and any clock that could not be moved, as sentences."""
+    tolerated: frozenset[Tolerated] = frozenset()
+    duration: float = 0.0
+
+    @property
+    def symptom(self) -> str:
+        """The thing that is wrong, without its values."""
+        return self.difference.signature if self.difference else "a failed check"
+
+    def __str__(self) -> str:
+        occurrence = f" #{self.occurrence}" if self.occurrence > 1 else ""
+        during = f" ({' and '.join(action.name for action in self.actions)})" if self.actions else ""
+        return f"{self.fault} at {self.point}{occurrence}{during} {self.when}".strip()
+
+
+@dataclass
+class Finding:
+    """The wrong outcomes that seem to have one cause."""
+
+    number: int
+    trial: Trial
+    """The first of them, which the report shows in full."""
+    others: list[Trial] = field(default_factory=list)
+
+    @property
+    def trials(self) -> list[Trial]:
+        return [self.trial, *self.others]
+
+
+@dataclass
+class Result:
+    """Everything that the search of one scenario has learned so far."""
+
+    name: str
+    trials: list[Trial] = field(default_factory=list)
+    findings: list[Finding] = field(default_factory=list)
+    gaps: list[str] = field(default_factory=list)
+    """The things that the search should have tested, but could not. They make it incomplete."""
+    limits: list[str] = field(default_factory=list)
+    """The things that it has left out by design, or because the scenario says so."""
+    not_compared: list[str] = field(default_factory=list)
+    untried: int = 0
+    """The number of experiments that the budget or an interruption has left without a verdict."""
+    error: str = ""
+    """The reason why the search could not start or finish."""
+    duration: float = 0.0
+
+    def add(self, trial: Trial, like: Trial | None = None) -> None:
+        """Record a trial. A wrong one joins the finding that explains it, or that of the trial that it is ``like``."""
+        self.trials.append(trial)
+        if trial.verdict is not Verdict.WRONG:
+            return
+        known = self.finding_for(like or trial)
+        if known:
+            known.others.append(trial)
+        else:
+            self.findings.append(Finding(len(self.findings) + 1, trial))
+
+    def finding_for(self, trial: Trial) -> Finding | None:
+        """Return the finding that already explains a wrong outcome."""
+        for finding in self.findings:
+            if any(trial is known or same_cause(trial, known) for known in finding.trials):
+                return finding
+        return None
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether every planned experiment was run, and was found to be either right or wrong."""
+        unsettled = (Verdict.NOT_TESTED, Verdict.UNCONFIRMED, Verdict.UNDECIDED)
+        return not (self.error or self.untried or self.gaps or any(map(self.having, unsettled)))
+
+    def having(self, verdict: Verdict) -> list[Trial]:
+        return [trial for trial in self.trials if trial.verdict is verdict]
+
+
+def same_cause(trial: Trial, other: Trial) -> bool:
+    """Return whether one change of the application would probably fix both ``trial`` and the earlier ``other``.
+
+    A cause is a gap in one piece of code. Different faults in that gap damage the same data, and an earlier fault
+    damages more of it than a later one. A race and a failure need different fixes, even in the same place.
+    """
+    if trial.race != other.race:
+        return False
+    if trial.difference is None or other.difference is None:
+        same_message = trial.failure.partition("\n")[0] == other.failure.partition("\n")[0]
+        return trial.difference is other.difference and (same_message or trial.point == other.point)
+
+    names, other_names = ([action.name for action in either.actions] for either in (trial, other))
+    same_action = names[:1] == other_names[:1]
+    same_app = trial.app == other.app or ANY_APP in (trial.app, other.app)
+    same_symptom = trial.difference.signature == other.difference.signature
+    resources, other_resources = _resources(trial.difference), _resources(other.difference)
+    # Columns count, so that a finding about a number of attempts does not hide real damage to the same table.
+    share_damage = bool(_damage(trial.difference) & _damage(other.difference))
+    if trial.race:
+        if not trial.difference.has_wrong_data and trial.point == other.point:
+            return True  # A wrong response is the mildest outcome of that gap. It never explains wrong data.
+        # Either side of a race can be the one that is paused, and a stale write undoes whatever its rival wrote.
+        both_undo = bool(_stale(trial.difference) & _stale(other.difference))
+        same_write = trial.point == other.point and (both_undo or share_damage)
+        same_pair = sorted(names) == sorted(other_names)
+        if same_pair and same_app and (both_undo or not trial.difference.has_wrong_data):
+            return True
+        same_code = same_app and (same_action or same_pair)
+        share_action = same_pair or not set(names).isdisjoint(other_names)
+        return share_action and (same_symptom or same_write or (same_code and share_damage))
+
+    if _doubles(trial.difference) != _doubles(other.difference):
+        return False  # Work that is lost and work that is repeated have opposite fixes.
+    if _only_adds(trial.difference) != _only_adds(other.difference):
+        return False  # A logged error comes with every failure, and explains none.
+    if same_action and not any(action.succeeded for action in [*trial.actions, *other.actions]):
+        return True  # The action is not atomic, in whichever step and service it stops.
+    if not same_app or not share_damage:
+        return False
+    if same_action:
+        return resources <= other_resources or other_resources <= resources
+    # Several actions can share the code, such as the loop of a worker or an error handler.
+    return trial.point == other.point or (same_symptom and _only_adds(trial.difference))
+
+
+def _resources(difference: Difference) -> set[str]:
+    return {change.entry.resource for change in difference.changes}
+
+
+def _stale(difference: Difference) -> set[str]:
+    return {change.entry.resource for change in difference.changes if change.kind is ChangeKind.STALE}
+
+
+def _only_adds(difference: Difference) -> bool:
+    return all(change.kind is ChangeKind.EXTRA for change in difference.changes)
+
+
+def _doubles(difference: Difference) -> bool:
+    return any(change.kind is ChangeKind.DOUBLED for change in difference.changes)
+
+
+def _damage(difference: Difference) -> set[str]:
+    return {location for change in difference.changes for location in change.locations} or set(difference.impossible)

@@ -1,0 +1,60 @@
+"""A fault that pauses a transaction between its statements and its commit, although they came in one request.
+
+In autocommit mode, ``INSERT … WHERE NOT EXISTS`` takes its snapshot, writes and commits without a round trip, so no
+pause between requests can show its race. In the extended protocol, only the Sync commits (the manual's section
+"Pipelining"). The fault therefore sends a Flush instead, and holds the Sync. It translates a simple Query first.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+import sqlparse
+
+from quorate.faults.kinds import Hold
+from quorate.faults.policy import Exchange, Link
+from quorate.faults.protocols import postgres_wire as wire
+from quorate.faults.protocols.postgres import PostgresRequest
+from quorate.faults.protocols.sql import analyze
+
+_NOT_IN_SIMPLE_RESPONSE: Final = b"12nAS"
+"""ParseComplete, BindComplete and NoData, and the two kinds of notification, which the interceptor passes on itself."""
+
+
+class HoldCommit(Hold):
+    """Holds the commit of a request that ``is_transaction``. The policy must return it for the response too.
+
+    Args:
+        on_executed: Called once the server has executed the statements, with whether they may have changed a row.
+    """
+
+    def __init__(self, on_executed: Callable[[bool], None]) -> None:
+        super().__init__()
+        self._on_executed = on_executed
+
+    def before(self, link: Link, exchange: Exchange, message: bytes) -> bytes:
+        request = exchange.request
+        assert isinstance(request, PostgresRequest)
+        count = sum(statement.command != "COMMIT" for statement in request.statements)
+        if request.extended:
+            work, commit = message[: -wire.HEAD], b""
+        else:
+            # Latin-1 keeps the bytes, whatever the client's encoding is.
+            texts = sqlparse.split(message[wire.HEAD : -1].decode("latin-1"))
+            executions = [wire.execution(text.encode("latin-1")) for text in texts if analyze(text).statements]
+            work, commit = b"".join(executions[:count]), b"".join(executions[count:])
+        request.on_progress = partial(self._note_progress, request, count)
+        super().before(link, exchange, commit + wire.message(wire.SYNC))
+        return work + wire.message(wire.FLUSH)
+
+    def _note_progress(self, request: PostgresRequest, count: int, tags: Sequence[str], error: str) -> None:
+        if error or len(tags) == count:
+            request.on_progress = None
+            writes = [tag for statement, tag in zip(request.statements, tags, strict=False) if statement.writes]
+            self._on_executed(not error and not all(tag.endswith(" 0") for tag in writes))
+
+    def after(self, link: Link, exchange: Exchange, response: bytes) -> None:
+        assert isinstance(exchange.request, PostgresRequest)
+        if not exchange.request.extended:
+            kept = [(kind, body) for kind, body in wire.messages(response) if kind not in _NOT_IN_SIMPLE_RESPONSE]
+            link.replace_response(exchange, "", b"".join(wire.message(kind, body) for kind, body in kept))
