@@ -1,6 +1,6 @@
 """Bug: a holder checks the balance, loses its lock, and withdraws what the next holder has already taken.
 
-Exposed by: holding the UPDATE while the lock passes to another caller.
+Exposed by: a session expiry before the UPDATE, after which the lock passes to another caller.
 Fix: the fencing token of docs/guides/locks.md, with PostgreSQL in place of SQLite.
 """
 

@@ -1,6 +1,6 @@
 """Bug: two callers see that a seat is free, and both book it, because the write does not compare the version.
 
-Exposed by: holding the UPDATE of one caller while the other runs.
+Exposed by: pausing the UPDATE of one caller while the other runs.
 Fix: the first example of docs/guides/optimistic.md.
 """
 

@@ -1,6 +1,6 @@
 """Bug: two callers see the last free seat, and both take it.
 
-Exposed by: holding the UPDATE of one caller while the other runs.
+Exposed by: pausing the UPDATE of one caller while the other runs.
 Fix: the check is part of the write.
 """
 

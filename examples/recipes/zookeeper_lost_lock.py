@@ -1,6 +1,6 @@
 """Bug: a holder writes after it has lost its lock, and overwrites the next holder's change.
 
-Exposed by: holding the write while the lock passes to another caller.
+Exposed by: a session expiry before the write, after which the lock passes to another caller.
 Fix: check the lock's znode in the same transaction as the write.
 """
 

@@ -62,6 +62,7 @@ class Baseline:
             runs,
             is_race=experiment.kind.is_race,
             has_workers=bool(job.profile.background_apps),
+            clock_shift=sum(task.seconds for task in (*experiment.schedule, *recovery) if isinstance(task, Later)),
             true_dates=_true_dates(experiment, recovery),
         )
 
@@ -106,8 +107,9 @@ class Baseline:
 
 def _malfunction(job: Job, first: Recording) -> str | None:
     schedule = first.workload.schedule
-    missing = job.profile.effects.get(schedule[0], set()) - effects_of(first.workload.steps) if schedule else set()
-    if first.failure is None and missing and isinstance(schedule[0], str):
+    usual = job.profile.effects.get(schedule[0], ()) if schedule and isinstance(schedule[0], str) else ()
+    missing = set(usual) - set(effects_of(first.workload.steps))
+    if first.failure is None and missing:
         return f"the application did not repeat a write that it had sent before ({min(missing)})"
     return first.failure
 

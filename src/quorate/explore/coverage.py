@@ -48,11 +48,14 @@ def _limits(job: Job, workloads: Sequence[Workload], apps: Mapping[str, AppTrait
             yield f"Races between two copies of {app.name}, because {reason}."
     for point in sorted({str(step.point) for step in steps if step.occurrence > OCCURRENCES}):
         yield f"Faults after the first {OCCURRENCES} occurrences of {point}."
+    for point in sorted({str(point) for workload in workloads for point in workload.irregular}):
+        yield f"Faults at {point}, because only one of two fault-free runs has sent it."
     if not scenario.races:
         yield "Races, because the scenario has races = false."
     if job.can_pass_time and job.profile.recovering_apps:
-        sleep = job.timer_wait if scenario.quiet else timings.TIMER_WAIT * timings.FAST_CLOCK
+        sleep = job.timer_wait if scenario.quiet else timings.SLOW_TIMER
         yield f"Work that is due more than {Later(scenario.later)}, or for which a process sleeps over {sleep:g} s."
+        yield "Work that becomes due by the clock of a Go program or a static program, which libfaketime cannot move."
     else:
         yield f"Work that starts more than {job.timer_wait:g} s after its action."
     yield "Several faults in one run, races of three requests, and races for the memory of one process."

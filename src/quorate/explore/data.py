@@ -7,7 +7,7 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 FIRST_NEW_ID: Final = 900_000_000
-"""Sequences restart here, so that a generated id can be recognised in any column, key or payload."""
+"""Sequences restart from here, each in its own range, so that a generated id can be recognised wherever it occurs."""
 NEW_ID: Final = "<id>"
 TIME: Final = "<time>"
 RANDOM: Final = "<random>"

@@ -111,6 +111,8 @@ class Workload(NamedTuple):
     steps: Sequence[Step]
     direct: Footprint = Footprint()
     """The data that an action's command touches by itself, for example with psql."""
+    irregular: frozenset[Point] = frozenset()
+    """The effects that only one of its two recordings had, which are therefore no steps."""
 
     @property
     def footprint(self) -> Footprint:

@@ -65,8 +65,6 @@ async def survey(jobs: Sequence[Job], baseline: Baseline) -> Survey:
 
     repetitions = [repetition for share in await together(map(record_share, jobs)) for repetition in share]
     _require_traffic(jobs)
-    if not scenario.quiet:
-        profile.quiet = max(_needed_silence(job, second, timings.WOKEN_WITHIN) for job, _, second in repetitions)
     writes = [Writes(job.seed, second.observation.data) for job, _, second in repetitions]
     for restart in restarts:
         baseline.noise.learn_restart(*restart, writes)
@@ -84,12 +82,9 @@ async def _record_twice(job: Job, action: str, baseline: Baseline) -> _Repetitio
     silence = 0.0 if profile.is_synchronous else scenario.quiet or timings.TIMER_WAIT
     first = await _record_success(job, action, silence)
     profile.effects[action] = effects_of(first.workload.steps)
-    if silence and not scenario.quiet:
-        silence = _needed_silence(job, first)
+    silence = 0.0 if profile.is_synchronous else profile.longest_sleep
     second = await _record_success(job, action, silence)
     profile.effects[action] &= effects_of(second.workload.steps)
-    if not scenario.quiet:
-        profile.longest_sleep = max(profile.longest_sleep, _needed_silence(job, first), _needed_silence(job, second))
     baseline.add(job, first)
     baseline.add(job, second)
 
@@ -97,7 +92,7 @@ async def _record_twice(job: Job, action: str, baseline: Baseline) -> _Repetitio
     if scenario.races and servers:
         # If an action did nothing on the second copy, for example for lack of its login, every race would pass.
         (other,) = await job.record((action,), first_entrance=1, silence=silence)
-        if other.failure or not profile.effects[action] <= effects_of(other.workload.steps):
+        if other.failure or profile.effects[action].keys() - effects_of(other.workload.steps).keys():
             problem = other.failure or f"actions.{action} does not cause the same writes there"
             raise SecondCopyError(servers[0], f"does not work like the first: {problem}")
         baseline.add(job, other)
@@ -134,7 +129,8 @@ def common_steps(first: Workload, second: Workload) -> Workload:
         again = repeated.get((step.point, step.occurrence, step.is_effect), step if is_first_offset_commit else None)
         if again:
             steps.append(again._replace(in_request=step.in_request and again.in_request))
-    return second._replace(steps=steps)
+    irregular = effects_of([*first.steps, *second.steps]).keys() - effects_of(steps).keys()
+    return second._replace(steps=steps, irregular=frozenset(irregular))
 
 
 def _traits(job: Job) -> dict[str, AppTraits]:
@@ -150,15 +146,6 @@ def _traits(job: Job) -> dict[str, AppTraits]:
             handles_sigterm=copy.process.handles_sigterm(),
         )
     return traits
-
-
-def _needed_silence(job: Job, recording: Recording, woken_within: float = 0.0) -> float:
-    """Return a silence that is longer than the sleeps during the work. A recording shows only a part of a poller's."""
-    sleeps = [0.0]
-    for app, sleep in recording.sleeps.items():
-        interval = job.poll_interval(app)
-        sleeps.append(sleep if sleep < interval * woken_within else max(sleep, interval))
-    return timings.QUIET_MIN + timings.SLEEP_MARGIN * max(sleeps)
 
 
 def _require_stable_data(repetition: _Repetition, baseline: Baseline) -> None:

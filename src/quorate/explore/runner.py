@@ -1,6 +1,7 @@
 """A job runs schedules and experiments on its own deployment, one after another, each from the same seed."""
 
 import signal
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
@@ -45,7 +46,7 @@ class Profile:
     """The apps that look for work by themselves. Their second copies run only during a pause."""
     recovering_apps: set[str] = field(default_factory=set)
     """These, and the apps that touch data when they start. A restart of any other app cannot repair anything."""
-    effects: dict[Task, set[Point]] = field(default_factory=dict)
+    effects: dict[Task, Counter[Point]] = field(default_factory=dict)
     """The effects that each task always has when it runs alone."""
     spared_tables: Collection[str] = ()
     """The tables in which the processes register. A restore must not take its row from a running process."""
@@ -68,7 +69,6 @@ class Recording(NamedTuple):
 
     workload: Workload
     observation: Observation
-    sleeps: dict[str, float]
     failure: str | None
     """The status and the output of the last task's command, if it has failed."""
 
@@ -85,8 +85,8 @@ class ExperimentRun(NamedTuple):
     """Whether the application sent no write after the fault."""
 
 
-def effects_of(steps: Iterable[Step]) -> set[Point]:
-    return {step.point for step in steps if step.is_effect and step.point.operation != "OffsetCommit"}
+def effects_of(steps: Iterable[Step]) -> Counter[Point]:
+    return Counter(step.point for step in steps if step.is_effect and step.point.operation != "OffsetCommit")
 
 
 class Job:
@@ -107,6 +107,7 @@ class Job:
         self._servers = servers
         self._traffic = deployment.traffic
         self._needs_restart = False
+        self._has_run: set[str] = set()
 
     @classmethod
     @asynccontextmanager
@@ -272,15 +273,18 @@ class Job:
         await self._restart(later)
         await deployment.wait_until(lambda: not deployment.is_starting)
         if later.speed > 1:
-            # A process with a fast clock is hardly ever idle, so this wait is in real time.
-            end = deployment.clock.fair_time + timings.TIMER_WAIT
-            await deployment.wait_until(lambda: deployment.clock.fair_time > end)
+            await self._wait_for_fast_timers()
         else:
             expected = self.profile.effects.get(later)
             await deployment.wait_at_most(later.wait, lambda: bool(expected) and self._has_had(expected))
             await self.linger(max(self.profile.longest_sleep, timings.START_QUIET))
         self._traffic.unprompted.clear()
         return bool(effects_of(self._traffic.run.steps))
+
+    async def _wait_for_fast_timers(self) -> None:
+        # A process with a fast clock is hardly ever idle, so this wait is in real time.
+        end = self.deployment.clock.fair_time + timings.TIMER_WAIT
+        await self.deployment.wait_until(lambda: self.deployment.clock.fair_time > end)
 
     async def _restart(self, later: Later) -> None:
         deployment, clock = self.deployment, self._settings.clock
@@ -311,7 +315,7 @@ class Job:
         action_count = sum(isinstance(task, str) for task in schedule)
         run = await self._begin(with_second_copies=first_entrance + action_count > 1)
         if not schedule:
-            return [Recording(Workload((), ()), await self.observe(()), {}, None)]
+            return [Recording(Workload((), ()), await self.observe(()), None)]
         recordings: list[Recording] = []
         actions: list[ActionResult] = []
         for length, task in enumerate(schedule, 1):
@@ -323,11 +327,22 @@ class Job:
                 if length == 1 or effects_of(run.steps):
                     await self._wait_for_usual_effects(task)
                 self._refuse_late_work()
+                self._learn_sleeps(task)
                 actions.append(caller.result._replace(has_written=bool(effects_of(run.steps))))
                 failure = caller.failure
             workload = Workload(schedule[:length], list(run.steps), union(run.direct))
-            recordings.append(Recording(workload, await self.observe(actions), dict(run.sleeps), failure))
+            recordings.append(Recording(workload, await self.observe(actions), failure))
         return recordings
+
+    async def record_with_fast_clock(self, action: str) -> Observation:
+        """Run an action on processes with a fast clock, and wait for their slow timers."""
+        await self._begin()
+        await self._restart(Later(speed=timings.FAST_CLOCK))
+        await self.deployment.wait_until(lambda: not self.deployment.is_starting)
+        with ExitStack() as stack:
+            await self.deployment.wait_until(_Caller(self, action, 0, stack).has_ended)
+        await self._wait_for_fast_timers()
+        return await self.observe(())
 
     async def record_backlog(self, actions: Sequence[str]) -> Recording:
         """Run actions one after another while the workers are paused, as if they were busy, and then the workers."""
@@ -345,8 +360,8 @@ class Job:
             results.append(caller.result)
         self._traffic.begin_task()
         self._traffic.release()
-        await self.linger(self.profile.longest_sleep)
-        return Recording(Workload(tuple(actions), run.steps), await self.observe(results), {}, None)
+        await self.linger(max(self.profile.longest_sleep, timings.START_QUIET))
+        return Recording(Workload(tuple(actions), run.steps), await self.observe(results), None)
 
     async def _act(self, action: str, entrance: int = 0, silence: float = 0.0) -> "_Caller":
         """Run an action, and wait for all that follows from it."""
@@ -357,8 +372,23 @@ class Job:
         await self.deployment.wait_until_idle(silence or self._settle_time)
         return caller
 
-    def _has_had(self, effects: Collection[Point] | None) -> bool:
-        return effects_of(self._traffic.run.steps).issuperset(effects or ())
+    def _learn_sleeps(self, action: str) -> None:
+        """Lengthen the profile's silences until they cover each sleep of an action that has just run."""
+        profile, usual_effects = self.profile, self.profile.effects.get(action)
+        # The silence before a rare heartbeat is no part of the action's work.
+        sleeps = [sleep for sleep, effect in self._traffic.run.sleeps if not usual_effects or effect in usual_effects]
+        is_first_use = action not in self._has_run
+        self._has_run.add(action)
+        for app, seconds, ends_with_poll in () if self.scenario.quiet else sleeps:
+            # A run shows only a part of a poller's sleep.
+            longest = max(seconds, self.poll_interval(app)) if ends_with_poll else seconds
+            usual = seconds if seconds < longest * timings.WOKEN_WITHIN else longest
+            profile.longest_sleep = max(profile.longest_sleep, timings.QUIET_MIN + timings.SLEEP_MARGIN * longest)
+            if not is_first_use:
+                profile.quiet = max(profile.quiet, timings.QUIET_MIN + timings.SLEEP_MARGIN * usual)
+
+    def _has_had(self, effects: Counter[Point] | None) -> bool:
+        return effects_of(self._traffic.run.steps) >= (effects or Counter())
 
     async def _wait_for_usual_effects(self, action: str) -> None:
         """Wait longer if an action has done less than usual, because an app may sleep longer than it did at first."""
@@ -392,7 +422,7 @@ class Job:
                 untested_reason = await self._compete(experiment, callers, stack)
                 self._resume()
             elif experiment.kind is Kind.EXPIRY:
-                await self._expire(experiment, callers, stack)
+                untested_reason = await self._expire(experiment, callers, stack)
             elif experiment.kind is Kind.SIGTERM:
                 await self._terminate(self._senders())
             elif experiment.kind in (Kind.KILL_BEFORE, Kind.KILL_AFTER):
@@ -455,7 +485,10 @@ class Job:
         return None
 
     def _has_overlapped(self, experiment: Experiment) -> bool:
-        calls = [call for call in self._traffic.run.after_hit if not call.is_empty_poll]
+        run = self._traffic.run
+        calls = [call for call in run.after_hit if not call.is_empty_poll]
+        if run.hit and experiment.step.in_request and experiment.step.point.app in experiment.second_copies:
+            calls = [call for call in calls if call.tap is not run.hit.tap]  # These are not the competitor's.
         return any(call.footprint.conflicts_with(experiment.contested) for call in calls)
 
     async def _wait_until_blocked(self, caller: "_Caller") -> None:
@@ -469,7 +502,7 @@ class Job:
         events += [replace(event, fault="resumed") for event in events if event.fault]
         self._traffic.release()
 
-    async def _expire(self, experiment: Experiment, callers: list["_Caller"], stack: ExitStack) -> None:
+    async def _expire(self, experiment: Experiment, callers: list["_Caller"], stack: ExitStack) -> str | None:
         """Freeze a process for longer than its sessions last, as a long garbage collection does."""
         self.replace_processes()
         senders = self._senders()
@@ -477,14 +510,14 @@ class Job:
             copy.process.signal_all(signal.SIGSTOP)
             await self.deployment.expire_sessions(copy)
             self._traffic.note(copy.tap.name, "freezes, and its sessions expire")
-        if experiment.second_copies:
-            await self._compete(experiment, callers, stack)
+        untested_reason = await self._compete(experiment, callers, stack) if experiment.second_copies else None
         for copy in senders:
             copy.tap.sent.clear()
             copy.process.signal_all(signal.SIGCONT)
         self._resume()
         consumers = [copy.tap for copy in senders if copy.tap.is_consumer]
         await self.deployment.wait_at_most(timings.RESPONSE_WAIT, lambda: all(tap.has_joined for tap in consumers))
+        return untested_reason
 
     async def _terminate(self, copies: Sequence[Copy]) -> None:
         deployment = self.deployment

@@ -40,7 +40,7 @@ schema = "python manage.py migrate"  # runs before the apps start
 
 # retry = ["pay"]  # the actions that a caller repeats after a failure, or true for all
 # races = false  # do not run two actions, or two copies of a worker, at once
-# one_copy = ["beat"]  # the apps of which production runs only one copy, or true for all
+# one_copy = ["worker"]  # the apps of which production runs only one copy, or true for all
 # later = true  # let time pass, for leases and due jobs; a number gives the seconds (default: 25 hours)
 # quiet = 1.5  # the longest sleep of the apps during their work, in seconds (default: measured)
 # timeout = 120  # the seconds that a start or a command may take

@@ -17,7 +17,7 @@ from pathlib import Path
 from quorate.cluster.data_dir import reserved_ports, unavailable_reason
 from quorate.cluster.description import ClusterDescription
 from quorate.errors import QuorateError, UsageError
-from quorate.explore import coverage, recording, timings
+from quorate.explore import coverage, recording, timers, timings
 from quorate.explore.application.apps import HOST, ApplicationError
 from quorate.explore.baseline import Baseline
 from quorate.explore.events import SearchEvent, StageStarted
@@ -110,10 +110,12 @@ class Search:
                     raise LateWorkError
                 self._emit(StageStarted("recording the fault-free runs"))
                 try:
-                    return jobs, await recording.survey(jobs, baseline)
+                    survey = await recording.survey(jobs, baseline)
                 except ApplicationError:
                     await jobs[0].watch_for_late_work()  # The work that seems to be missing may only be late.
                     raise
+                await timers.learn_housekeeping(jobs, baseline.noise, survey)
+                return jobs, survey
         except TimeoutError:
             if not budget.expired():
                 raise

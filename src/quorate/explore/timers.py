@@ -6,7 +6,9 @@ only shows that there is such work: the experiments wait for it in real time, be
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 
 from quorate.explore import timings
 from quorate.explore.application.apps import ApplicationError
@@ -15,8 +17,9 @@ from quorate.explore.data import Change, ChangeKind, DataEntry
 from quorate.explore.plan import Later, Point, Schedule, Workload
 from quorate.explore.recording import Survey, common_steps
 from quorate.explore.runner import Job, Recording, effects_of
-from quorate.explore.verdict.comparison import Checker
-from quorate.explore.verdict.noise import without_ids_and_times
+from quorate.explore.tasks import together
+from quorate.explore.verdict.comparison import changes_between
+from quorate.explore.verdict.noise import Noise, without_ids_and_times
 
 
 class TimerProbe:
@@ -26,7 +29,7 @@ class TimerProbe:
         self._baseline = baseline
         self._survey = survey
         self._start_effects = effects_of(survey.start.steps)
-        self._seed_effects: set[tuple[Point, int]] = set()
+        self._seed_effects: Counter[Point] = Counter()
         self._has_probed_seed = asyncio.Event()
 
     async def probe(self, job: Job, actions: Schedule) -> Workload | None:
@@ -47,8 +50,11 @@ class TimerProbe:
         before = recordings[len(actions) - 1].observation.data if actions else job.seed
         prompt, slow = recordings[len(actions)], recordings[-1]
         has_prompt_work = self._has_new_work(job, before, prompt, is_slow=False)
+        slow_later = None
         if fast and self._has_new_work(job, prompt.observation.data, slow, is_slow=True):
-            later = await self._measure_sleep(job, actions, slow)
+            slow_later = await self._measure_sleep(job, actions, slow, before)
+        if slow_later:
+            later = slow_later
             prompt = await self._baseline.record(job, (*actions, later))
         elif has_prompt_work:
             self._baseline.add(job, prompt)
@@ -56,40 +62,74 @@ class TimerProbe:
             return None
         again = await self._baseline.record(job, (*actions, later))
         workload = common_steps(prompt.workload, again.workload)
+        if not actions:
+            self._seed_effects = effects_of(workload.steps)
         at_each_start = {(step.point, step.occurrence, step.is_effect) for step in self._survey.start.steps}
         # A read at the start may be the one that finds the work, so the plan needs it as a conflict.
         own = [step for step in workload.steps if (step.point, step.occurrence, True) not in at_each_start]
         return workload._replace(steps=own)
 
-    async def _measure_sleep(self, job: Job, actions: Schedule, fast: Recording) -> Later:
-        """Wait in real time for the work that the fast clock has shown."""
-        longest = Later(job.scenario.later, wait=timings.FAST_CLOCK * timings.TIMER_WAIT)
-        expected = job.profile.effects[longest] = effects_of(fast.workload.steps) - self._start_effects
+    async def _measure_sleep(
+        self, job: Job, actions: Schedule, fast: Recording, before: Sequence[DataEntry]
+    ) -> Later | None:
+        """Wait in real time for the work that the fast clock has shown. Return None if it does not come in time."""
+        longest = Later(job.scenario.later, wait=timings.SLOW_TIMER)
+        job.profile.effects[longest] = Counter(set(effects_of(fast.workload.steps) - self._start_effects))
         started = job.deployment.clock.now
         recordings = await job.record((*actions, longest))
-        if not expected & effects_of(recordings[-1].workload.steps):
-            raise ApplicationError("the apps wrote under a fast clock, but did not repeat that in real time")
+        if not self._has_new_work(job, before, recordings[-1], is_slow=True):
+            return None
         return longest._replace(wait=job.deployment.clock.now - started)
 
     def _has_new_work(self, job: Job, before: Sequence[DataEntry], recording: Recording, *, is_slow: bool) -> bool:
-        """Return whether time has started work. This also learns the fields that mere housekeeping changes."""
-        checker = Checker(self._baseline.noise, job.seed, ())
-        by_actions = {change.entry.resource for write in self._survey.writes for change in checker.changes(*write)}
+        """Return whether time has started work. The renewal of a lease is none, nor is a slow deletion of old data."""
+        noise = self._baseline.noise
+        by_actions = _written_by_actions(noise, self._survey)
         has_work = False
-        for change in checker.changes(before, recording.observation.data):
-            is_own_record = change.expected is not None and change.entry.resource not in by_actions
-            if is_own_record and (is_slow or _changes_only_ids_and_times(change)):
-                for column in change.columns:
-                    self._baseline.noise.learn_housekeeping(change.entry.resource, column)
+        for change in changes_between(noise, before, recording.observation.data):
+            if change.expected and change.entry.resource not in by_actions and _changes_only_ids_and_times(change):
+                noise.housekeeping.add(change.entry.resource)
             elif change.entry.ttl is None and not (is_slow and change.kind is ChangeKind.MISSING):
                 has_work = True
+        return has_work and not effects_of(recording.workload.steps) <= self._seed_effects
 
-        steps = recording.workload.steps
-        effects = {(step.point, step.occurrence) for step in steps if step.is_effect}
-        is_new = not effects <= self._seed_effects
-        if has_work and isinstance(recording.workload.schedule[0], Later):
-            self._seed_effects |= effects
-        return has_work and is_new
+
+async def learn_housekeeping(jobs: Sequence[Job], noise: Noise, survey: Survey) -> None:
+    """Learn the data that slow timers change by themselves, because they would do so in the middle of any experiment.
+
+    That is what the idle apps write under a fast clock, such as a leader's lease, and what they flush from their memory
+    after an action, such as metrics. What even a new process does after an action is that action's work instead.
+    """
+    scenario = jobs[0].scenario
+    if scenario.quiet or not jobs[0].can_pass_time or not jobs[0].profile.background_apps:
+        return
+    action, fast = next(iter(scenario.actions)), Later(speed=timings.FAST_CLOCK)
+    idle, from_data, from_memory = (fast,), (action, fast), (fast, action)
+    waiting: list[Schedule] = [idle, from_data, from_memory]
+    changed: dict[Schedule, set[str]] = {}
+
+    async def serve(job: Job) -> None:
+        while waiting:
+            schedule = waiting.pop()
+            # Some programs do not run under a fast clock. The probe reports that.
+            with suppress(ApplicationError):
+                if schedule is from_memory:
+                    observation = await job.record_with_fast_clock(action)
+                else:
+                    observation = (await job.record(schedule))[-1].observation
+                entries = [change.entry for change in changes_between(noise, job.seed, observation.data)]
+                changed[schedule] = {entry.resource for entry in entries if not entry.kind.is_message}
+            await job.deployment.stop(*job.deployment.running)
+            job.replace_processes()
+
+    await together(map(serve, jobs))
+    if changed.keys() == {idle, from_data, from_memory}:
+        unprompted = changed[idle] | (changed[from_memory] - changed[from_data])
+        noise.housekeeping |= unprompted - _written_by_actions(noise, survey)
+
+
+def _written_by_actions(noise: Noise, survey: Survey) -> set[str]:
+    return {change.entry.resource for write in survey.writes for change in changes_between(noise, *write)}
 
 
 def _changes_only_ids_and_times(change: Change) -> bool:

@@ -34,6 +34,8 @@ GRACE_PERIOD: Final = 10.0
 LEASE: Final = 5 * 3600
 """The seconds by which the clocks advance so that leases expire. The longest default that we know is graphile-worker's,
 with four hours. Two such steps stay below the 24 hours for which idempotency keys are usually kept."""
+SLOW_TIMER: Final = 65.0
+"""The longest sleep of a scheduler for which experiments wait in real time. It covers a cron that ticks each minute."""
 FAST_CLOCK: Final = 30
 """The speed of the clock that fires slow timers. ``TIMER_WAIT`` then lasts 165 s, which covers the maintenance of
 graphile-worker and pg-boss, while a client's usual timeout of 10 s still leaves it a third of a real second."""

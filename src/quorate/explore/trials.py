@@ -143,7 +143,7 @@ class Examination:
         run = await job.run(self.experiment, self._baseline.checker(job, self.experiment).has_failed)
         snapshot = await self._snapshot(run._replace(events=list(run.events)))
         if not profile.is_synchronous and self._may_recover(self._compare(snapshot)):
-            await job.linger(profile.quiet + profile.longest_sleep + timings.BACKOFF)
+            await job.linger(profile.longest_sleep + timings.START_QUIET)
             snapshot = await self._snapshot(run._replace(events=list(run.events)))
         return snapshot
 
@@ -210,9 +210,10 @@ class Examination:
             return
         await job.let_consumers_commit()
         await self._restart(Later())
-        # The expiry of a wrong key would hide it, and not repair it.
-        only_expires = trial.difference and all(change.entry.ttl is not None for change in trial.difference.changes)
-        if job.can_pass_time and not only_expires:
+        # The expiry of a wrong key would hide it, and not repair it. A check may have failed for such a key.
+        changes = trial.difference.changes if trial.difference else ()
+        time_may_hide = all(change.entry.ttl is not None for change in changes) if changes else trial.race
+        if job.can_pass_time and not time_may_hide:
             # A job queue may mark a job as lost in one pass, and act on that only in the next.
             if await self._restart(Later(timings.LEASE)):
                 await self._restart(Later(timings.LEASE))
@@ -241,6 +242,6 @@ class Examination:
                 "clocks of Go, of Node.js with librdkafka, of static programs, and of upstream servers."
             )
         if job.can_pass_time:
-            return "The search waited, and restarted the apps. The data stays wrong until its keys expire."
+            return "The search waited, and restarted the apps. It did not let time pass, which could hide the damage."
         reason = MISSING if job.scenario.later else "the scenario has later = false"
         return f"The search waited, and restarted the apps. It did not move their clock, because {reason}."

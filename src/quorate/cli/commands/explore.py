@@ -9,6 +9,7 @@ import logging
 import math
 import shlex
 import signal
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -21,7 +22,7 @@ from quorate.explore.reports import html, junit
 from quorate.explore.reports.terminal import TerminalReport
 from quorate.explore.scenario import LATER_MAX, TEMPLATE, Scenario, load
 from quorate.explore.search import Options, Search
-from quorate.explore.verdict.findings import Result, Verdict
+from quorate.explore.verdict.findings import Result
 from quorate.runtime.process import syscalls
 
 _INCOMPLETE: Final = 3
@@ -82,11 +83,11 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def exit_status(result: Result, *, has_budget: bool) -> int:
-    """Return the status for a result. A budget accepts untested experiments, but not an outcome that may be wrong."""
+    """Return the status for a result. A budget excuses only the experiments for which it has left no time."""
     if result.findings:
         return 1
-    is_doubtful = result.error or result.having(Verdict.UNDECIDED) or result.having(Verdict.UNCONFIRMED)
-    return 0 if result.is_complete or (has_budget and not is_doubtful) else _INCOMPLETE
+    within_budget = replace(result, untried=0) if has_budget else result
+    return 0 if within_budget.is_complete else _INCOMPLETE
 
 
 async def _run_until_signal(search: Search) -> bool:

@@ -32,6 +32,7 @@ class WebExchange:
     """A request of an action, and as much of its response as has arrived."""
 
     method: str
+    target: bytes
     status: int = 502
     """If the server closes the connection without a response, the users of a reverse proxy see this status."""
     location: bytes = b""
@@ -47,7 +48,9 @@ def decisive_response(action: str, exchanges: list[WebExchange]) -> DataEntry | 
     if not exchanges:
         return None
     writes = [exchange for exchange in exchanges if exchange.method not in SAFE_METHODS]
-    exchange = exchanges[-1] if exchanges[-1].status >= 500 or not writes else writes[-1]
+    last_attempts = {(exchange.method, exchange.target): exchange for exchange in exchanges}
+    errors = [exchange for exchange in last_attempts.values() if exchange.status >= 500]
+    exchange = (errors or writes or exchanges)[-1]
     fields = {"status": str(exchange.status)}
     if exchange.location:
         fields["location"] = payloads.text(exchange.location)
@@ -125,7 +128,7 @@ class _Reader(Rewriter):
                 self._is_http = event.http_version.startswith(b"1")
                 if not self._is_http:
                     return
-                self._awaited.append(WebExchange(event.method.decode()))
+                self._awaited.append(WebExchange(event.method.decode(), event.target))
                 self._exchanges.append(self._awaited[-1])
             elif isinstance(event, h11.EndOfMessage):
                 rest, self._requests = self._requests.trailing_data[0], h11.Connection(h11.SERVER)

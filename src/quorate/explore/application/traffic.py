@@ -55,6 +55,14 @@ class Signature(NamedTuple):
     outcome: RequestOutcome
 
 
+class Sleep(NamedTuple):
+    """A silence during the work, with the app that has ended it."""
+
+    app: str
+    seconds: float
+    ends_with_poll: bool
+
+
 @dataclass(eq=False)
 class Call:
     """A request of a process, on its way to a server and back."""
@@ -80,10 +88,10 @@ class Trace:
     occurrences: Counter[Point] = field(default_factory=Counter)
     direct: list[Footprint] = field(default_factory=list)
     """The requests that the present task's command has sent by itself."""
-    sleeps: dict[str, float] = field(default_factory=dict)
-    """By app, the longest silence that it has ended, and after which the application still had an effect."""
-    silences: list[tuple[str, float]] = field(default_factory=list)
-    """The silences since the latest effect, each with the app that ended it."""
+    sleeps: list[tuple[Sleep, Point]] = field(default_factory=list)
+    """The silences after which the application still had an effect, each with that effect."""
+    silences: list[Sleep] = field(default_factory=list)
+    """The silences since the latest effect."""
     hit: Call | None = None
     """The request into which the fault was injected."""
     after_hit: list[Call] = field(default_factory=list)
@@ -125,6 +133,7 @@ class Traffic:
         """Count the steps from here, and inject the experiment's fault at one of them."""
         run = self.run
         run.experiment, run.steps, run.direct, run.occurrences = experiment, [], [], Counter()
+        run.sleeps.clear()
 
     def release(self) -> None:
         """Let all paused requests continue."""
@@ -183,14 +192,13 @@ class Traffic:
             return None
         is_offset_commit = request.operation == "OffsetCommit"
         is_effect = request.write and outcome.effect and (bool(call.footprint) or is_offset_commit)
-        run.silences.append((point.app, self.clock.now - self.active_at))
+        run.silences.append(Sleep(point.app, self.clock.now - self.active_at, self._is_poll(call)))
         self.active_at = self.clock.now
         if is_effect:
             self._reads.clear()
         if is_effect and not is_offset_commit:  # Clients commit on a timer, long after the work.
-            while run.silences:
-                app, silence = run.silences.pop()
-                run.sleeps[app] = max(run.sleeps.get(app, 0.0), silence)
+            run.sleeps += [(silence, point) for silence in run.silences]
+            run.silences.clear()
         if not outcome.error:
             for channel, message in request.publications:
                 self.messages.add(publication(channel, message))

@@ -41,7 +41,8 @@ _FOREIGN_KEYS: Final = """
     FROM pg_constraint JOIN pg_class child ON child.oid = conrelid JOIN pg_class parent ON parent.oid = confrelid
 """
 _ADVANCE_SEQUENCES: Final = """
-    SELECT setval(seqrelid, %(first)s, false) FROM pg_sequence
+    SELECT setval(seqrelid, least(%(first)s + mod(row_number() OVER () - 1, 1000) * 100000, seqmax), false)
+    FROM pg_sequence
     WHERE seqincrement > 0 AND seqmax > %(first)s AND coalesce(pg_sequence_last_value(seqrelid), seqstart) < %(first)s
 """
 _BYTEA: Final = re.compile(r"\\x((?:[0-9a-f]{2})*)")

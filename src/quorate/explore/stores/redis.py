@@ -85,8 +85,10 @@ class RedisStore(Store):
         for database, keys in (await self._in_each_database(_READ)).items():
             prefix = "" if database == "0" else f"db{database}/"
             for key, kind, ttl_ms, value in sorted(keys):
-                ttl = None if ttl_ms < 0 else ttl_ms / 1000
-                entries += [replace(entry, ttl=ttl) for entry in _entries(prefix + payloads.text(key), kind, value)]
+                for entry in _entries(prefix + payloads.text(key), kind, value):
+                    # The remaining time differs between runs, but a key that has lost its TTL is wrong.
+                    expiring = replace(entry, fields={**entry.fields, "(expires)": "true"}, ttl=ttl_ms / 1000)
+                    entries.append(entry if ttl_ms < 0 else expiring)
         return entries
 
     async def age(self, seconds: float) -> None:

@@ -19,7 +19,6 @@ from typing import Final, NamedTuple
 
 from quorate.explore import timings
 from quorate.explore.data import (
-    NEW_ID,
     TIME,
     ActionResult,
     Change,
@@ -30,6 +29,7 @@ from quorate.explore.data import (
     Observation,
     differing_fields,
 )
+from quorate.explore.verdict.hidden_values import wrong_references, wrong_times
 from quorate.explore.verdict.noise import Groups, Noise, by_resource, without_ids_and_times, without_times
 
 _CORRELATION: Final = re.compile(r"headers\..*correlation[-_]?id", re.IGNORECASE)
@@ -66,6 +66,8 @@ class Checker:
     """They must include each subset of the actions."""
     is_race: bool = False
     has_workers: bool = False
+    clock_shift: int = 0
+    """The seconds by which the clocks have advanced during the run."""
     true_dates: Mapping[str, str] = field(default_factory=dict)
     """For each date that an advanced clock may have shown, the one that the true clock shows."""
 
@@ -89,12 +91,31 @@ class Checker:
                 impossible = () if is_possible else tuple(action.name for action in actions if action.succeeded)
                 wrong = changes or (self._wrong_responses(pairs) if self.is_race else [])
                 if not wrong and is_possible:
+                    wrong = self._behind_masks(observation, serial, pairs)
+                if not wrong and is_possible:
+                    tolerated.update(self._errors_in_disguise(observation.actions))
                     return Comparison(actions, None, frozenset(tolerated))
                 candidates.append(Difference(tuple(wrong), tuple(twin.name for twin in serial.actions), impossible))
         return Comparison(actions, min(candidates, key=_distance))
 
-    def changes(self, before: Sequence[DataEntry], after: Sequence[DataEntry]) -> list[Change]:
-        return self._changes(self.noise.apply(before), self.noise.apply(after))
+    def _behind_masks(
+        self, observation: Observation, serial: Observation, pairs: Sequence[tuple[ActionResult, ActionResult | None]]
+    ) -> list[Change]:
+        """Return the differences in the masked values of two runs that are otherwise equal."""
+        found, expected = list(observation.data), list(serial.data)
+        for action, twin in pairs:
+            if action.response and twin and twin.response and self._response(action) == self._response(twin):
+                found.append(action.response)
+                expected.append(twin.response)
+        hidden = [[value for entry in data for value in self.noise.hidden_values(entry)] for data in (found, expected)]
+        return wrong_references(*hidden) + wrong_times(hidden[0], hidden[1], self.clock_shift)
+
+    def _errors_in_disguise(self, actions: Sequence[ActionResult]) -> Iterator[Tolerated]:
+        for action in actions:
+            if action.succeeded and action.status < 400 and self.has_failed(action):
+                yield Tolerated(
+                    "Unusual responses with a status below 400, which were taken for errors, to", action.name
+                )
 
     # ---- Responses
 
@@ -115,8 +136,9 @@ class Checker:
         shape = self._shape(action)
         writing = [self._shape(other) for other in successes if other.has_written]
         if not writing:
-            # The values are a reader's result, and cannot tell an error. But an error has other fields.
-            return all(shape.keys() != self._shape(other).keys() for other in successes)
+            # The values are a reader's result, and cannot tell an error. But an error has fields of its own.
+            usual = {tuple(name.split(".")[:2]) for other in successes for name in self._shape(other)}
+            return any(name.startswith("body.") and tuple(name.split(".")[:2]) not in usual for name in shape)
         return not set.intersection(*(set(other.items()) for other in writing)) <= set(shape.items())
 
     def _response(self, action: ActionResult | None) -> DataEntry | None:
@@ -136,10 +158,6 @@ class Checker:
             is_free = not action.is_response_ordered or self._reports_conflict(action, twin)
             if action.status >= 500 or not is_free:
                 changes.append(_response_change(response, expected))
-        twins = [twin for _, twin in pairs if twin]
-        if not changes and len(twins) == len(pairs):
-            shared = self._shared_ids([action for action, _ in pairs]) - self._shared_ids(twins)
-            changes = [Change(ChangeKind.DOUBLED, entry) for entry in shared]
         return changes
 
     def _reports_conflict(self, action: ActionResult, twin: ActionResult | None) -> bool:
@@ -150,19 +168,8 @@ class Checker:
         if any(other.has_written for other in results):
             return True
         # A reader that misses its data for a moment has seen a half-done write, and that is no conflict.
-        has_empty_result = not {"[]", "{}"}.isdisjoint(self._shape(action).values())
-        return action.status in _TRY_AGAIN or (action.status < 400 and not has_empty_result)
-
-    def _shared_ids(self, actions: Sequence[ActionResult]) -> set[DataEntry]:
-        """Return the fields in which two callers have got the same generated id, which the masks would hide."""
-        callers: Counter[tuple[str, str]] = Counter()
-        for action in actions:
-            masked = self._response(action)
-            if masked and action.response:
-                callers.update(
-                    item for item in action.response.fields.items() if NEW_ID in masked.fields.get(item[0], "")
-                )
-        return {DataEntry(EntryKind.RESPONSE, "response", {name: NEW_ID}) for (name, _), n in callers.items() if n > 1}
+        is_list = any(name.startswith("body.*") for name in self._shape(action))
+        return action.status in _TRY_AGAIN or (action.status < 400 and not is_list)
 
     # ---- Data
 
@@ -256,9 +263,11 @@ class Checker:
         if entry.ttl is None:
             return None
         if change.kind is ChangeKind.MISSING:
+            # A cache has single values, and a database behind it. Any other key is the only copy of its data.
             is_member = "member" in {name.partition(".")[0] for name in entry.fields}
-            if not (is_member and any(_same_identity(entry, other) for other in found)):
-                return "The absence of a key with a TTL, which a cache may always drop"
+            may_be_cache = not is_member and any(other.kind is EntryKind.ROW for other in found)
+            if may_be_cache or entry.ttl < timings.CALLER_TIMEOUT:
+                return "The absence of keys that may be a cache, or may have expired during the run"
         is_repeated_write = change.kind in (ChangeKind.CHANGED, ChangeKind.DOUBLED) and not has_failure
         if not self.is_race and entry.ttl <= timings.LEASE and not is_repeated_write:
             return f"After a failure, keys that expire within {timings.LEASE // 3600} hours"
@@ -275,6 +284,11 @@ class Checker:
         if not self.is_race and is_new_job and _RETRY_RECORD.search(name):
             return "After a failure, a job's record of its attempts in"
         return None
+
+
+def changes_between(noise: Noise, before: Sequence[DataEntry], after: Sequence[DataEntry]) -> list[Change]:
+    """Return all changes of the masked data, without tolerating any."""
+    return Checker(noise, before, ())._changes(noise.apply(before), noise.apply(after))
 
 
 def _pairings(

@@ -7,7 +7,7 @@ one, so a balance that looks like a Unix time, or a date that the user has chose
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from functools import lru_cache
@@ -24,7 +24,7 @@ _ID: Final = r"""
         [0-9a-f]{24,}                                              # a UUID without hyphens, an ObjectId or a token
         | 0[0-9A-HJKMNP-TV-Z]{25}                                  # a ULID
     ) (?![0-9A-Za-z])
-    | (?<!\d) (?:900\d{6} | 899999\d{3}) (?!\d)                    # near FIRST_NEW_ID; Hibernate counts back from it
+    | (?<!\d) (?:9\d{8} | 899999\d{3}) (?!\d)                      # near FIRST_NEW_ID; Hibernate counts back from it
 """
 _TIME: Final = r"""
     \d{4}-\d\d-\d\d[T\ ]\d\d:\d\d (?::\d\d(?:[.,]\d+)?)? (?:Z|[+-]\d\d(?::?\d\d)?)?     # ISO 8601
@@ -34,7 +34,7 @@ _TIME: Final = r"""
 _ID_OR_TIME: Final = re.compile(f"(?P<id>{_ID})|(?P<time>{_TIME})", re.VERBOSE)
 """One pattern, so that digits inside an id are never taken for a time."""
 _WORD: Final = re.compile(_ID_OR_TIME.pattern + r"""|[^\s"'<>,;&?]+""", re.VERBOSE)
-_VALUE: Final = re.compile(r"\A(?!null\Z).+", re.DOTALL)
+_VALUE: Final = re.compile(r".+", re.DOTALL)
 _PLACEHOLDERS: Final = {"id": NEW_ID, "time": TIME, None: RANDOM}
 _NUMBER: Final = re.compile(r"\d+")
 _INDEX: Final = re.compile(r"\.\d+(?=\.|$)")
@@ -42,6 +42,15 @@ _SEPARATOR: Final = re.compile(r"([:/. ])")
 
 Groups = dict[str, list[DataEntry]]
 """Entries by their resource."""
+
+
+class HiddenValue(NamedTuple):
+    """A generated id, a time or a random value in a field of an entry."""
+
+    entry: DataEntry
+    field: str
+    text: str
+    placeholder: str
 
 
 class _Mask(NamedTuple):
@@ -53,7 +62,7 @@ class _Mask(NamedTuple):
     def apply(self, value: str | None) -> str | None:
         if self.pattern is None or value is None:
             return None
-        return self.pattern.sub(self._replacement, value)
+        return value if value == "null" else self.pattern.sub(self._replacement, value)
 
     def _replacement(self, match: re.Match[str]) -> str:
         return match[0] if match[0] in self.constants else _PLACEHOLDERS[match.lastgroup]
@@ -85,6 +94,8 @@ class Noise:
     def __init__(self, ignore: Sequence[str] = ()) -> None:
         self.process_resources: set[str] = set()
         """The resources that only describe the running processes, such as a table of workers."""
+        self.housekeeping: set[str] = set()
+        """The resources that only the application's own maintenance writes, at times of its own choosing."""
         self._ignore = ignore
         self._repetitions: dict[Hashable, list[Sequence[DataEntry]]] = defaultdict(list)
         self._grouped: dict[Hashable, list[Groups]] = defaultdict(list)
@@ -93,7 +104,6 @@ class Noise:
         self._varying: set[str] = set()
         """The resources in which some repetitions differ."""
         self._masks: dict[str, dict[str, _Mask]] = {}
-        self._housekeeping: set[tuple[str, str]] = set()
         self._traces: set[DataEntry] = set()
         """The shapes of the entries that a mere restart adds to a resource that also has other data, or removes."""
         self._normal_forms: dict[DataEntry, DataEntry | None] = {}
@@ -103,7 +113,7 @@ class Noise:
     def mask(self, entry: DataEntry) -> DataEntry | None:
         """Return an entry without its noise, or None if it is not compared at all."""
         normal = self.normalize(entry)
-        if normal is None or normal.resource in self.process_resources:
+        if normal is None or normal.resource in self.process_resources or normal.resource in self.housekeeping:
             return None
         masked = self._masked(normal)
         is_trace = any(trace.resource == masked.resource for trace in self._traces) and self._is_trace(masked)
@@ -111,6 +121,16 @@ class Noise:
 
     def apply(self, data: Iterable[DataEntry]) -> Counter[DataEntry]:
         return Counter(filter(None, map(self.mask, data)))
+
+    def hidden_values(self, entry: DataEntry) -> Iterator[HiddenValue]:
+        """Yield the parts of an entry that ``mask`` replaces."""
+        normal = self.normalize(entry)
+        if normal is None or self.mask(entry) is None:
+            return
+        for name, mask in self._masks.get(normal.resource, {}).items():
+            for match in mask.pattern.finditer(normal.fields.get(name, "")) if mask.pattern else ():
+                if match[0] not in mask.constants:
+                    yield HiddenValue(normal, name, match[0], _PLACEHOLDERS[match.lastgroup])
 
     def normalize(self, entry: DataEntry) -> DataEntry | None:
         """Return an entry with names that are the same in every run, and without what the scenario ignores."""
@@ -211,8 +231,6 @@ class Noise:
                 name: self._narrowest_mask([[_column(run, name) for run in runs] for runs in repeated])
                 for name in names
             }
-        for resource, name in self._housekeeping:
-            self._masks.setdefault(resource, {})[name] = _Mask(None)
 
     def _narrowest_mask(self, repeated: Sequence[Sequence[Counter[str | None]]]) -> _Mask:
         """Return the first mask under which a field agrees in all repetitions of each schedule."""
@@ -236,6 +254,8 @@ class Noise:
         old, new = self._groups(before), self._groups(after)
         resized = {name for write in writes for name in self.uneven(write.before, write.after)}
         for resource in _differing_resources(old, new):
+            if any(entry.kind.is_message for entry in new[resource]):
+                continue
             added = Counter(new[resource]) - Counter(old[resource])
             identities = {_identity(entry) for entry in old[resource]}
             is_per_process = len(new[resource]) != len(old[resource]) or identities.isdisjoint(map(_identity, added))
@@ -245,11 +265,6 @@ class Noise:
         idle, restarted = self.apply(before), self.apply(after)
         written = {_shape(entry) for write in writes for entry in self.apply(write.after) - self.apply(write.before)}
         self._traces |= {entry for entry in (idle - restarted) + (restarted - idle) if _shape(entry) not in written}
-
-    def learn_housekeeping(self, resource: str, name: str) -> None:
-        """Stop comparing a field that only the application's own maintenance writes, at times of its own choosing."""
-        self._housekeeping.add((resource, name))
-        self._choose_masks()
 
     def uneven(self, first: Sequence[DataEntry], second: Sequence[DataEntry]) -> dict[str, tuple[int, int]]:
         """Return each resource whose number of entries differs between two runs, with both numbers."""
@@ -272,6 +287,7 @@ class Noise:
             "Entries that a mere restart adds or removes, in": sorted(
                 self.process_resources | {trace.resource for trace in self._traces}
             ),
+            "Data that no action writes, and that periodic work changes": sorted(self.housekeeping),
             "Ignored by the scenario": list(self._ignore),
         }
 
