@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.data import Observation
+from quorate.explore.footprints import union
 from quorate.explore.plan import Experiment, Later, Point, Schedule, Step
 from quorate.explore.runner import Job, Recording, effects_of
 from quorate.explore.verdict.comparison import Checker
@@ -101,8 +102,14 @@ class Baseline:
             if len(actions) == len(schedule) == 2 and (job, schedule) not in self._backlogs:
                 backlog = await job.record_backlog(actions)
                 alone = [self._recordings[job, (action,)][-1].workload.steps for action in actions]
-                is_serial = not _has_interleaved(backlog.workload.steps, alone)
-                self._backlogs[job, schedule] = [backlog.observation] if is_serial else []
+                serial = [*alone[0], *self._recordings[job, schedule][-1].workload.steps]
+                steps = backlog.workload.steps
+                has_race = _has_interleaved(steps, alone) or _has_acted_on_stale_data(steps, serial)
+                self._backlogs[job, schedule] = [] if has_race else [backlog.observation]
+
+    @property
+    def allowed_backlogs(self) -> set[Schedule]:
+        return {schedule for (_, schedule), observations in self._backlogs.items() if observations}
 
 
 def _malfunction(job: Job, first: Recording) -> str | None:
@@ -112,6 +119,19 @@ def _malfunction(job: Job, first: Recording) -> str | None:
     if first.failure is None and missing:
         return f"the application did not repeat a write that it had sent before ({min(missing)})"
     return first.failure
+
+
+def _has_acted_on_stale_data(backlog: Sequence[Step], serial: Sequence[Step]) -> bool:
+    """Return whether a request may have checked data that the waiting job was about to change.
+
+    That is itself a race, unless its only result is less work, as when two jobs are merged.
+    """
+    # One poll may take several jobs, which is not less work.
+    effects, serial_effects = (effects_of(step for step in steps if not step.is_poll) for steps in (backlog, serial))
+    if effects != serial_effects:
+        return not effects < serial_effects
+    checks = union(step.footprint for step in backlog if step.in_request and not step.footprint.writes)
+    return any(step.is_effect and not step.in_request and step.footprint.conflicts_with(checks) for step in backlog)
 
 
 def _has_interleaved(backlog: Sequence[Step], alone: Sequence[Sequence[Step]]) -> bool:

@@ -4,20 +4,22 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
 from quorate.explore import timings
+from quorate.explore.baseline import Baseline
 from quorate.explore.plan import OCCURRENCES, AppTraits, Later, Workload
 from quorate.explore.runner import Job
 from quorate.explore.verdict.findings import Result
-from quorate.explore.verdict.noise import Noise
 from quorate.runtime.process.faketime import MISSING
 
 
 def describe(
-    result: Result, job: Job, workloads: Sequence[Workload], apps: Mapping[str, AppTraits], noise: Noise
+    result: Result, job: Job, workloads: Sequence[Workload], apps: Mapping[str, AppTraits], baseline: Baseline
 ) -> None:
     """Add the gaps, the limits, and the data that was not compared to a result."""
     result.gaps += _gaps(job, workloads)
     result.limits += _limits(job, workloads, apps)
-    locations = defaultdict(list, noise.not_compared)
+    locations = defaultdict(list, baseline.noise.not_compared)
+    backlogs = sorted(" then ".join(map(str, schedule)) for schedule in baseline.allowed_backlogs)
+    locations["Differences that also arise if the workers begin only after both actions"] += backlogs
     for reason, location in sorted({tolerated for trial in result.trials for tolerated in trial.tolerated}):
         locations[reason].append(location)
     locations["The data on these servers"] += job.scenario.outside

@@ -110,7 +110,7 @@ class Workload(NamedTuple):
     schedule: Schedule
     steps: Sequence[Step]
     direct: Footprint = Footprint()
-    """The data that an action's command touches by itself, for example with psql."""
+    """The data that an action's command touches by itself, for example with psql, or with what looks like a poll."""
     irregular: frozenset[Point] = frozenset()
     """The effects that only one of its two recordings had, which are therefore no steps."""
 

@@ -88,13 +88,12 @@ async def _record_twice(job: Job, action: str, baseline: Baseline) -> _Repetitio
     baseline.add(job, first)
     baseline.add(job, second)
 
-    servers = [app.name for app in scenario.apps if not app.one_copy and app.name not in profile.background_apps]
-    if scenario.races and servers:
+    if job.standing_copies:
         # If an action did nothing on the second copy, for example for lack of its login, every race would pass.
         (other,) = await job.record((action,), first_entrance=1, silence=silence)
         if other.failure or profile.effects[action].keys() - effects_of(other.workload.steps).keys():
             problem = other.failure or f"actions.{action} does not cause the same writes there"
-            raise SecondCopyError(servers[0], f"does not work like the first: {problem}")
+            raise SecondCopyError(job.standing_copies[0], f"does not work like the first: {problem}")
         baseline.add(job, other)
     return _Repetition(job, first, second)
 

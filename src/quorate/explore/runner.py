@@ -43,7 +43,7 @@ class Profile:
     longest_sleep: float
     """Unlike ``quiet``, this covers a first request's sleeps, and the polls of an app that is usually woken."""
     background_apps: set[str] = field(default_factory=set)
-    """The apps that look for work by themselves. Their second copies run only during a pause."""
+    """The apps that look for work by themselves. Their second copies never run in a fault-free run."""
     recovering_apps: set[str] = field(default_factory=set)
     """These, and the apps that touch data when they start. A restart of any other app cannot repair anything."""
     effects: dict[Task, Counter[Point]] = field(default_factory=dict)
@@ -194,11 +194,18 @@ class Job:
                 times += seen
         return max((later - earlier for earlier, later in pairwise(sorted(times))), default=0.0)
 
-    async def _begin(self, *, with_second_copies: bool = False) -> Trace:
-        """Put the seed back, and begin a run."""
-        deployment, background = self.deployment, self.profile.background_apps
+    @property
+    def standing_copies(self) -> list[str]:
+        """The servers whose second copies can run all the time, because they work only for their own requests."""
+        apps = [app.name for app in self.scenario.apps if self.scenario.races and not app.one_copy]
+        return [app for app in apps if app not in self.profile.background_apps]
+
+    async def _begin(self, second_copies: Collection[str] = ()) -> Trace:
+        """Put the seed back, and begin a run in which these apps have their second copies from the start."""
+        deployment = self.deployment
         self._traffic.begin_run()
-        await deployment.stop(*(deployment.second_copies[app] for app in background))
+        unwanted = self.profile.background_apps.difference(second_copies)
+        await deployment.stop(*(deployment.second_copies[app] for app in unwanted))
         if self._needs_restart:
             await deployment.stop(*deployment.running)
             await self._restore(spared_tables=())
@@ -207,9 +214,8 @@ class Job:
             await deployment.start(*deployment.first_copies.values())
             await deployment.wait_until_idle(self.profile.quiet)
         has_restored, self._needs_restart = self._needs_restart, False
-        standing = [app.name for app in self.scenario.apps if not app.one_copy and app.name not in background]
-        missing = [app for app in standing if not deployment.second_copies[app].is_running]
-        if with_second_copies and self.scenario.races and missing:
+        missing = [app for app in second_copies if not deployment.second_copies[app].is_running]
+        if missing:
             await deployment.start_second_copies(missing)
             await deployment.wait_until_idle(timings.QUIET_MIN)
         if not has_restored:
@@ -217,7 +223,7 @@ class Job:
                 await self._restore(self.profile.spared_tables)
             except StoreBusyError:
                 self.replace_processes()
-                return await self._begin(with_second_copies=with_second_copies)
+                return await self._begin(second_copies)
         await self._servers.forget_messages()
         self._traffic.unprompted.clear()
         return self._traffic.begin_run()
@@ -313,7 +319,7 @@ class Job:
     async def record(self, schedule: Schedule, *, first_entrance: int = 0, silence: float = 0.0) -> list[Recording]:
         """Run tasks one after another, and return the state after each. Actions take turns between the two copies."""
         action_count = sum(isinstance(task, str) for task in schedule)
-        run = await self._begin(with_second_copies=first_entrance + action_count > 1)
+        run = await self._begin(self.standing_copies if first_entrance + action_count > 1 else ())
         if not schedule:
             return [Recording(Workload((), ()), await self.observe(()), None)]
         recordings: list[Recording] = []
@@ -358,7 +364,6 @@ class Job:
                     self._traffic.release()
                 await deployment.wait_until(caller.has_ended)
             results.append(caller.result)
-        self._traffic.begin_task()
         self._traffic.release()
         await self.linger(max(self.profile.longest_sleep, timings.START_QUIET))
         return Recording(Workload(tuple(actions), run.steps), await self.observe(results), None)
@@ -404,7 +409,9 @@ class Job:
         deployment = self.deployment
         deployment.checks_bypasses = False  # The recordings have run every action.
         *earlier, task = experiment.schedule
-        run = await self._begin(with_second_copies=bool(experiment.competitor))
+        # A paused request has timeouts, so it must not wait for a start. A second worker starts during the pause.
+        servers = set(self.standing_copies if experiment.competitor else ())
+        run = await self._begin(servers.union(experiment.second_copies if experiment.step.in_request else ()))
         results = [(await self._act(str(action))).result for action in earlier]
         self._traffic.begin_task(experiment)
         with ExitStack() as stack:
@@ -493,9 +500,14 @@ class Job:
 
     async def _wait_until_blocked(self, caller: "_Caller") -> None:
         """Wait until an action and its background work have either ended, or wait for something that is paused."""
-        await self.deployment.wait_until(
-            lambda: self.deployment.is_idle(self._settle_time if caller.has_ended() else self.profile.quiet)
-        )
+
+        def is_blocked() -> bool:
+            if caller.has_ended():
+                return self.deployment.is_idle(self._settle_time)
+            waits_for_lock = any(call.in_request for call in self._traffic.pending.keys() - {self._traffic.run.hit})
+            return self.deployment.is_idle(timings.QUIET_MIN if waits_for_lock else self.profile.quiet)
+
+        await self.deployment.wait_until(is_blocked)
 
     def _resume(self) -> None:
         events = self._traffic.run.events

@@ -90,7 +90,7 @@ class Search:
                 await together([*map(scheduler.serve, jobs), *(serve_further_job() for _ in range(further))])
             finally:
                 scheduler.conclude()
-                coverage.describe(self.result, jobs[0], scheduler.workloads, survey.apps, baseline.noise)
+                coverage.describe(self.result, jobs[0], scheduler.workloads, survey.apps, baseline)
             self._require_experiments()
         finally:
             self.result.duration = time.monotonic() - self._started_at

@@ -252,7 +252,11 @@ class Deployment:
             return any(point.operation == "Fetch" for point in tap.sent)
         polls = {} if self.traffic.is_learning else self.traffic.polls(app.name)
         if polls:
-            return max(polls, key=lambda point: len(polls[point])) in tap.sent
+            # A standby sends only some of the polls, such as that for the leader's lease.
+            is_standby = self.silence > timings.START_QUIET and any(
+                point.resources for point in tap.sent & polls.keys()
+            )
+            return is_standby or max(polls, key=lambda point: len(polls[point])) in tap.sent
         return app.is_server or bool(tap.sent)
 
     @contextmanager

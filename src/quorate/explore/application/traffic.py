@@ -87,7 +87,7 @@ class Trace:
     """The steps of the present task."""
     occurrences: Counter[Point] = field(default_factory=Counter)
     direct: list[Footprint] = field(default_factory=list)
-    """The requests that the present task's command has sent by itself."""
+    """The present task's requests that are no steps. See ``Workload.direct``."""
     sleeps: list[tuple[Sleep, Point]] = field(default_factory=list)
     """The silences after which the application still had an effect, each with that effect."""
     silences: list[Sleep] = field(default_factory=list)
@@ -146,7 +146,11 @@ class Traffic:
     def touch(self) -> None:
         """Note that something has happened to which the application may react."""
         self.active_at = self.clock.now
-        self._reads.clear()
+        self._forget_reads()
+
+    def _forget_reads(self) -> None:
+        """Count the reads anew. A poll that has begun with the fault, such as a standby's, stays a poll."""
+        self._reads = Counter({read: n for read, n in self._reads.items() if self.run.hit and n > _READS_MAX})
 
     def note(self, sender: str, text: str) -> None:
         """Record what has happened to a process or an action."""
@@ -189,13 +193,15 @@ class Traffic:
             return None
         if not self._is_work(Signature(point, outcome)):
             self.has_polled = call.is_empty_poll = True
+            if call.in_request:  # A request may send the same read as a background thread does.
+                run.direct.append(call.footprint)
             return None
         is_offset_commit = request.operation == "OffsetCommit"
         is_effect = request.write and outcome.effect and (bool(call.footprint) or is_offset_commit)
         run.silences.append(Sleep(point.app, self.clock.now - self.active_at, self._is_poll(call)))
         self.active_at = self.clock.now
         if is_effect:
-            self._reads.clear()
+            self._forget_reads()
         if is_effect and not is_offset_commit:  # Clients commit on a timer, long after the work.
             run.sleeps += [(silence, point) for silence in run.silences]
             run.silences.clear()
