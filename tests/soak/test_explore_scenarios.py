@@ -5,7 +5,9 @@ import shutil
 from pathlib import Path
 
 import pytest
-from tests.support.scenarios import SERIAL, explore, server, worker
+from tests.support.scenarios import SERIAL, explore, replay, server, worker
+
+from quorate.explore.plan import Kind
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
 
@@ -32,26 +34,26 @@ def test_a_retry_completes_half_an_action(tmp_path: Path) -> None:
 
 
 def test_the_printed_lines_replay_and_accept_a_finding(tmp_path: Path) -> None:
-    output = explore(server(tmp_path, "transfer"), 1, "--jobs=1", "--budget=0.001s")
-    (replay,), (accept,) = re.findall(r"--replay (\w+)", output), re.findall("accept = .*", output)
-    assert "1 finding from 1 fault" in explore(server(tmp_path, "transfer"), 1, "--replay", replay)
-    assert "1 accepted" in explore(server(tmp_path, "transfer", SERIAL + accept), 0, "--replay", replay)
+    output = explore(server(tmp_path, "transfer"), 1, "--jobs=1")
+    (experiment, *_), (accept, *_) = re.findall(r"--replay (\w+)", output), re.findall("accept = .*", output)
+    assert "1 finding from 0 races and 1 fault" in explore(server(tmp_path, "transfer"), 1, "--replay", experiment)
+    assert "1 accepted" in explore(server(tmp_path, "transfer", SERIAL + accept), 0, "--replay", experiment)
 
 
 def test_a_check_judges_ignored_data_after_the_setup(tmp_path: Path) -> None:
     keys = """retry = true\nignore = ['count']\nsetup = '@ call SET count $START'\nenv = {START = '7'}
         check = '@ expect count 7 2>/dev/null || @ expect count 8'"""
-    assert "count is not 8" in explore(server(tmp_path, "count", SERIAL + keys), 1, "--jobs=1", "--budget=0.001s")
+    assert "count is not 8" in explore(server(tmp_path, "count", SERIAL + keys), 1, "--jobs=1")
 
 
 @pytest.mark.parametrize("handler", ["dawdle", "stall"])
 def test_a_sleep_amid_the_work_is_measured(tmp_path: Path, handler: str) -> None:
-    output = explore(worker(tmp_path, handler, "later = false\nraces = false"), 1, "--jobs=1", "--budget=0.001s")
+    output = explore(worker(tmp_path, handler, "later = false\nraces = false"), 1, replay(Kind.ERROR, "redis SET done"))
     assert "missing Redis key done" in output
 
 
 def test_a_script_gets_faults_whether_it_is_sent_as_text_or_as_hash(tmp_path: Path) -> None:
-    assert "is 2, expected 1" in explore(server(tmp_path, "cached"), 1, "--jobs=1", "--budget=0.001s")
+    assert "is 2, expected 1" in explore(server(tmp_path, "cached"), 1, "--jobs=1")
 
 
 DROPPING_CONSUMER = """
@@ -76,11 +78,12 @@ def test_the_restart_for_recovery_does_not_bring_back_a_dropped_record(tmp_path:
     scenario.write_text(f"""{SERIAL}
         services = ["kafka", "redis"]
         topics = ["transfers"]
-        apps.worker = "python consumer.py"
+        apps.web = "python consumer.py"
         actions.go = "echo t1 | kcat -P -b $KAFKA_BOOTSTRAP_SERVERS -t transfers"
     """)
-    assert "missing Redis key bob" in explore(scenario, 1, "--jobs=1", "--budget=0.001s")
+    assert "missing Redis key bob" in explore(scenario, 1, replay(Kind.LOST_RESPONSE, "redis SET alice"))
 
 
 def test_a_rare_heartbeat_does_not_prevent_a_verdict(tmp_path: Path) -> None:
-    assert "missing Redis key bob" in explore(server(tmp_path, "beat"), 1, "--jobs=1", "--budget=0.001s")
+    output = explore(server(tmp_path, "beat"), 1, replay(Kind.LOST_RESPONSE, "redis SET alice"))
+    assert "missing Redis key bob" in output

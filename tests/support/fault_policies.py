@@ -19,8 +19,8 @@ class Seen(NamedTuple):
     @property
     def traits(self) -> str:
         request = self.request
-        traits = {"write": request.write, "race": request.race_point, "blocking": request.blocking}
-        return " ".join(name for name, present in {**traits, "effect": self.outcome.effect}.items() if present)
+        traits = {"write": request.write, "blocking": request.blocking, "effect": self.outcome.effect}
+        return " ".join(name for name, present in traits.items() if present)
 
 
 class Observer(FaultPolicy):
@@ -34,6 +34,12 @@ class Observer(FaultPolicy):
 def observed(service: str, server: str, client: Callable[[int], None], observer: Observer | None = None) -> list[Seen]:
     """Call ``client`` with the port of a proxy for ``server``, and return the requests that were answered."""
     policy = observer or Observer()
+    through_proxy(service, server, client, policy)
+    return policy.seen
+
+
+def through_proxy(service: str, server: str, client: Callable[[int], None], policy: FaultPolicy) -> None:
+    """Call ``client`` in a thread, with the port of a proxy for ``server``."""
 
     async def run() -> None:
         with closing(Proxy(AsyncioEnvironment(asyncio.get_running_loop()), policy)) as proxy:
@@ -41,4 +47,3 @@ def observed(service: str, server: str, client: Callable[[int], None], observer:
             await asyncio.to_thread(client, port)
 
     asyncio.run(run())
-    return policy.seen

@@ -4,17 +4,27 @@ Usage: scenario_app.py FUNCTION [ARGUMENT …]
 """
 
 import os
+import signal
 import socket
 import sys
+import threading
 import time
 from contextlib import suppress
+from functools import cache
+from queue import SimpleQueue
+
+MUTEX = threading.Lock()
+
+
+def encode(*words: str) -> bytes:
+    return (f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode()
 
 
 def call(*words: str) -> str:
     """Return the last line of a short reply, or "" for nil."""
     host, _, port = os.environ["REDIS_HOSTS"].rpartition(":")
     with socket.create_connection((host, int(port))) as connection:
-        connection.sendall((f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode())
+        connection.sendall(encode(*words))
         reply = connection.recv(4096).decode()
     if not reply or reply.startswith("-"):
         raise ConnectionError(reply)
@@ -40,6 +50,60 @@ def mirror() -> None:
 
 def count() -> None:
     call("SET", "count", str(int(call("GET", "count") or 0) + 1))
+
+
+def increment() -> None:
+    call("INCR", "count")
+
+
+def count_under_mutex() -> None:
+    with MUTEX:
+        count()
+
+
+class SharedConnection:
+    """One connection on which all threads pipeline their commands, as in node-redis and Lettuce."""
+
+    def __init__(self) -> None:
+        host, _, port = os.environ["REDIS_HOSTS"].rpartition(":")
+        self._socket = socket.create_connection((host, int(port)))
+        self._callers: SimpleQueue[SimpleQueue[bytes]] = SimpleQueue()
+        threading.Thread(target=self._read).start()
+
+    def _read(self) -> None:
+        for line in self._socket.makefile("rb"):
+            self._callers.get().put(line)
+
+    def call(self, *words: str) -> int:
+        """Send a command whose reply is an integer."""
+        reply: SimpleQueue[bytes] = SimpleQueue()
+        with MUTEX:
+            self._callers.put(reply)
+            self._socket.sendall(encode(*words))
+        return int(reply.get()[1:])
+
+
+shared_connection = cache(SharedConnection)
+
+
+def book_on_shared_connection() -> None:
+    if not shared_connection().call("LLEN", "guests"):
+        shared_connection().call("RPUSH", "guests", "ann")
+
+
+def welcome() -> None:
+    """Send a mail unless it is marked as sent."""
+    import smtplib
+
+    if not call("GET", "done"):
+        with smtplib.SMTP(os.environ["SMTP_HOST"], int(os.environ["SMTP_PORT"]), "localhost") as client:
+            client.sendmail("shop@example.com", "ann@example.com", "Subject: Welcome\n\nHello")
+        mark()
+
+
+def postpone() -> None:
+    """Do the work after the response."""
+    threading.Timer(0.15, mark).start()
 
 
 def transfer() -> None:
@@ -106,7 +170,6 @@ def beat() -> None:
     try:
         transfer()
     except ConnectionError:
-        import threading
 
         def send() -> None:
             while True:
@@ -134,9 +197,42 @@ def work(handler: str) -> None:
             globals()[handler]()
 
 
-def serve(handler: str) -> None:
-    import threading
+def work_until_sigterm(shutdown: str) -> None:
+    """Finish the present job after SIGTERM only if ``shutdown`` is "graceful"."""
+    stopping = threading.Event()
+    signal.signal(signal.SIGTERM, lambda *_: stopping.set() if shutdown == "graceful" else sys.exit())
+    while not stopping.is_set():
+        if call("BRPOP", "jobs", "0.3"):
+            transfer()
 
+
+def work_on_table() -> None:
+    """Run a job whenever the statement in ``CLAIM`` returns a row."""
+    import psycopg
+
+    with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as database:
+        while True:
+            if database.execute(os.environ["CLAIM"].encode()).fetchall():
+                increment()
+                database.execute("DELETE FROM jobs")
+            time.sleep(0.1)
+
+
+def serve_http(handler: str, port: str) -> None:
+    """Handle one request at a time, as gunicorn does by default."""
+    with socket.create_server(("127.0.0.1", int(port))) as listener:
+        while True:
+            with listener.accept()[0] as connection, suppress(ConnectionError):
+                if connection.recv(4096):
+                    globals()[handler]()
+                    connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+
+
+def post() -> None:
+    ask("POST / HTTP/1.1\r\nHost: web\r\n\r\n")
+
+
+def serve(handler: str) -> None:
     def respond(connection: socket.socket) -> None:
         with connection, suppress(ConnectionError):
             if connection.recv(1):
@@ -148,10 +244,10 @@ def serve(handler: str) -> None:
             threading.Thread(target=respond, args=listener.accept()[:1]).start()
 
 
-def ask() -> None:
+def ask(request: str = "?") -> None:
     with socket.create_connection(("127.0.0.1", int(os.environ["WEB"].rpartition(":")[2]))) as connection:
-        connection.sendall(b"?")
-        sys.exit(not connection.recv(1))
+        connection.sendall(request.encode())
+        sys.exit(not connection.recv(4096))
 
 
 def expect(key: str, value: str) -> None:

@@ -7,6 +7,9 @@ from pathlib import Path
 
 from tests.support.processes import PACKAGES, ROOT
 
+from quorate.explore.footprints import Footprint
+from quorate.explore.plan import Experiment, Kind, Point, Schedule, Step
+
 EXPLORE = (sys.executable, "-m", "quorate", "explore")
 QUICK = "quiet = 0.2\nlater = false\n"
 SERIAL = QUICK + "races = false\n"
@@ -35,8 +38,20 @@ def server(folder: Path, handler: str, keys: str = SERIAL) -> Path:
     return write(folder, f"LISTEN=$PORT @ serve {handler}", "@ ask", keys)
 
 
+def http_server(folder: Path, handler: str, keys: str = QUICK) -> Path:
+    """Write a scenario whose server handles one request at a time."""
+    return write(folder, f"@ serve_http {handler} $PORT", "@ post", keys)
+
+
 def worker(folder: Path, handler: str, keys: str = SERIAL) -> Path:
     return write(folder, f"@ work {handler}", "@ call LPUSH jobs a", keys)
+
+
+def replay(kind: Kind, request: str, *, competitor: str = "", schedule: Schedule = ("go",)) -> str:
+    """Return the option that runs only one experiment, at a request such as ``redis SET count``."""
+    service, operation, *resources = request.split()
+    step = Step(Point("web", service, operation, " ".join(resources)), 1, Footprint())
+    return f"--replay={Experiment(schedule, kind, step, competitor).id}"
 
 
 def explore(scenario: Path, status: int, *options: str, **variables: str) -> str:

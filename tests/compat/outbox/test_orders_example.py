@@ -76,4 +76,4 @@ def test_the_search_finds_nothing_with_the_outbox_and_the_inbox(environment: dic
     for request in ("Produce", "OffsetCommit"):
         assert re.search(rf"kafka {request} .* \d+ passed", done.stdout)
     # A relay was killed after Kafka had stored its record, so the inbox had work to do.
-    assert "Sent again with the same ids" in done.stdout
+    assert "Copies of a message, which the receiver must ignore" in done.stdout

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from tests.support.limits import TIMEOUT_S
 
-from quorate.explore import clock
+from quorate.runtime.process import faketime
 
 WAITS = """
 import threading, time, confluent_kafka
@@ -22,9 +22,9 @@ print(time.time())
 
 
 def test_python_and_librdkafka_wait_as_usual(tmp_path: Path) -> None:
-    if (library := clock.find_library()) is None:
-        pytest.skip(clock.MISSING)
+    if (library := faketime.find_library()) is None:
+        pytest.skip(faketime.MISSING)
     import_module("confluent_kafka")
-    variables = clock.Clock(library, tmp_path).variables(7200, [os.getpid()])
+    variables = faketime.FakeClock(library, tmp_path).variables([os.getpid()], 7200)
     seen = subprocess.check_output([sys.executable, "-c", WAITS], env=os.environ | variables, timeout=TIMEOUT_S)
     assert float(seen) > time.time() + 3600

@@ -164,7 +164,7 @@ def test_a_director_sees_effects_scripts_and_commands_outside_the_table(cluster:
         (("BLPOP", "seen:jobs", "0"), "write blocking effect"),
         (("PFADD", "seen:count", "a"), "write effect"),
         (("PFDEBUG", "TODENSE", "seen:count"), "write effect"),  # Only the server knows it.
-        (("WATCH", "seen:jobs"), "race"),
+        (("WATCH", "seen:jobs"), ""),
         *[(("MULTI",), ""), (("LPOP", "seen:jobs"), ""), (("EXEC",), "write")],
         *[(("MULTI",), ""), (("PUBLISH", "news", "a"), ""), (("EXEC",), "write effect")],
         (("EVAL", "return 1", "0"), "write effect"),

@@ -4,6 +4,7 @@ import re
 import shutil
 import textwrap
 import tomllib
+from collections.abc import Collection
 from pathlib import Path
 
 import pytest
@@ -12,8 +13,8 @@ from tests.support.databases import why_no_postgres
 from tests.support.processes import ROOT
 from tests.support.scenarios import explore
 
-from quorate.explore import clock
-from quorate.explore.advice import Diagnosis
+from quorate.explore.verdict.advice import Diagnosis
+from quorate.runtime.process import faketime
 
 RECIPES = ROOT / "examples/recipes"
 PAGE = snippets.DOCS / "testing/recipes.md"
@@ -40,15 +41,19 @@ DIAGNOSES = {
     "zookeeper_lost_lock": Diagnosis.LOST_UPDATE,
     "zookeeper_own_lock": Diagnosis.LOST_WORK,
 }
-IN_CI = "redis_applied_twice"
 NO_RACES = "races = false\n"
 SCENARIOS = sorted(RECIPES.glob("*.toml"))
-FIXES = [
-    pytest.param(path, id=path.stem, marks=pytest.mark.slow if path.stem == IN_CI else pytest.mark.soak)
-    for path in SCENARIOS
-]
 
 pytestmark = pytest.mark.timeout(1200)
+
+
+def each_recipe(*, in_ci: Collection[str]) -> pytest.MarkDecorator:
+    """Parametrize a test with all scenarios. Only the tier ``compat`` installs the programs that they run."""
+    cases = [
+        pytest.param(path, id=path.stem, marks=pytest.mark.compat if path.stem in in_ci else pytest.mark.soak)
+        for path in SCENARIOS
+    ]
+    return pytest.mark.parametrize("scenario", cases)
 
 
 def search(scenario: Path, *, fixed: bool) -> str:
@@ -58,22 +63,21 @@ def search(scenario: Path, *, fixed: bool) -> str:
     missing = [tool for tool in ("psql", "curl", "kcat", "redis-cli") if tool in text and not shutil.which(tool)]
     if "postgres" in keys["services"] and why_no_postgres():
         missing.append("PostgreSQL")
-    if keys.get("later") and not clock.find_library():
+    if keys.get("later", True) and not faketime.find_library():
         missing.append("libfaketime")
     if missing:
         pytest.skip(f"needs {', '.join(missing)}: scripts/deps/install compat")
     return explore(scenario, 0 if fixed else 1, "--jobs=2", FIXED=str(int(fixed)))
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda path: path.stem)
+@each_recipe(in_ci=["kafka_ignored_error", "redis_applied_twice", "sql_check_then_act"])
 def test_a_bug_is_one_finding_with_the_right_advice(scenario: Path) -> None:
     output = search(scenario, fixed=False)
     assert output.count("FINDING") == 1, output
     assert f"FINDING 1: {DIAGNOSES[scenario.stem].title}" in output
 
 
-@pytest.mark.parametrize("scenario", FIXES)
+@each_recipe(in_ci=["redis_applied_twice"])
 def test_a_fix_passes_every_fault(scenario: Path) -> None:
     assert "incomplete" not in search(scenario, fixed=True)
 

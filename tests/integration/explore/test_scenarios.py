@@ -10,7 +10,9 @@ import psutil
 import pytest
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import restore_signals, wait_until
-from tests.support.scenarios import EXPLORE, QUICK, SERIAL, environment, explore, server, worker, write
+from tests.support.scenarios import EXPLORE, QUICK, SERIAL, environment, explore, replay, server, worker, write
+
+from quorate.explore.plan import Kind
 
 pytestmark = pytest.mark.slow
 
@@ -18,19 +20,27 @@ pytestmark = pytest.mark.slow
 def test_a_lost_update_is_found_and_a_failed_action_is_not_accused(tmp_path: Path) -> None:
     xml, page = tmp_path / "out/result.xml", tmp_path / "result.html"
     output = explore(server(tmp_path, "count", QUICK), 1, "--jobs=2", f"--junit-xml={xml}", f"--html={page}")
-    assert "hold at web: redis SET count (go and go)" in output
-    assert "4 passed, 1 wrong" in output
+    assert "pause at web: redis SET count (go and go)" in output
+    assert "1 finding from 1 race and 4 faults" in output
     assert len(ElementTree.parse(xml).findall(".//failure")) == 1
     assert "<svg" in page.read_text()
 
 
-def test_the_pop_with_the_job_gets_the_fault_and_computing_is_not_rest(tmp_path: Path) -> None:
-    output = explore(worker(tmp_path, "compute"), 1, "--jobs=1", "--budget=0.001s")
+def test_the_pop_with_the_job_gets_the_fault_and_computing_is_not_idle(tmp_path: Path) -> None:
+    output = explore(worker(tmp_path, "compute"), 1, replay(Kind.LOST_RESPONSE, "redis BRPOP jobs"))
     assert "lost response at web: redis BRPOP jobs" in output
     assert "missing Redis key done" in output
-    assert "The budget ended before 5 of 6 faults" in output
-    assert "5 beyond the budget" in output
     assert "did not move their clock" in output
+
+
+@pytest.mark.parametrize(("accepted", "status"), [("missing bob", 0), ("missing carol", 1)])
+def test_accept_covers_only_its_own_difference(tmp_path: Path, accepted: str, status: int) -> None:
+    scenario = server(tmp_path, "transfer", f"{SERIAL}accept = ['{accepted}']")
+    assert ("1 wrong" if status else "1 accepted") in explore(scenario, status, replay(Kind.ERROR, "redis SET bob"))
+
+
+def test_a_budget_that_ends_during_the_start_is_no_pass(tmp_path: Path) -> None:
+    assert "nothing was tested" in explore(server(tmp_path, "mark"), 3, "--jobs=1", "--budget=0.001s")
 
 
 @pytest.mark.parametrize(
@@ -58,15 +68,15 @@ def test_bad_input_is_never_a_clean_result(tmp_path: Path, app: str, action: str
 
 @pytest.mark.soak
 def test_a_value_that_follows_from_a_generated_id_is_not_compared(tmp_path: Path) -> None:
-    assert "were not compared: signature" in explore(server(tmp_path, "sign", QUICK), 0, "--jobs=2")
+    assert "differ between fault-free runs, in: signature" in explore(server(tmp_path, "sign", QUICK), 0, "--jobs=2")
 
 
 @pytest.mark.soak
-def test_a_budget_postpones_the_outcomes_of_a_known_cause_but_drops_none(tmp_path: Path) -> None:
+def test_a_budget_drops_no_outcome_of_a_known_cause(tmp_path: Path) -> None:
     output = explore(worker(tmp_path, "mark"), 1, "--jobs=1", "--budget=60m")
-    assert "1 finding from 6 faults" in output
+    assert "1 finding from 0 races and 6 faults" in output
     assert "also follows from" in output
-    assert "The budget" not in output
+    assert "incomplete" not in output
 
 
 @pytest.mark.soak
@@ -102,7 +112,7 @@ def test_an_action_cannot_use_the_url_of_an_app_without_a_port(tmp_path: Path) -
 def test_a_search_that_misses_most_faults_has_no_verdict(tmp_path: Path) -> None:
     until_the_first_fault = "test -e failed || @ ask || { touch failed; false; }"
     scenario = write(tmp_path, "LISTEN=$PORT @ serve mark", until_the_first_fault)
-    assert "3 of 4 faults were not reached" in explore(scenario, 3, "--jobs=1")
+    assert "the application did not send this request again" in explore(scenario, 3, "--jobs=1")
 
 
 def test_only_env_passes_on_the_addresses_of_other_servers(tmp_path: Path) -> None:

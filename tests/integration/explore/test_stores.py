@@ -15,6 +15,7 @@ from kazoo.client import KazooClient
 from tests.support.clusters import running_cluster
 from tests.support.limits import TIMEOUT_S
 
+from quorate.explore.footprints import ForeignKey
 from quorate.explore.reports.text import describe
 from quorate.explore.stores.consul import ConsulStore
 from quorate.explore.stores.kafka import KafkaStore
@@ -22,7 +23,8 @@ from quorate.explore.stores.postgres import PostgresStore
 from quorate.explore.stores.redis import RedisStore
 from quorate.explore.stores.store import Store, StoreBusyError
 from quorate.explore.stores.zookeeper import ZooKeeperStore
-from quorate.explore.verdict import DataChecker, Observation
+from quorate.explore.verdict.comparison import changes_between
+from quorate.explore.verdict.noise import Noise
 from quorate.testing import Cluster, Kafka, Registry, ZooKeeper
 
 pytestmark = pytest.mark.slow
@@ -48,16 +50,16 @@ def changes(open_store: Callable[[], Store], application: Callable[[], object]) 
         try:
             await store.save_seed()
             seed = await store.read()
-            runs = []
+            noise, runs = Noise(), []
             for _ in range(2):
                 await asyncio.to_thread(application)
-                difference = DataChecker(seed, []).check(Observation((), await store.read())).difference
-                assert difference
-                runs.append(sorted(map(describe, difference.changes)))
+                runs.append(await store.read())
+                noise.learn("application", runs[-1])
                 await store.restore()
                 assert Counter(await store.read()) == Counter(seed)
-            assert runs[0] == runs[1]
-            return runs[0]
+            first, second = (sorted(map(describe, changes_between(noise, seed, data))) for data in runs)
+            assert first == second
+            return first
         finally:
             await store.close()
 
@@ -111,18 +113,18 @@ def test_postgres_rolls_back_what_a_killed_coordinator_has_prepared(database: st
         assert connection.execute("SELECT * FROM stock FOR UPDATE NOWAIT").fetchall() == [(10,)]
 
 
-def test_postgres_spares_a_table_that_has_only_registrations(database: str) -> None:
+def test_postgres_spares_the_tables_in_which_processes_register(database: str) -> None:
     async def run(execute: Callable[[bytes], object]) -> None:
         execute(b"CREATE TABLE workers (id int PRIMARY KEY); CREATE TABLE jobs (worker int REFERENCES workers)")
         store = PostgresStore(database)
         try:
             await store.save_seed()
-            store.spare(lambda entry: entry.fields == {"id": "1"})
+            store.spared_tables = ["workers"]
             execute(b"INSERT INTO workers VALUES (1); INSERT INTO jobs VALUES (1)")
-            assert [entry.references for entry in await store.read()] == [(("worker", "workers"),), ()]
+            assert (await store.catalog()).foreign_keys == (ForeignKey("jobs", "workers", cascades=False),)
             await store.restore()
             assert [entry.resource for entry in await store.read()] == ["workers"]
-            execute(b"INSERT INTO workers VALUES (2)")
+            store.spared_tables = []
             await store.restore()
             assert not await store.read()
         finally:
@@ -150,6 +152,7 @@ def test_redis(with_redis: Cluster) -> None:
 
         assert changes(lambda: RedisStore(address), application) == [
             "changed Redis key db3/job: state is done, expected new",
+            "extra Redis key db3/cache: value=a, (expires)=true",
             "extra Redis key db3/due: member=job, score=5",
             r"extra Redis key db3/list\xff: member.n=1",
             "extra record db3/events: type=paid",

@@ -6,10 +6,11 @@ from xml.etree import ElementTree
 
 import pytest
 
-from quorate.explore.advice import Diagnosis, diagnose
-from quorate.explore.data import Change, ChangeKind, DataEntry, Difference, EntryKind
-from quorate.explore.findings import ANY_APP, ActionResult, Event, Result, Trial, Verdict
+from quorate.cli.commands.explore import exit_status
+from quorate.explore.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
 from quorate.explore.reports import html, junit, text
+from quorate.explore.verdict.advice import Diagnosis, diagnose
+from quorate.explore.verdict.findings import ANY_APP, Event, Result, Trial, Verdict
 
 pytestmark = pytest.mark.slow
 
@@ -20,6 +21,12 @@ UNSENT = Change(ChangeKind.MISSING, DataEntry(EntryKind.RECORD, "events", {}))
 LOGGED = Change(ChangeKind.EXTRA, DataEntry(EntryKind.ROW, "errors", {}))
 MARKED = Change(ChangeKind.DOUBLED, DataEntry(EntryKind.ROW, "processed", {"id": "<id>", "at": "<time>"}))
 EVENTS = [Event("pay", "", "starts"), Event("web", "postgres", "COMMIT <script>\x1b\udcff", "response lost")]
+
+
+def is_new(result: Result, trial: Trial) -> bool:
+    """Add a trial, and return whether it has become a finding of its own."""
+    result.add(trial)
+    return result.findings[-1].trial is trial
 
 
 def wrong(*changes: Change, succeeded: bool = True, race: bool = False) -> Trial:
@@ -49,53 +56,49 @@ def test_the_advice_follows_from_the_difference(trial: Trial, expected: Diagnosi
 
 def test_one_finding_for_each_cause() -> None:
     result = Result("shop")
-    assert result.add(wrong(UNSENT))
-    assert not result.add(replace(wrong(UNSENT), fault="refusal", point="web: Produce"))
-    assert result.add(wrong(STALE))
-    assert result.add(wrong(STALE, race=True))
-    assert result.add(wrong(DOUBLED))
+    assert is_new(result, wrong(UNSENT))
+    assert not is_new(result, replace(wrong(UNSENT), fault="refusal", point="web: Produce"))
+    assert is_new(result, wrong(STALE))
+    assert is_new(result, wrong(STALE, race=True))
+    assert is_new(result, wrong(DOUBLED))
 
 
-@pytest.mark.parametrize("order", [1, -1])
-def test_a_finding_explains_an_outcome_that_was_not_repeated(order: int) -> None:
+def test_a_finding_explains_an_outcome_that_was_not_repeated() -> None:
     similar, unrelated = (replace(wrong(change), verdict=Verdict.UNCONFIRMED) for change in (STALE, DOUBLED))
     result = Result("shop")
-    for trial in [similar, unrelated, wrong(STALE)][::order]:
-        result.add(trial)
-    result.explain_unconfirmed()
-    assert [finding.trials for finding in result.findings] == [[wrong(STALE)] * 2]
-    assert result.having(Verdict.UNCONFIRMED) == [unrelated]
-    assert len(result.trials) == 3
+    result.add(wrong(STALE))
+    assert result.finding_for(similar) is result.findings[0]
+    assert result.finding_for(unrelated) is None
 
 
 def test_an_error_handler_that_all_actions_share_is_one_cause() -> None:
     logged = wrong(LOGGED)
     result = Result("shop")
-    assert result.add(logged)
-    assert not result.add(replace(logged, actions=[ActionResult("cancel", False)], point="web: UPDATE"))
+    assert is_new(result, logged)
+    assert not is_new(result, replace(logged, actions=[ActionResult("cancel", False)], point="web: UPDATE"))
 
 
 def test_a_finding_about_bookkeeping_hides_no_damage() -> None:
     counted = Change(ChangeKind.CHANGED, ORDER, replace(ORDER, fields={**ORDER.fields, "attempts": "0"}))
     result = Result("shop")
-    assert result.add(wrong(LOGGED))
-    assert result.add(wrong(counted))
-    assert result.add(wrong(LOGGED, STALE))
-    assert result.add(wrong(counted, race=True))
-    assert result.add(wrong(STALE, race=True))
+    assert is_new(result, wrong(LOGGED))
+    assert is_new(result, wrong(counted))
+    assert is_new(result, wrong(LOGGED, STALE))
+    assert is_new(result, wrong(counted, race=True))
+    assert is_new(result, wrong(STALE, race=True))
 
 
 def test_a_race_between_two_processes_is_one_cause_for_each_kind_of_damage() -> None:
     result = Result("shop")
-    assert result.add(wrong(STALE, race=True))
-    assert not result.add(replace(wrong(STALE, race=True), process="worker", point="worker: UPDATE"))
-    assert result.add(replace(wrong(Change(ChangeKind.MISSING, ORDER), race=True), point="web: INSERT"))
+    assert is_new(result, wrong(STALE, race=True))
+    assert not is_new(result, replace(wrong(STALE, race=True), app="worker", point="worker: UPDATE"))
+    assert is_new(result, replace(wrong(Change(ChangeKind.MISSING, ORDER), race=True), point="web: INSERT"))
 
 
 def test_each_step_before_a_lost_webhook_has_the_same_cause() -> None:
     result = Result("shop")
-    assert result.add(wrong(UNSENT, Change(ChangeKind.MISSING, ORDER)))
-    assert not result.add(replace(wrong(UNSENT, STALE), process=ANY_APP, point="an app: POST"))
+    assert is_new(result, wrong(UNSENT, Change(ChangeKind.MISSING, ORDER)))
+    assert not is_new(result, replace(wrong(UNSENT, STALE), app=ANY_APP, point="an app: POST"))
 
 
 def test_a_stale_write_is_one_cause_whatever_it_undoes() -> None:
@@ -104,26 +107,26 @@ def test_a_stale_write_is_one_cause_whatever_it_undoes() -> None:
         return replace(wrong(change, race=True), actions=[ActionResult(column, True), ActionResult("save", True)])
 
     result = Result("shop")
-    assert result.add(undone("name"))
-    assert not result.add(undone("address"))
+    assert is_new(result, undone("name"))
+    assert not is_new(result, undone("address"))
     # If the commit is held instead of the update, the other action of the pair loses.
-    assert not result.add(replace(undone("paid"), actions=undone("name").actions, point="web: UPDATE"))
+    assert not is_new(result, replace(undone("paid"), actions=undone("name").actions, point="web: UPDATE"))
 
 
 def test_a_half_done_action_is_one_cause_wherever_it_stops() -> None:
     result = Result("shop")
-    assert result.add(wrong(LOGGED, succeeded=False))
-    assert result.add(wrong(STALE, succeeded=False))
-    assert not result.add(replace(wrong(UNSENT, succeeded=False), process="payment", point="payment: SET"))
+    assert is_new(result, wrong(LOGGED, succeeded=False))
+    assert is_new(result, wrong(STALE, succeeded=False))
+    assert not is_new(result, replace(wrong(UNSENT, succeeded=False), app="payment", point="payment: SET"))
 
 
 def test_the_reports() -> None:
     result = Result("shop")
-    for trial in (wrong(STALE), wrong(STALE), Trial("refusal", "web: COMMIT", Verdict.NOT_REACHED)):
+    for trial in (wrong(STALE), wrong(STALE), Trial("refusal", "web: COMMIT", Verdict.NOT_TESTED)):
         result.add(trial)
-    report = text.render(result)
+    report = text.finding(result.findings[0]) + text.closing(result)
     assert "stale row orders (id=1): paid is false, expected true" in report
-    assert report.endswith("shop: incomplete: 1 finding from 2 faults in 0 s, 1 not reached")
+    assert report.endswith("shop: incomplete: 1 finding from 0 races and 2 faults in 0 s, 1 not tested")
     assert report.replace("\n", "").isprintable()
     assert tomllib.loads("\n".join(text.acceptance(result.findings[0]))) == {"accept": ["stale orders.paid"]}
 
@@ -137,7 +140,7 @@ def test_the_reports() -> None:
 
 @pytest.mark.parametrize(
     ("verdict", "untried", "errors"),
-    [(Verdict.PASSED, 5, 0), (Verdict.NOT_REACHED, 0, 0), (Verdict.UNCONFIRMED, 0, 0), (Verdict.UNDECIDED, 0, 1)],
+    [(Verdict.PASSED, 5, 0), (Verdict.NOT_TESTED, 0, 0), (Verdict.UNCONFIRMED, 0, 0), (Verdict.UNDECIDED, 0, 1)],
 )
 def test_a_partial_search_does_not_read_as_a_complete_one(verdict: Verdict, untried: int, errors: int) -> None:
     result = Result("shop", [Trial("refusal", "web: COMMIT", verdict)], untried=untried)
@@ -148,7 +151,29 @@ def test_a_partial_search_does_not_read_as_a_complete_one(verdict: Verdict, untr
     assert "summary bad" in html.render([result])
 
 
+@pytest.mark.parametrize(
+    ("result", "verdict", "without_budget", "with_budget"),
+    [
+        (Result("shop", limits=["by design"]), Verdict.PASSED, 0, 0),
+        (Result("shop"), Verdict.ACCEPTED, 0, 0),
+        (Result("shop", untried=1), Verdict.PASSED, 3, 0),
+        (Result("shop", gaps=["timers"]), Verdict.PASSED, 3, 3),
+        (Result("shop"), Verdict.NOT_TESTED, 3, 3),
+        (Result("shop"), Verdict.UNCONFIRMED, 3, 3),
+        (Result("shop"), Verdict.UNDECIDED, 3, 3),
+        (Result("shop", error="web died"), Verdict.PASSED, 3, 3),
+        (Result("shop", error="web died"), Verdict.WRONG, 1, 1),
+    ],
+)
+def test_a_budget_excuses_only_the_experiments_beyond_it(
+    result: Result, verdict: Verdict, without_budget: int, with_budget: int
+) -> None:
+    result.add(Trial("refusal", "web: COMMIT", verdict))
+    assert exit_status(result, has_budget=False) == without_budget
+    assert exit_status(result, has_budget=True) == with_budget
+
+
 def test_an_error_is_never_a_clean_result() -> None:
     result = Result("shop", error="web did not start")
-    assert text.render(result) == "shop: not searched: web did not start"
+    assert text.closing(result) == "shop: not searched: web did not start"
     assert 'errors="1"' in junit.render([result])

@@ -1,4 +1,4 @@
-"""The scenario file, and the plan."""
+"""The scenario file."""
 
 import re
 from pathlib import Path
@@ -6,12 +6,17 @@ from pathlib import Path
 import pytest
 
 from quorate.errors import UsageError
-from quorate.explore.plan import Kind, Point, Step, experiments, without_final_reads
 from quorate.explore.scenario import TEMPLATE, load
 
 pytestmark = pytest.mark.slow
 
 VALID = {"services": "['redis']", "apps": "{web = 'serve $PORT'}", "actions": "{pay = 'true'}"}
+
+
+def write(folder: Path, **keys: str) -> Path:
+    path = folder / "shop.toml"
+    path.write_text("".join(f"{name} = {text}\n" for name, text in (VALID | keys).items()))
+    return path
 
 
 def test_every_line_of_the_template_is_valid(tmp_path: Path) -> None:
@@ -31,6 +36,10 @@ def test_every_line_of_the_template_is_valid(tmp_path: Path) -> None:
         ("services", "'redis'", "services: expected a list of strings"),
         ("topics", "['a']", "services: expected kafka"),
         ("quiet", "nan", "quiet: expected a positive number"),
+        ("one_copy", "['wbe']", "one_copy: expected some of web, found 'wbe'"),
+        ("later", "0", "later: expected true, false, or a number of seconds"),
+        ("later", "'1h'", "later: expected true, false, or a number of seconds"),
+        ("later", "9999999999", "later: expected true, false, or a number of seconds"),
         ("races", "1", "races: expected true or false"),
         ("retry", "['pya']", "retry: expected some of pay, found 'pya'"),
         ("apps", "{}", "apps: expected a table with at least one line"),
@@ -42,28 +51,17 @@ def test_every_line_of_the_template_is_valid(tmp_path: Path) -> None:
     ],
 )
 def test_a_mistake_names_its_key(tmp_path: Path, key: str, value: str, message: str) -> None:
-    path = tmp_path / "shop.toml"
-    path.write_text("".join(f"{name} = {text}\n" for name, text in (VALID | {key: value}).items()))
+    path = write(tmp_path, **{key: value})
     with pytest.raises(UsageError, match=re.escape(f"{path}: {message}")):
         load(path)
 
 
-def test_a_point_keeps_its_script_but_no_generated_name() -> None:
-    names = {"key": ["job:17", "job:a3f9"], "script": ["9f2c"], "client": ["me"]}
-    assert str(Point.of("worker", "redis", "EVAL", names)) == "worker: redis EVAL job:* 9f2c"
+@pytest.mark.parametrize(("value", "names"), [("true", ["web", "beat"]), ("false", []), ("['beat']", ["beat"])])
+def test_one_copy_selects_apps(tmp_path: Path, value: str, names: list[str]) -> None:
+    scenario = load(write(tmp_path, apps="{web = 'serve $PORT', beat = 'beat'}", one_copy=value))
+    assert [app.name for app in scenario.apps if app.one_copy] == names
 
 
-def test_a_poll_gets_faults_only_at_its_response_and_a_guard_only_races() -> None:
-    point = Point("worker", "redis", "LPOP", "jobs")
-    polls = experiments({"go": [Step(point, 1, is_effect=True, is_poll=True)]}, ["go"], [])
-    assert [one.kind for one in polls] == [Kind.LOST_RESPONSE, Kind.RACE, Kind.KILL_AFTER]
-    assert all(one.at_response for one in polls)
-    guards = experiments({"go": [Step(point, 1, is_effect=False, is_poll=False)]}, ["go"], ["worker"])
-    assert [(one.kind, one.rival) for one in guards] == [(Kind.RACE, "go"), (Kind.RACE, "")]
-
-
-def test_a_read_only_transaction_gets_races_only_before_an_effect() -> None:
-    read = Step(Point("web", "postgres", "COMMIT", ""), 1, is_effect=False, is_poll=False)
-    save = Step(Point("web", "postgres", "COMMIT", "owners"), 1, is_effect=True, is_poll=False)
-    assert without_final_reads([read, save, read._replace(occurrence=2)]) == [read, save]
-    assert without_final_reads([read]) == []
+@pytest.mark.parametrize(("value", "seconds"), [("true", 25 * 3600), ("false", 0), ("1", 1)])
+def test_later_is_a_flag_or_seconds(tmp_path: Path, value: str, seconds: int) -> None:
+    assert load(write(tmp_path, later=value)).later == seconds

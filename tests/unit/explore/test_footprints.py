@@ -1,0 +1,46 @@
+"""Two requests conflict whenever their order can matter."""
+
+import pytest
+
+from quorate.explore.footprints import Catalog, ForeignKey, footprint_of
+from quorate.faults.protocols.postgres import PostgresRequest
+from quorate.faults.protocols.redis import RedisRequest
+from quorate.faults.protocols.sql import analyze
+
+CATALOG = Catalog(frozenset({"report"}), frozenset({"audited"}), (ForeignKey("items", "orders", cascades=True),))
+
+
+@pytest.mark.parametrize(
+    ("statement", "other", "conflicts"),
+    [
+        ("SELECT * FROM orders", "SELECT * FROM orders", False),
+        ("SELECT * FROM orders", "UPDATE orders SET n = 1", True),
+        ("SELECT * FROM users", "UPDATE orders SET n = 1", False),
+        ("SELECT * FROM users, orders", "UPDATE orders SET n = 1", True),
+        ("SELECT * FROM orders FOR UPDATE", "SELECT * FROM orders FOR UPDATE", True),
+        ("SELECT * FROM report", "UPDATE orders SET n = 1", True),
+        ("SELECT * FROM users", "UPDATE audited SET n = 1", True),
+        ("SELECT * FROM items", "DELETE FROM orders", True),
+        ("INSERT INTO items VALUES (1)", "INSERT INTO orders VALUES (1)", True),
+        ("BEGIN", "UPDATE audited SET n = 1", False),
+    ],
+)
+def test_sql(statement: str, other: str, conflicts: bool) -> None:
+    requests = [PostgresRequest("", {}, statements=analyze(text).statements) for text in (statement, other)]
+    first, second = (footprint_of("postgres", request, CATALOG) for request in requests)
+    assert first.conflicts_with(second) == second.conflicts_with(first) == conflicts
+
+
+@pytest.mark.parametrize(
+    ("command", "conflicts"),
+    [
+        (RedisRequest("GET", {"key": ["job:a3f9"]}), True),
+        (RedisRequest("GET", {"key": ["cart"]}), False),
+        (RedisRequest("SCAN", {"key": []}), True),
+        (RedisRequest("EVAL", {"key": ["cart"], "script": ["9f2c"]}), True),
+        (RedisRequest("GET", {"key": ["job:17"]}, is_queued=True), False),
+    ],
+)
+def test_redis(command: RedisRequest, conflicts: bool) -> None:
+    write = footprint_of("redis", RedisRequest("SET", {"key": ["job:17"]}, write=True), CATALOG)
+    assert footprint_of("redis", command, CATALOG).conflicts_with(write) == conflicts
