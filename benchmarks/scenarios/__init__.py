@@ -1,0 +1,1 @@
+"""The buggy applications that ``benchmarks.explore`` searches."""
