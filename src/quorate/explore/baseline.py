@@ -42,12 +42,21 @@ class Baseline:
     def has(self, job: Job, schedule: Schedule) -> bool:
         return bool(self._recordings[job, schedule])
 
+    def is_irregular(self, job: Job, experiment: Experiment) -> bool:
+        """Return whether an experiment's step is a background read that a job's fault-free runs do not always have."""
+        step = experiment.step
+        runs = [recording.workload.steps for recording in self._recordings[job, experiment.schedule]]
+        is_always_sent = all(sum(other.point == step.point for other in steps) >= step.occurrence for steps in runs)
+        return not (step.is_effect or step.in_request or is_always_sent)
+
     def cost(self, job: Job, experiment: Experiment) -> tuple[int, int]:
         """Return how many of an experiment's serial runs a job lacks, and how many of those another job has begun."""
         missing = [schedule for schedule in experiment.serial_schedules if schedule and not self.has(job, schedule)]
         return len(missing), sum(schedule in self._begun for schedule in missing)
 
-    def checker(self, job: Job, experiment: Experiment, recovery: Sequence[Later] = ()) -> Checker:
+    def checker(
+        self, job: Job, experiment: Experiment, recovery: Sequence[Later] = (), clock_shift: int = 0
+    ) -> Checker:
         """Return the checker for a run of an experiment, after which the steps of ``recovery`` have been taken."""
         runs = []
         for schedule in experiment.serial_schedules:
@@ -63,8 +72,8 @@ class Baseline:
             runs,
             is_race=experiment.kind.is_race,
             has_workers=bool(job.profile.background_apps),
-            clock_shift=sum(task.seconds for task in (*experiment.schedule, *recovery) if isinstance(task, Later)),
-            true_dates=_true_dates(experiment, recovery),
+            clock_shift=clock_shift,
+            true_dates=_true_dates(experiment, clock_shift),
         )
 
     async def prepare(self, job: Job, schedules: Sequence[Schedule]) -> None:
@@ -161,10 +170,8 @@ def _reads_before_writes(steps: Sequence[Step]) -> Counter[Point]:
     return most
 
 
-def _true_dates(experiment: Experiment, recovery: Sequence[Later]) -> dict[str, str]:
-    """Return the dates that the clock shows after a recovery, in UTC and in local time, each with that before it."""
+def _true_dates(experiment: Experiment, clock_shift: int) -> dict[str, str]:
+    """Return the dates that the clock shows after a run, in UTC and in local time, each with the usual one."""
     usual = timedelta(seconds=sum(task.seconds for task in experiment.schedule if isinstance(task, Later)))
-    further = timedelta(seconds=sum(later.seconds for later in recovery))
-    return {
-        str((now + usual + further).date()): str((now + usual).date()) for now in (datetime.now(UTC), datetime.now())
-    }
+    shift = timedelta(seconds=clock_shift)
+    return {str((now + shift).date()): str((now + usual).date()) for now in (datetime.now(UTC), datetime.now())}

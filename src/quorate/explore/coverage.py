@@ -60,4 +60,5 @@ def _limits(job: Job, workloads: Sequence[Workload], apps: Mapping[str, AppTrait
         yield "Work that becomes due by the clock of a Go program or a static program, which libfaketime cannot move."
     else:
         yield f"Work that starts more than {job.timer_wait:g} s after its action."
+    yield "Errors of reads, and a lease that runs out while its holder is paused."
     yield "Several faults in one run, races of three requests, and races for the memory of one process."

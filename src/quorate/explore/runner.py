@@ -1,6 +1,7 @@
 """A job runs schedules and experiments on its own deployment, one after another, each from the same seed."""
 
 import signal
+import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
@@ -288,9 +289,11 @@ class Job:
         return bool(effects_of(self._traffic.run.steps))
 
     async def _wait_for_fast_timers(self) -> None:
-        # A process with a fast clock is hardly ever idle, so this wait is in real time.
-        end = self.deployment.clock.fair_time + timings.TIMER_WAIT
-        await self.deployment.wait_until(lambda: self.deployment.clock.fair_time > end)
+        # A process with a fast clock is hardly ever idle, and its timers follow the real time. Only its work is slowed.
+        clock, end = self.deployment.clock, time.monotonic() + timings.TIMER_WAIT - timings.START_QUIET
+        await self.deployment.wait_until(lambda: time.monotonic() > end)
+        end = clock.fair_time + timings.START_QUIET
+        await self.deployment.wait_until(lambda: clock.fair_time > end)
 
     async def _restart(self, later: Later) -> None:
         deployment, clock = self.deployment, self._settings.clock
@@ -301,11 +304,13 @@ class Job:
                 if name in self.profile.recovering_apps:
                     shift = self.clock_shift + later.seconds
                     copy.clock_variables = clock.variables(copy.process.pids(), shift, later.speed)
-        await deployment.stop(*deployment.running)
+        # The other apps must restart only if PostgreSQL does, because that breaks their connections.
+        apps = deployment.first_copies.keys() if later.seconds else self.profile.recovering_apps
+        await deployment.stop(*(copy for copy in deployment.running if copy.tap.app in apps))
         if later.seconds:
             await self._servers.pass_time(later.seconds)
-        self._traffic.note("all apps", f"are restarted {later}" if later.seconds else "are restarted")
-        await deployment.start(*deployment.first_copies.values())
+        self._traffic.note("the apps", f"are restarted {later}" if later.seconds else "are restarted")
+        await deployment.start(*(copy for copy in deployment.first_copies.values() if not copy.is_running))
 
     async def restart_gracefully(self) -> None:
         """Send SIGTERM to the apps that can recover, and start them again once they have ended."""
@@ -439,7 +444,7 @@ class Job:
         stopped_at_fault = run.hit is not None and not any(call.request.write for call in run.after_hit)
         for caller in callers:
             result = caller.result._replace(is_response_ordered=experiment.step.in_request)
-            results.append(await self._retried(result, has_failed))
+            results.append(await self._retried(result, has_failed, after_failure=not experiment.kind.is_race))
         return ExperimentRun(results, run.events, untested_reason, run.hit is not None, stopped_at_fault)
 
     async def _wait_for_injection(self, task: Task, callers: Sequence["_Caller"]) -> None:
@@ -574,10 +579,14 @@ class Job:
             await deployment.wait_at_most(timings.TIMER_WAIT, has_reacted)
         await deployment.wait_until_idle(self._settle_time + timings.BACKOFF)
 
-    async def _retried(self, result: ActionResult, has_failed: Callable[[ActionResult], bool]) -> ActionResult:
+    async def _retried(
+        self, result: ActionResult, has_failed: Callable[[ActionResult], bool], *, after_failure: bool
+    ) -> ActionResult:
         """Return the result of an action, after repeating it if the scenario says that its callers do so."""
-        for _ in range(_RETRIES):
+        for attempt in range(1, _RETRIES + 1):
             if result.name in self.scenario.retry and has_failed(result):
+                if attempt == _RETRIES and after_failure and self.can_pass_time:
+                    await self.pass_time(Later(timings.LEASE))  # The failed request may have left a lease.
                 result = (await self._act(result.name)).result._replace(is_response_ordered=False)
         return result
 

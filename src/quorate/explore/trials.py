@@ -32,7 +32,8 @@ class _Snapshot(NamedTuple):
     run: ExperimentRun
     observation: Observation
     failed_check: str | None
-    recovery: Sequence[Later] = ()
+    recovery: Sequence[Later]
+    clock_shift: int
 
 
 def untried(experiment: Experiment, command: str) -> Trial:
@@ -71,6 +72,9 @@ class Examination:
             await self._baseline.prepare(job, self.experiment.serial_schedules)
             snapshot = await self._run()
             if not snapshot.run.was_injected:
+                await self._baseline.record(job, self.experiment.schedule)
+                if self._baseline.is_irregular(job, self.experiment):
+                    return replace(self._blank, verdict=Verdict.IRREGULAR)
                 job.replace_processes()  # An earlier fault may have ended a thread, or filled a cache.
                 snapshot = await self._run()
         except RUN_ERRORS as error:
@@ -112,7 +116,7 @@ class Examination:
         run = snapshot.run
         if not run.was_injected:
             return replace(self._blank, failure=run.untested_reason or "")
-        checker = self._baseline.checker(self._job, self.experiment, snapshot.recovery)
+        checker = self._baseline.checker(self._job, self.experiment, snapshot.recovery, snapshot.clock_shift)
         actions, difference, tolerated = checker.compare(snapshot.observation)
         signature = difference.signature if difference else None
         patterns = self._job.scenario.accept
@@ -148,7 +152,9 @@ class Examination:
         return snapshot
 
     async def _snapshot(self, run: ExperimentRun, recovery: Sequence[Later] = ()) -> _Snapshot:
-        return _Snapshot(run, await self._job.observe(run.actions), await self._job.check(), recovery)
+        return _Snapshot(
+            run, await self._job.observe(run.actions), await self._job.check(), recovery, self._job.clock_shift
+        )
 
     # ---- The challenges
 

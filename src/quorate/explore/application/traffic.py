@@ -158,6 +158,9 @@ class Traffic:
         self.run.silences.clear()
         self.touch()
 
+    def is_polled(self, point: Point) -> bool:
+        return any(known.point == point for known in self.background)
+
     def polls(self, app: str) -> dict[Point, list[float]]:
         """Return the times of the requests with which an idle app looks for work."""
         found: dict[Point, list[float]] = {}
@@ -245,7 +248,7 @@ class Traffic:
         )
 
     def _is_poll(self, call: Call) -> bool:
-        return call.request.blocking or any(known.point == call.point for known in self.background)
+        return call.request.blocking or self.is_polled(call.point)
 
     def _is_work(self, signature: Signature) -> bool:
         is_known = signature in self.background
@@ -318,7 +321,11 @@ class Tap(FaultPolicy):
 
     def call(self, service: str, request: Request) -> Call:
         """Describe a request that the process sends now."""
-        point = Point.of(self.app, service, request)
+        point, footprint = Point.of(self.app, service, request), footprint_of(service, request, self.traffic.catalog)
+        # A poller may word its query differently once it has a cursor, so all reads of a polled table are one point.
+        any_read = point._replace(variant="")
+        if not footprint.writes and (self.traffic.is_learning or self.traffic.is_polled(any_read)):
+            point = any_read
         in_request = self._is_server and self.traffic.has_open_request()
         self.services.add(service)
         self.sent.add(point)
@@ -326,7 +333,7 @@ class Tap(FaultPolicy):
             self.long_polls.add(point)
         self.is_consumer |= point.operation in _JOINS
         self.is_subscriber |= not in_request and (request.blocking or point.operation in _SUBSCRIPTIONS)
-        return Call(self, request, point, footprint_of(service, request, self.traffic.catalog), in_request)
+        return Call(self, request, point, footprint, in_request)
 
     def arrived(self, exchange: Exchange) -> Fault | None:
         call = self._calls[exchange] = self.call(exchange.service, exchange.request)

@@ -202,7 +202,8 @@ def _explained(trials: Sequence[Trial]) -> list[str]:
 
 def summary(result: Result) -> str:
     """Return the last line. Only a complete search reads as a clean result."""
-    tested = [trial for trial in result.trials if trial.verdict not in (Verdict.NOT_TESTED, Verdict.UNDECIDED)]
+    untested = (Verdict.NOT_TESTED, Verdict.UNDECIDED, Verdict.IRREGULAR)
+    tested = [trial for trial in result.trials if trial.verdict not in untested]
     races = sum(trial.race for trial in tested)
     experiments = f"{_count(races, 'race')} and {_count(len(tested) - races, 'fault')}"
     totals = f"{_count(len(result.findings), 'finding')} from {experiments} in {result.duration:.0f} s"

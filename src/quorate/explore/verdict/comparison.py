@@ -35,6 +35,9 @@ from quorate.explore.verdict.noise import Groups, Noise, by_resource, without_id
 _CORRELATION: Final = re.compile(r"headers\..*correlation[-_]?id", re.IGNORECASE)
 """It names a conversation, not a message. An id in any other header may be the one by which receivers drop copies."""
 _RETRY_RECORD: Final = re.compile(r"attempt|retry|retries|(^|_)tries|(^|_)try$|last_?error|^errors\b", re.IGNORECASE)
+_STATUS_FIELD: Final = re.compile(
+    r"location|body|body\.[\w.]*(code|status|state|result|ret|err\w*|msg|message|success|ok)", re.I
+)
 _IDEMPOTENT_METHODS: Final = ("PUT ", "DELETE ")
 """RFC 9110, section 9.2.2."""
 _TRY_AGAIN: Final = (409, 412, 423, 429)
@@ -93,7 +96,7 @@ class Checker:
                 if not wrong and is_possible:
                     wrong = self._behind_masks(observation, serial, pairs)
                 if not wrong and is_possible:
-                    tolerated.update(self._errors_in_disguise(observation.actions))
+                    tolerated.update(self._unclear_failures(observation.actions))
                     return Comparison(actions, None, frozenset(tolerated))
                 candidates.append(Difference(tuple(wrong), tuple(twin.name for twin in serial.actions), impossible))
         return Comparison(actions, min(candidates, key=_distance))
@@ -110,20 +113,22 @@ class Checker:
         hidden = [[value for entry in data for value in self.noise.hidden_values(entry)] for data in (found, expected)]
         return wrong_references(*hidden) + wrong_times(hidden[0], hidden[1], self.clock_shift)
 
-    def _errors_in_disguise(self, actions: Sequence[ActionResult]) -> Iterator[Tolerated]:
+    def _unclear_failures(self, actions: Sequence[ActionResult]) -> Iterator[Tolerated]:
         for action in actions:
             if action.succeeded and action.status < 400 and self.has_failed(action):
                 yield Tolerated(
                     "Unusual responses with a status below 400, which were taken for errors, to", action.name
                 )
+            elif self.is_race and not action.succeeded and action.response is None:
+                yield Tolerated("Failures without an HTTP response, which were taken for conflicts, of", action.name)
 
     # ---- Responses
 
     def has_failed(self, action: ActionResult) -> bool:
         """Return whether an action has reported an error or a conflict, in whatever way its API does that.
 
-        Many APIs report errors with status 200 and a code in the body. So a response counts as a success only if it has
-        the values that all successful responses of its action share.
+        Many APIs report errors with status 200 and a code in the body, and a form shows its errors on another page.
+        So a response is a failure if its envelope is not that of the successful ones.
         """
         results = [other for run in self.serial_runs for other in run.actions if other.name == action.name]
         successes = [other for other in results if other.succeeded and other.response]
@@ -133,21 +138,32 @@ class Checker:
             return False
         if action.status >= 400:
             return True
-        shape = self._shape(action)
-        writing = [self._shape(other) for other in successes if other.has_written]
+        writing = [other for other in successes if other.has_written and not self._is_reader(action)]
+        envelope, usual = self._envelope(action), [self._envelope(other) for other in writing or successes]
         if not writing:
-            # The values are a reader's result, and cannot tell an error. But an error has fields of its own.
-            usual = {tuple(name.split(".")[:2]) for other in successes for name in self._shape(other)}
-            return any(name.startswith("body.") and tuple(name.split(".")[:2]) not in usual for name in shape)
-        return not set.intersection(*(set(other.items()) for other in writing)) <= set(shape.items())
+            # All of a reader's values are its result. Only fields of its own can tell an error.
+            return any(name.startswith("body.") and all(name not in other for other in usual) for name in envelope)
+        return not set.intersection(*(set(other.items()) for other in usual)) <= set(envelope.items())
+
+    def _is_reader(self, action: ActionResult) -> bool:
+        """Return whether an action writes nothing when it runs first. After another action, it may fill a cache."""
+        firsts = [run.actions[0] for run in self.serial_runs if run.actions]
+        return any(first.name == action.name and not first.has_written for first in firsts)
 
     def _response(self, action: ActionResult | None) -> DataEntry | None:
         return self.noise.mask(action.response) if action and action.response else None
 
-    def _shape(self, action: ActionResult) -> dict[str, str]:
+    def _envelope(self, action: ActionResult) -> dict[str, str]:
+        """Return the top-level fields of a response, with the values of those that say whether it is a success."""
         response = self._response(action)
-        fields = response.fields if response else {}
-        return {name: without_ids_and_times(value) for name, value in fields.items() if name != "status"}
+        envelope = {}
+        for name, value in response.fields.items() if response else ():
+            is_status = _STATUS_FIELD.fullmatch(name) or (value in ("true", "false") and name.count(".") == 1)
+            if is_status:
+                envelope[name] = without_ids_and_times(value)
+            elif name != "status":
+                envelope.setdefault(".".join(name.split(".")[:2]), "")
+        return envelope
 
     def _wrong_responses(self, pairs: Sequence[tuple[ActionResult, ActionResult | None]]) -> list[Change]:
         changes = []
@@ -165,10 +181,12 @@ class Checker:
         if action.succeeded or (twin and twin.has_written and not self.has_failed(twin)):
             return False
         results = [other for run in self.serial_runs for other in run.actions if other.name == action.name]
-        if any(other.has_written for other in results):
+        if action.status == 404 and all(other.status != 404 for other in results):
+            return False
+        if not self._is_reader(action):
             return True
         # A reader that misses its data for a moment has seen a half-done write, and that is no conflict.
-        is_list = any(name.startswith("body.*") for name in self._shape(action))
+        is_list = any(name.startswith("body.*") for name in self._envelope(action))
         return action.status in _TRY_AGAIN or (action.status < 400 and not is_list)
 
     # ---- Data

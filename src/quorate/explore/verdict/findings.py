@@ -34,6 +34,8 @@ class Verdict(Enum):
     ACCEPTED = "accepted"
     EQUIVALENT = "like an error there"
     """A kill was not run, because an error at the same step has already ended the request with the same data."""
+    IRREGULAR = "skipped, as fault-free runs lack it too"
+    """A read of background work was not paused, because the application sends it only now and then."""
     WRONG = "wrong"
     """The outcome was wrong, and a replay has confirmed it, or another outcome with the same cause."""
     UNCONFIRMED = "not repeated"
