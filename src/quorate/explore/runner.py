@@ -1,5 +1,6 @@
 """A job runs schedules and experiments on its own deployment, one after another, each from the same seed."""
 
+import math
 import signal
 import time
 from collections import Counter
@@ -23,7 +24,7 @@ from quorate.explore.plan import Experiment, Kind, Later, Point, Schedule, Step,
 from quorate.explore.scenario import Scenario
 from quorate.explore.stores.store import StoreBusyError
 from quorate.explore.verdict.findings import ANY_APP, Event
-from quorate.runtime.process.faketime import FakeClock
+from quorate.runtime.process.faketime import FakeClock, has_librdkafka
 
 _RETRIES: Final = 3
 _SILENCES_MAX: Final = 3
@@ -108,6 +109,7 @@ class Job:
         self._servers = servers
         self._traffic = deployment.traffic
         self._needs_restart = False
+        self._librdkafka_apps: set[str] = set()
         self._has_run: set[str] = set()
 
     @classmethod
@@ -145,6 +147,7 @@ class Job:
             await self._learn_background()
         else:
             traffic.background.clear()
+        self._librdkafka_apps = {copy.tap.app for copy in deployment.running if has_librdkafka(copy.process.pids())}
         traffic.is_learning = False
         traffic.catalog = await self._servers.catalog()
         deployment.tolerates_deaths = True
@@ -177,6 +180,15 @@ class Job:
     @property
     def can_pass_time(self) -> bool:
         return self._settings.clock is not None
+
+    @property
+    def uses_fast_clock(self) -> bool:
+        """Whether the apps may have timers that only a fast clock shows. ``quiet`` says that they have none."""
+        return (
+            self.can_pass_time
+            and not self.scenario.quiet
+            and bool(self.profile.recovering_apps - self._librdkafka_apps)
+        )
 
     @property
     def clock_shift(self) -> int:
@@ -414,9 +426,10 @@ class Job:
         deployment = self.deployment
         deployment.checks_bypasses = False  # The recordings have run every action.
         *earlier, task = experiment.schedule
-        # A paused request has timeouts, so it must not wait for a start. A second worker starts during the pause.
-        servers = set(self.standing_copies if experiment.competitor else ())
-        run = await self._begin(servers.union(experiment.second_copies if experiment.step.in_request else ()))
+        # A paused request has timeouts, so the competitor's copies start first. A second worker without a competitor
+        # starts during the pause instead, because a start is when many workers take over jobs that seem abandoned.
+        starts_first = experiment.competitor and isinstance(task, str)
+        run = await self._begin({*self.standing_copies, *experiment.second_copies} if starts_first else ())
         results = [(await self._act(str(action))).result for action in earlier]
         self._traffic.begin_task(experiment)
         with ExitStack() as stack:
@@ -505,10 +518,13 @@ class Job:
 
     async def _wait_until_blocked(self, caller: "_Caller") -> None:
         """Wait until an action and its background work have either ended, or wait for something that is paused."""
+        steps, usual_effects = self._traffic.run.steps, self.profile.effects[caller.name]
 
         def is_blocked() -> bool:
             if caller.has_ended():
-                return self.deployment.is_idle(self._settle_time)
+                has_finished = effects_of(steps[caller.first_step :]) >= usual_effects
+                is_overdue = time.monotonic() > caller.ended_at + self.profile.longest_sleep + timings.PAUSE_MAX
+                return is_overdue or self.deployment.is_idle(timings.SETTLE if has_finished else self._settle_time)
             waits_for_lock = any(call.in_request for call in self._traffic.pending.keys() - {self._traffic.run.hit})
             return self.deployment.is_idle(timings.QUIET_MIN if waits_for_lock else self.profile.quiet)
 
@@ -595,7 +611,9 @@ class _Caller:
     """A running action. It is killed when ``stack`` closes."""
 
     def __init__(self, job: Job, name: str, entrance: int, stack: ExitStack) -> None:
-        self._name = name
+        self.name = name
+        self.first_step = len(job.deployment.traffic.run.steps)
+        self.ended_at = math.inf
         self._deployment = job.deployment
         self._entrance: Entrance = job.deployment.entrances[entrance]
         self._entrance.proxy.exchanges.clear()
@@ -613,18 +631,19 @@ class _Caller:
     def failure(self) -> str | None:
         """A description of the action's failure, if it has failed. It has the output once the stack is closed."""
         if not self.result.succeeded:
-            return with_output(f"actions.{self._name} exited with status {self._command.status}", self._command.output)
-        return f"actions.{self._name} got status {self.result.status}" if self.result.status >= 500 else None
+            return with_output(f"actions.{self.name} exited with status {self._command.status}", self._command.output)
+        return f"actions.{self.name} got status {self.result.status}" if self.result.status >= 500 else None
 
     def has_ended(self) -> bool:
         """Return whether the action has ended or is stuck, and record that the first time."""
         status = self._command.status
         if self._result is None and (status is not None or self._deployment.is_idle(timings.CALLER_TIMEOUT)):
-            response = decisive_response(self._name, self._entrance.proxy.exchanges)
-            self._result = ActionResult(self._name, status == 0, response)
+            response = decisive_response(self.name, self._entrance.proxy.exchanges)
+            self._result = ActionResult(self.name, status == 0, response)
+            self.ended_at = time.monotonic()
             ending = {0: "succeeds", None: "times out"}.get(status, "fails")
             has_response = response and status is not None
-            self._deployment.traffic.note(self._name, f"gets status {self._result.status}" if has_response else ending)
+            self._deployment.traffic.note(self.name, f"gets status {self._result.status}" if has_response else ending)
         return self._result is not None
 
 

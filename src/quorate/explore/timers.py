@@ -43,7 +43,7 @@ class TimerProbe:
     async def _probe(self, job: Job, actions: Schedule) -> Workload | None:
         polling = max(map(job.poll_interval, job.profile.recovering_apps))
         later = Later(job.scenario.later, wait=timings.SLEEP_MARGIN * polling)
-        fast = () if job.scenario.quiet else (Later(speed=timings.FAST_CLOCK),)
+        fast = (Later(speed=timings.FAST_CLOCK),) if job.uses_fast_clock else ()
         recordings = await job.record((*actions, later, *fast))
         if actions:
             await self._has_probed_seed.wait()
@@ -101,7 +101,7 @@ async def learn_housekeeping(jobs: Sequence[Job], noise: Noise, survey: Survey) 
     after an action, such as metrics. What even a new process does after an action is that action's work instead.
     """
     scenario = jobs[0].scenario
-    if scenario.quiet or not jobs[0].can_pass_time or not jobs[0].profile.background_apps:
+    if not jobs[0].uses_fast_clock or not jobs[0].profile.background_apps:
         return
     action, fast = next(iter(scenario.actions)), Later(speed=timings.FAST_CLOCK)
     idle, from_data, from_memory = (fast,), (action, fast), (fast, action)

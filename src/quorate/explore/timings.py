@@ -29,6 +29,9 @@ RESPONSE_WAIT: Final = 10.0
 PostgreSQL's deadlock_timeout of 1 s, and the 3 s for which Kafka delays a group's first rebalance."""
 CALLER_TIMEOUT: Final = 30.0
 """The silence after which an action's caller gives up. It is gunicorn's default timeout."""
+PAUSE_MAX: Final = 3.0
+"""The real seconds, beyond the apps' sleeps, for which a pause waits for the background work of a competitor that has
+ended. The paused request's own deadline is often 10 s, and its expiry would look like a failure caused by the race."""
 GRACE_PERIOD: Final = 10.0
 """The time between SIGTERM and SIGKILL, as in ``docker stop``."""
 LEASE: Final = 5 * 3600

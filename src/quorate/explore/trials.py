@@ -49,6 +49,7 @@ def untried(experiment: Experiment, command: str) -> Trial:
         occurrence=step.occurrence,
         when=str(task) if isinstance(task, Later) else "",
         race=experiment.kind.is_race or bool(experiment.competitor),
+        with_own_job=experiment.kind.is_race and not (experiment.competitor or experiment.second_copies),
         replay=f"{command} --replay {experiment.id}",
     )
 
@@ -223,7 +224,7 @@ class Examination:
             # A job queue may mark a job as lost in one pass, and act on that only in the next.
             if await self._restart(Later(timings.LEASE)):
                 await self._restart(Later(timings.LEASE))
-            if not job.scenario.quiet and await self._restart(Later(speed=timings.FAST_CLOCK)):
+            if job.uses_fast_clock and await self._restart(Later(speed=timings.FAST_CLOCK)):
                 await self._restart(Later(timings.LEASE))
 
     async def _restart(self, later: Later) -> bool:

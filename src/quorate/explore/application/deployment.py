@@ -253,9 +253,8 @@ class Deployment:
         polls = {} if self.traffic.is_learning else self.traffic.polls(app.name)
         if polls:
             # A standby sends only some of the polls, such as that for the leader's lease.
-            is_standby = self.silence > timings.START_QUIET and any(
-                point.resources for point in tap.sent & polls.keys()
-            )
+            has_polled = any(point.resources and self.traffic.is_polled(point) for point in tap.sent)
+            is_standby = has_polled and self.silence > timings.START_QUIET
             return is_standby or max(polls, key=lambda point: len(polls[point])) in tap.sent
         return app.is_server or bool(tap.sent)
 

@@ -2,8 +2,9 @@
 
 from enum import Enum
 
-from quorate.explore.data import NEW_ID, TIME, ChangeKind, Difference, EntryKind
+from quorate.explore.data import NEW_ID, TIME, ChangeKind, Difference
 from quorate.explore.verdict.findings import Trial
+from quorate.explore.verdict.noise import NAME
 
 
 class Diagnosis(Enum):
@@ -37,6 +38,11 @@ class Diagnosis(Enum):
         "a caller gets a response that no serial order gives",
         "Take the result from the write itself (RETURNING, the reply of INCR, the row count) instead of reading it "
         "in another step. Let a reader use one statement or one snapshot, and let a writer commit once.",
+    )
+    EARLY_JOB = (
+        "background work overtakes the request that has started it",
+        "Start the job only after the request's last write is committed (transaction.on_commit), or store the job in "
+        "the same transaction (an outbox). See Quorate's docs/testing/recipes.md#a-dual-write",
     )
     STALE_CACHE = (
         "a cache keeps a value that is out of date",
@@ -118,9 +124,12 @@ def _diagnose_race(trial: Trial, difference: Difference) -> Diagnosis:
     if not difference.has_wrong_data and not difference.impossible:
         has_server_error = any(action.status >= 500 for action in trial.actions)
         return Diagnosis.SERVER_ERROR if has_server_error else Diagnosis.WRONG_RESPONSE
-    has_cleared_key = any(event.text.startswith(("DEL ", "UNLINK ")) for event in trial.events)
-    has_database = any(event.receiver == "postgres" for event in trial.events)
-    if has_cleared_key and has_database and {change.entry.kind for change in difference.changes} == {EntryKind.KEY}:
+    if trial.with_own_job:
+        return Diagnosis.EARLY_JOB
+    deletions = " ".join(event.text for event in trial.events if event.text.startswith(("DEL ", "UNLINK ")))
+    names = [change.entry.fields.get(NAME, change.entry.resource).rpartition("/")[2] for change in difference.changes]
+    are_cleared_keys = names and all(name in deletions for name in names)
+    if are_cleared_keys and any(event.receiver == "postgres" for event in trial.events):
         return Diagnosis.STALE_CACHE
     kinds = {change.kind for change in difference.changes}
     if kinds & {ChangeKind.DOUBLED, ChangeKind.EXTRA} or difference.impossible:

@@ -254,6 +254,10 @@ class Checker:
     def _seed_groups(self) -> Groups:
         return by_resource(self.noise.apply(self.seed))
 
+    @cached_property
+    def _serial_resources(self) -> set[str]:
+        return {entry.resource for run in self.serial_runs for entry in self.noise.apply(run.data)}
+
     def _is_stale(self, entry: DataEntry, expected: DataEntry) -> bool:
         wrong_fields = set(differing_fields(entry, expected))
         return any(wrong_fields.isdisjoint(differing_fields(entry, original)) for original in self._originals(entry))
@@ -286,6 +290,8 @@ class Checker:
             may_be_cache = not is_member and any(other.kind is EntryKind.ROW for other in found)
             if may_be_cache or entry.ttl < timings.CALLER_TIMEOUT:
                 return "The absence of keys that may be a cache, or may have expired during the run"
+        if change.kind is ChangeKind.EXTRA and self.has_workers and entry.resource not in self._serial_resources:
+            return "Keys with a TTL that no fault-free run has, such as a worker's notes"
         is_repeated_write = change.kind in (ChangeKind.CHANGED, ChangeKind.DOUBLED) and not has_failure
         if not self.is_race and entry.ttl <= timings.LEASE and not is_repeated_write:
             return f"After a failure, keys that expire within {timings.LEASE // 3600} hours"

@@ -63,6 +63,8 @@ class Trial:
     """For work that a timer starts: the time that had passed."""
     race: bool = False
     """Whether another action or a second worker ran while the request was paused."""
+    with_own_job: bool = False
+    """Whether the only competitor in the race was the action's own background work."""
     difference: Difference | None = None
     failure: str = ""
     """The output of a failed ``check``, or the reason why the trial is undecided or not tested."""

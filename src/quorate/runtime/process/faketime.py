@@ -36,6 +36,10 @@ def variables(library: Path, seconds: int, speed: int = 1) -> dict[str, str]:
     }
 
 
+def has_librdkafka(pids: Iterable[int]) -> bool:
+    return any("rdkafka" in read_procfs(f"{pid}/maps") for pid in pids)
+
+
 class FakeClock:
     """Private copies of libfaketime in ``folder``, which leave timed waits as they are.
 
@@ -56,7 +60,7 @@ class FakeClock:
 
         A program with librdkafka keeps the usual speed, because the library's timed waits would never end.
         """
-        if any("rdkafka" in read_procfs(f"{pid}/maps") for pid in pids):
+        if has_librdkafka(pids):
             return variables(self._for_librdkafka, seconds)
         return variables(self._usual if speed == 1 else self._original, seconds, speed)
 
