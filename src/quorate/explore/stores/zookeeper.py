@@ -11,7 +11,8 @@ from quorate.explore.stores.store import Store
 from quorate.inspection.errors import NotFoundError
 from quorate.inspection.zookeeper import Znode, ZooKeeperClient
 
-_SEQUENCE_NUMBER: Final = re.compile(r"\d{10}(?=/|$)")
+_SEQUENCE_NUMBER: Final = re.compile(r"(?<!-[0-9a-f]{4}-[0-9a-f]{2})\d{10}(?=/|$)")
+"""Ten digits at the end of a name, unless they are the end of a UUID."""
 
 
 class ZooKeeperStore(Store):
