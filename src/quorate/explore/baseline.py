@@ -22,6 +22,8 @@ class Baseline:
 
     def __init__(self, ignore: Sequence[str]) -> None:
         self.noise = Noise(ignore)
+        self.malfunctions: Counter[Job] = Counter()
+        """For each job, how often its processes had to be replaced, because a fault-free run failed on them."""
         self._recordings: dict[tuple[Job, Schedule], list[Recording]] = defaultdict(list)
         self._backlogs: dict[tuple[Job, Schedule], list[Observation]] = {}
         self._begun: set[Schedule] = set()
@@ -30,14 +32,16 @@ class Baseline:
 
     def add_job(self, job: Job) -> None:
         self.noise.learn_seed(job.seed)
-        self.noise.learn((job, ()), job.seed)
+        self.noise.learn((job, (), ()), job.seed)
 
     def add(self, job: Job, recording: Recording) -> None:
         schedule, (actions, data) = recording.workload.schedule, recording.observation
         self._recordings[job, schedule].append(recording)
         if len(self._recordings[job, schedule]) > 1:
             self._repeated.add(schedule)
-        self.noise.learn((job, schedule), [*data, *(action.response for action in actions if action.response)])
+        # Runs in which the actions have ended differently have different results, and that is no noise.
+        endings = tuple((action.succeeded, action.status) for action in actions)
+        self.noise.learn((job, schedule, endings), [*data, *(action.response for action in actions if action.response)])
 
     def has(self, job: Job, schedule: Schedule) -> bool:
         return bool(self._recordings[job, schedule])
@@ -93,7 +97,9 @@ class Baseline:
     async def record(self, job: Job, schedule: Schedule, *, first_entrance: int = 0) -> Recording:
         """Record a schedule. Raises ApplicationError if its first action does not work even on new processes."""
         recordings = await job.record(schedule, first_entrance=first_entrance)
-        if _malfunction(job, recordings[0]):
+        has_server_error = any(action.status >= 500 for action in recordings[-1].observation.actions)
+        if has_server_error or _malfunction(job, recordings[0]):
+            self.malfunctions[job] += 1
             # An earlier fault may have ended a thread. Its missing work must not become an allowed result.
             job.replace_processes()
             recordings = await job.record(schedule, first_entrance=first_entrance)

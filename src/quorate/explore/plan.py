@@ -48,6 +48,8 @@ class Later(NamedTuple):
     """The factor by which the clocks of the new processes run faster."""
     wait: float = 0.0
     """The seconds that the new processes may sleep before they begin to work."""
+    until: frozenset["Point"] = frozenset()
+    """The effects after which that wait may end early."""
 
     def __str__(self) -> str:
         return f"{self.seconds / 3600:.3g} hours later" if self.seconds else "a restart"

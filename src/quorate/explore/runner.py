@@ -48,8 +48,8 @@ class Profile:
     """The apps that look for work by themselves. Their second copies never run in a fault-free run."""
     recovering_apps: set[str] = field(default_factory=set)
     """These, and the apps that touch data when they start. A restart of any other app cannot repair anything."""
-    effects: dict[Task, Counter[Point]] = field(default_factory=dict)
-    """The effects that each task always has when it runs alone."""
+    effects: dict[str, Counter[Point]] = field(default_factory=dict)
+    """The effects that each action always has when it runs alone."""
     spared_tables: Collection[str] = ()
     """The tables in which the processes register. A restore must not take its row from a running process."""
 
@@ -226,17 +226,17 @@ class Job:
                 copy.clock_variables = {}
             await deployment.start(*deployment.first_copies.values())
             await deployment.wait_until_idle(self.profile.quiet)
-        has_restored, self._needs_restart = self._needs_restart, False
-        missing = [app for app in second_copies if not deployment.second_copies[app].is_running]
-        if missing:
-            await deployment.start_second_copies(missing)
-            await deployment.wait_until_idle(timings.QUIET_MIN)
-        if not has_restored:
+            self._needs_restart = False
+        else:
             try:
                 await self._restore(self.profile.spared_tables)
             except StoreBusyError:
                 self.replace_processes()
                 return await self._begin(second_copies)
+        missing = [app for app in second_copies if not deployment.second_copies[app].is_running]
+        if missing:
+            await deployment.start_second_copies(missing)
+            await deployment.wait_until_idle(timings.QUIET_MIN)
         await self._servers.forget_messages()
         self._traffic.unprompted.clear()
         return self._traffic.begin_run()
@@ -294,7 +294,7 @@ class Job:
         if later.speed > 1:
             await self._wait_for_fast_timers()
         else:
-            expected = self.profile.effects.get(later)
+            expected = Counter(later.until)
             await deployment.wait_at_most(later.wait, lambda: bool(expected) and self._has_had(expected))
             await self.linger(max(self.profile.longest_sleep, timings.START_QUIET))
         self._traffic.unprompted.clear()
@@ -457,7 +457,7 @@ class Job:
         stopped_at_fault = run.hit is not None and not any(call.request.write for call in run.after_hit)
         for caller in callers:
             result = caller.result._replace(is_response_ordered=experiment.step.in_request)
-            results.append(await self._retried(result, has_failed, after_failure=not experiment.kind.is_race))
+            results.append(await self._retried(result, has_failed))
         return ExperimentRun(results, run.events, untested_reason, run.hit is not None, stopped_at_fault)
 
     async def _wait_for_injection(self, task: Task, callers: Sequence["_Caller"]) -> None:
@@ -595,14 +595,10 @@ class Job:
             await deployment.wait_at_most(timings.TIMER_WAIT, has_reacted)
         await deployment.wait_until_idle(self._settle_time + timings.BACKOFF)
 
-    async def _retried(
-        self, result: ActionResult, has_failed: Callable[[ActionResult], bool], *, after_failure: bool
-    ) -> ActionResult:
+    async def _retried(self, result: ActionResult, has_failed: Callable[[ActionResult], bool]) -> ActionResult:
         """Return the result of an action, after repeating it if the scenario says that its callers do so."""
-        for attempt in range(1, _RETRIES + 1):
+        for _ in range(_RETRIES):
             if result.name in self.scenario.retry and has_failed(result):
-                if attempt == _RETRIES and after_failure and self.can_pass_time:
-                    await self.pass_time(Later(timings.LEASE))  # The failed request may have left a lease.
                 result = (await self._act(result.name)).result._replace(is_response_ordered=False)
         return result
 

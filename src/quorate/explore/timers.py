@@ -73,24 +73,23 @@ class TimerProbe:
         self, job: Job, actions: Schedule, fast: Recording, before: Sequence[DataEntry]
     ) -> Later | None:
         """Wait in real time for the work that the fast clock has shown. Return None if it does not come in time."""
-        longest = Later(job.scenario.later, wait=timings.SLOW_TIMER)
-        job.profile.effects[longest] = Counter(set(effects_of(fast.workload.steps) - self._start_effects))
+        expected = frozenset(effects_of(fast.workload.steps) - self._start_effects)
+        longest = Later(job.scenario.later, wait=timings.SLOW_TIMER, until=expected)
         started = job.deployment.clock.now
         recordings = await job.record((*actions, longest))
         if not self._has_new_work(job, before, recordings[-1], is_slow=True):
             return None
-        return longest._replace(wait=job.deployment.clock.now - started)
+        return Later(job.scenario.later, wait=job.deployment.clock.now - started)
 
     def _has_new_work(self, job: Job, before: Sequence[DataEntry], recording: Recording, *, is_slow: bool) -> bool:
         """Return whether time has started work. The renewal of a lease is none, nor is a slow deletion of old data."""
         noise = self._baseline.noise
         by_actions = _written_by_actions(noise, self._survey)
-        has_work = False
-        for change in changes_between(noise, before, recording.observation.data):
-            if change.expected and change.entry.resource not in by_actions and _changes_only_ids_and_times(change):
-                noise.housekeeping.add(change.entry.resource)
-            elif change.entry.ttl is None and not (is_slow and change.kind is ChangeKind.MISSING):
-                has_work = True
+        changes = changes_between(noise, before, recording.observation.data)
+        in_use = by_actions | {change.entry.resource for change in changes if not _changes_only_ids_and_times(change)}
+        noise.housekeeping |= {change.entry.resource for change in changes} - in_use
+        lasting = [change for change in changes if change.entry.resource in in_use and change.entry.ttl is None]
+        has_work = any(not (is_slow and change.kind is ChangeKind.MISSING) for change in lasting)
         return has_work and not effects_of(recording.workload.steps) <= self._seed_effects
 
 
@@ -133,7 +132,8 @@ def _written_by_actions(noise: Noise, survey: Survey) -> set[str]:
 
 
 def _changes_only_ids_and_times(change: Change) -> bool:
-    assert change.expected is not None
+    if change.expected is None:
+        return False
     versions = [change.entry.fields, change.expected.fields]
     return all(
         len({without_ids_and_times(fields.get(name, "")) for fields in versions}) == 1 for name in change.columns

@@ -90,7 +90,10 @@ class Examination:
             # After a failure, a difference is usually work that waits for a restart. After a race, it is seldom so.
             if not self.experiment.kind.is_race:
                 await self._recover()
+            malfunctions = self._baseline.malfunctions[self._job]
             await self._repeat_fault_free_runs(is_explained)
+            if self._is_wrong() and self._baseline.malfunctions[self._job] > malfunctions:
+                await self._run_on_new_processes()
             if self._is_wrong() and not is_explained(self.verdict()):
                 if not await self._replay():
                     return replace(self.verdict(), verdict=Verdict.UNCONFIRMED)
@@ -172,6 +175,14 @@ class Examination:
         if self._is_wrong() and self._has_time_changed_the_difference():
             recovery = self._snapshots[-1].recovery
             await baseline.prepare(job, [(*schedule, *recovery) for schedule in experiment.serial_schedules])
+
+    async def _run_on_new_processes(self) -> None:
+        """Replace a run whose processes have turned out to fail without a fault too, for example after a restore."""
+        self._job.replace_processes()
+        self._snapshots = [await self._run()]
+        if not self.experiment.kind.is_race:
+            await self._recover()
+        self._job.replace_processes()
 
     def _has_time_changed_the_difference(self) -> bool:
         """Return whether the last state is worth a comparison with fault-free runs that are just as old."""

@@ -35,9 +35,7 @@ from quorate.explore.verdict.noise import Groups, Noise, by_resource, without_id
 _CORRELATION: Final = re.compile(r"headers\..*correlation[-_]?id", re.IGNORECASE)
 """It names a conversation, not a message. An id in any other header may be the one by which receivers drop copies."""
 _RETRY_RECORD: Final = re.compile(r"attempt|retry|retries|(^|_)tries|(^|_)try$|last_?error|^errors\b", re.IGNORECASE)
-_STATUS_FIELD: Final = re.compile(
-    r"location|body|body\.[\w.]*(code|status|state|result|ret|err\w*|msg|message|success|ok)", re.I
-)
+_STATUS_FIELDS: Final = ("body.ok", "body.success", "body.code", "body.errcode")
 _IDEMPOTENT_METHODS: Final = ("PUT ", "DELETE ")
 """RFC 9110, section 9.2.2."""
 _TRY_AGAIN: Final = (409, 412, 423, 429)
@@ -107,7 +105,8 @@ class Checker:
         """Return the differences in the masked values of two runs that are otherwise equal."""
         found, expected = list(observation.data), list(serial.data)
         for action, twin in pairs:
-            if action.response and twin and twin.response and self._response(action) == self._response(twin):
+            is_compared = self.is_race and action.is_response_ordered and self._response(action) == self._response(twin)
+            if is_compared and action.response and twin and twin.response:
                 found.append(action.response)
                 expected.append(twin.response)
         hidden = [[value for entry in data for value in self.noise.hidden_values(entry)] for data in (found, expected)]
@@ -128,7 +127,7 @@ class Checker:
         """Return whether an action has reported an error or a conflict, in whatever way its API does that.
 
         Many APIs report errors with status 200 and a code in the body, and a form shows its errors on another page.
-        So a response is a failure if its envelope is not that of the successful ones.
+        So a response is a failure if it lacks a value that all successful responses of its action share.
         """
         results = [other for run in self.serial_runs for other in run.actions if other.name == action.name]
         successes = [other for other in results if other.succeeded and other.response]
@@ -139,11 +138,15 @@ class Checker:
         if action.status >= 400:
             return True
         writing = [other for other in successes if other.has_written and not self._is_reader(action)]
-        envelope, usual = self._envelope(action), [self._envelope(other) for other in writing or successes]
+        shape = self._shape(action)
         if not writing:
             # All of a reader's values are its result. Only fields of its own can tell an error.
-            return any(name.startswith("body.") and all(name not in other for other in usual) for name in envelope)
-        return not set.intersection(*(set(other.items()) for other in usual)) <= set(envelope.items())
+            usual = {_top_level(name) for other in successes for name in self._shape(other)}
+            return any(name.startswith("body.") and _top_level(name) not in usual for name in shape)
+        shared = set.intersection(*(set(self._shape(other).items()) for other in writing))
+        # After a swallowed error, the other values may show the damage, while the status field still claims success.
+        status = {item for item in shared if item[0] in _STATUS_FIELDS and not self.is_race}
+        return not (status or shared) <= set(shape.items())
 
     def _is_reader(self, action: ActionResult) -> bool:
         """Return whether an action writes nothing when it runs first. After another action, it may fill a cache."""
@@ -153,17 +156,10 @@ class Checker:
     def _response(self, action: ActionResult | None) -> DataEntry | None:
         return self.noise.mask(action.response) if action and action.response else None
 
-    def _envelope(self, action: ActionResult) -> dict[str, str]:
-        """Return the top-level fields of a response, with the values of those that say whether it is a success."""
+    def _shape(self, action: ActionResult) -> dict[str, str]:
         response = self._response(action)
-        envelope = {}
-        for name, value in response.fields.items() if response else ():
-            is_status = _STATUS_FIELD.fullmatch(name) or (value in ("true", "false") and name.count(".") == 1)
-            if is_status:
-                envelope[name] = without_ids_and_times(value)
-            elif name != "status":
-                envelope.setdefault(".".join(name.split(".")[:2]), "")
-        return envelope
+        fields = response.fields if response else {}
+        return {name: without_ids_and_times(value) for name, value in fields.items() if name != "status"}
 
     def _wrong_responses(self, pairs: Sequence[tuple[ActionResult, ActionResult | None]]) -> list[Change]:
         changes = []
@@ -186,7 +182,7 @@ class Checker:
         if not self._is_reader(action):
             return True
         # A reader that misses its data for a moment has seen a half-done write, and that is no conflict.
-        is_list = any(name.startswith("body.*") for name in self._envelope(action))
+        is_list = any(name.startswith("body.*") for name in self._shape(action))
         return action.status in _TRY_AGAIN or (action.status < 400 and not is_list)
 
     # ---- Data
@@ -285,13 +281,14 @@ class Checker:
         if entry.ttl is None:
             return None
         if change.kind is ChangeKind.MISSING:
-            # A cache has single values, and a database behind it. Any other key is the only copy of its data.
-            is_member = "member" in {name.partition(".")[0] for name in entry.fields}
-            may_be_cache = not is_member and any(other.kind is EntryKind.ROW for other in found)
+            # A cache has plain strings, and a database behind it. Any other key is the only copy of its data.
+            is_string = "value" in {name.partition(".")[0] for name in entry.fields}
+            may_be_cache = is_string and any(other.kind is EntryKind.ROW for other in found)
             if may_be_cache or entry.ttl < timings.CALLER_TIMEOUT:
                 return "The absence of keys that may be a cache, or may have expired during the run"
-        if change.kind is ChangeKind.EXTRA and self.has_workers and entry.resource not in self._serial_resources:
-            return "Keys with a TTL that no fault-free run has, such as a worker's notes"
+        is_note = entry.resource not in self._serial_resources or entry.ttl < timings.CALLER_TIMEOUT
+        if change.kind in (ChangeKind.EXTRA, ChangeKind.DOUBLED) and self.has_workers and is_note:
+            return "Further keys with a TTL that may be a worker's notes or heartbeats"
         is_repeated_write = change.kind in (ChangeKind.CHANGED, ChangeKind.DOUBLED) and not has_failure
         if not self.is_race and entry.ttl <= timings.LEASE and not is_repeated_write:
             return f"After a failure, keys that expire within {timings.LEASE // 3600} hours"
@@ -313,6 +310,10 @@ class Checker:
 def changes_between(noise: Noise, before: Sequence[DataEntry], after: Sequence[DataEntry]) -> list[Change]:
     """Return all changes of the masked data, without tolerating any."""
     return Checker(noise, before, ())._changes(noise.apply(before), noise.apply(after))
+
+
+def _top_level(name: str) -> str:
+    return ".".join(name.split(".")[:2])
 
 
 def _pairings(

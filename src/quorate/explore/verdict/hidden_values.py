@@ -1,0 +1,77 @@
+"""Compares what the masks hide. Generated ids and times differ in every run, but their relations must not.
+
+An order line that points to the wrong new order, and a subscription that ends in 30 days instead of 60, both look right
+once their ids and times are masked.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import datetime
+from typing import Final
+
+from quorate.explore.data import TIME, Change, ChangeKind, DataEntry, EntryKind
+from quorate.explore.verdict.noise import HiddenValue
+
+_UNIQUE_LENGTH: Final = 6
+"""A shorter random value may occur twice by chance."""
+_TIME_TOLERANCE: Final = 1800
+"""The seconds by which a time may differ, because the runs are minutes apart, and a retry's delay has jitter."""
+
+_Field = tuple[EntryKind, str, str]
+"""The kind and the resource of an entry, and the name of a field."""
+
+
+def wrong_references(found: Sequence[HiddenValue], expected: Sequence[HiddenValue]) -> list[Change]:
+    """Return a change if the new ids connect the rows and responses in another way."""
+    uses, expected_uses = _uses(found), _uses(expected)
+    unexpected, missing = list(uses - expected_uses), list(expected_uses - uses)
+    if not unexpected or not missing:
+        return []
+    fields, expected_fields = (Counter(max(some, key=len)) for some in (unexpected, missing))
+    field = next(iter((fields - expected_fields) + (expected_fields - fields)))
+    return [_change(field, f"the same new id in {fields[field]} entries", f"it in {expected_fields[field]}")]
+
+
+def _uses(values: Sequence[HiddenValue]) -> Counter[tuple[_Field, ...]]:
+    """Count the lists of fields in which an id occurs. Only a row's key and a caller's result count as ids."""
+    fields = defaultdict(list)
+    ids = set()
+    for entry, name, text, placeholder in values:
+        is_lasting = entry.ttl is None and not entry.kind.is_message
+        if is_lasting and placeholder != TIME and len(text) >= _UNIQUE_LENGTH:
+            fields[text].append((entry.kind, entry.resource, name))
+            if entry.kind is EntryKind.RESPONSE or name in entry.identity:
+                ids.add(text)
+    return Counter(tuple(sorted(fields[text], key=str)) for text in sorted(ids))
+
+
+def wrong_times(found: Sequence[HiddenValue], expected: Sequence[HiddenValue], clock_shift: int) -> list[Change]:
+    """Return the times that differ by more than the passing of time explains."""
+    times, expected_times = _times(found), _times(expected)
+    changes = []
+    for field, moments in times.items():
+        if len(moments) == len(expected_times[field]):
+            for (seconds, text), (usual, usual_text) in zip(
+                sorted(moments), sorted(expected_times[field]), strict=True
+            ):
+                if not -_TIME_TOLERANCE <= seconds - usual <= _TIME_TOLERANCE + clock_shift:
+                    changes.append(_change(field, text, f"about {usual_text}"))
+    return changes
+
+
+def _times(values: Sequence[HiddenValue]) -> defaultdict[_Field, list[tuple[float, str]]]:
+    """Return the times in each field, as Unix time and as text."""
+    times = defaultdict(list)
+    for entry, name, text, placeholder in values:
+        if placeholder == TIME:
+            with suppress(ValueError):
+                seconds = float(text[:10]) if text[:10].isdigit() else datetime.fromisoformat(text).timestamp()
+                times[entry.kind, entry.resource, name].append((seconds, text))
+    return times
+
+
+def _change(field: _Field, value: str, expected: str) -> Change:
+    kind, resource, name = field
+    entry, expected_entry = (DataEntry(kind, resource, {name: text}) for text in (value, expected))
+    return Change(ChangeKind.CHANGED, entry, expected_entry)
