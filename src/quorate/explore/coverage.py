@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
-from quorate.explore import timings
+from quorate.explore import waits
 from quorate.explore.baseline import Baseline
 from quorate.explore.plan import OCCURRENCES, AppTraits, Later, Workload
 from quorate.explore.runner import Job
@@ -55,7 +55,7 @@ def _limits(job: Job, workloads: Sequence[Workload], apps: Mapping[str, AppTrait
     if not scenario.races:
         yield "Races, because the scenario has races = false."
     if job.can_pass_time and job.profile.recovering_apps:
-        sleep = timings.SLOW_TIMER if job.uses_fast_clock else job.timer_wait
+        sleep = waits.SLOW_TIMER if job.uses_fast_clock else job.timer_wait
         yield f"Work that is due more than {Later(scenario.later)}, or for which a process sleeps over {sleep:g} s."
         yield "Work that becomes due by the clock of a Go program or a static program, which libfaketime cannot move."
     else:

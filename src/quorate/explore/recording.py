@@ -4,7 +4,7 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from quorate.explore import timings
+from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.deployment import SecondCopyError
 from quorate.explore.baseline import Baseline
@@ -79,12 +79,14 @@ async def survey(jobs: Sequence[Job], baseline: Baseline) -> Survey:
 
 async def _record_twice(job: Job, action: str, baseline: Baseline) -> _Repetition:
     scenario, profile = job.scenario, job.profile
-    silence = 0.0 if profile.is_synchronous else scenario.quiet or timings.TIMER_WAIT
-    first = await _record_success(job, action, silence)
+    first_silence = 0.0 if profile.is_synchronous else scenario.quiet or waits.TIMER_WAIT
+    first = await _record_success(job, action, first_silence)
     profile.effects[action] = effects_of(first.workload.steps)
     silence = 0.0 if profile.is_synchronous else profile.longest_sleep
     second = await _record_success(job, action, silence)
-    profile.effects[action] &= effects_of(second.workload.steps)
+    if len(first.observation.data) != len(second.observation.data):
+        first = await _record_success(job, action, first_silence)  # A process's first job is often slower or different.
+    profile.effects[action] = effects_of(first.workload.steps) & effects_of(second.workload.steps)
     baseline.add(job, first)
     baseline.add(job, second)
 

@@ -11,7 +11,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from quorate.cluster.description import ClusterDescription
-from quorate.explore import timings
+from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError, with_output
 from quorate.explore.application.deployment import Copy, Deployment, Entrance, SecondCopyError
 from quorate.explore.application.idle import TICK
@@ -99,9 +99,7 @@ class Job:
         self.profile = settings.profile
         self.deployment = deployment
         self.seed: Sequence[DataEntry] = ()
-        self.timer_wait = (
-            max(timings.START_QUIET, 2 * self.scenario.quiet) if self.scenario.quiet else timings.TIMER_WAIT
-        )
+        self.timer_wait = max(waits.START_QUIET, 2 * self.scenario.quiet) if self.scenario.quiet else waits.TIMER_WAIT
         """The silence after which no timer of the application is expected to fire any more."""
         self.knows_background = False
         """Whether it has watched the idle application, which is needless for a synchronous one."""
@@ -133,13 +131,13 @@ class Job:
         await self._require("schema", scenario.schema)
         traffic.catalog = await self._servers.catalog()
         await deployment.start(*deployment.first_copies.values())
-        await deployment.wait_until_idle(timings.QUIET_MIN)
+        await deployment.wait_until_idle(waits.QUIET_MIN)
         profile.recovering_apps |= traffic.unprompted
         traffic.unprompted.clear()
         if not profile.is_synchronous:
-            await deployment.wait_until_idle(max(profile.quiet, timings.START_QUIET))
+            await deployment.wait_until_idle(max(profile.quiet, waits.START_QUIET))
         elif profile.recovering_apps:
-            await deployment.wait_at_most(timings.START_QUIET)  # Its first request may have been a poll.
+            await deployment.wait_at_most(waits.START_QUIET)  # Its first request may have been a poll.
         await self._require("setup", scenario.setup)
         if traffic.unprompted or any(copy.tap.is_subscriber for copy in deployment.running):
             profile.is_synchronous = False
@@ -159,7 +157,7 @@ class Job:
         deployment, traffic = self.deployment, self._traffic
         if self.scenario.setup:
             traffic.touch()
-            await deployment.wait_until_idle(self.scenario.quiet or timings.TIMER_WAIT)
+            await deployment.wait_until_idle(self.scenario.quiet or waits.TIMER_WAIT)
         # The start and the set-up did work. Only what the application sends from now on is its background.
         traffic.background.clear()
         traffic.unprompted.clear()
@@ -236,7 +234,7 @@ class Job:
         missing = [app for app in second_copies if not deployment.second_copies[app].is_running]
         if missing:
             await deployment.start_second_copies(missing)
-            await deployment.wait_until_idle(timings.QUIET_MIN)
+            await deployment.wait_until_idle(waits.QUIET_MIN)
         await self._servers.forget_messages()
         self._traffic.unprompted.clear()
         return self._traffic.begin_run()
@@ -256,7 +254,7 @@ class Job:
 
     @property
     def _settle_time(self) -> float:
-        return timings.SETTLE if self.profile.is_synchronous else self.profile.quiet
+        return waits.SETTLE if self.profile.is_synchronous else self.profile.quiet
 
     async def linger(self, silence: float) -> None:
         """Wait for a long silence. A heartbeat that is too rare to learn may prevent it, so the wait is limited."""
@@ -280,7 +278,7 @@ class Job:
     async def _wait_for_offsets(self, copies: Iterable[Copy], since: float) -> None:
         """Wait until each Kafka consumer has committed offsets, or has let its timer pass."""
         consumers = [copy.tap for copy in copies if copy.tap.is_consumer]
-        remaining = since + timings.TIMER_WAIT - self.deployment.clock.now
+        remaining = since + waits.TIMER_WAIT - self.deployment.clock.now
         await self.deployment.wait_at_most(remaining, lambda: all(tap.committed_at >= since for tap in consumers))
 
     # ---- Time
@@ -296,15 +294,15 @@ class Job:
         else:
             expected = Counter(later.until)
             await deployment.wait_at_most(later.wait, lambda: bool(expected) and self._has_had(expected))
-            await self.linger(max(self.profile.longest_sleep, timings.START_QUIET))
+            await self.linger(max(self.profile.longest_sleep, waits.START_QUIET))
         self._traffic.unprompted.clear()
         return bool(effects_of(self._traffic.run.steps))
 
     async def _wait_for_fast_timers(self) -> None:
         # A process with a fast clock is hardly ever idle, and its timers follow the real time. Only its work is slowed.
-        clock, end = self.deployment.clock, time.monotonic() + timings.TIMER_WAIT - timings.START_QUIET
+        clock, end = self.deployment.clock, time.monotonic() + waits.TIMER_WAIT - waits.START_QUIET
         await self.deployment.wait_until(lambda: time.monotonic() > end)
-        end = clock.fair_time + timings.START_QUIET
+        end = clock.fair_time + waits.START_QUIET
         await self.deployment.wait_until(lambda: clock.fair_time > end)
 
     async def _restart(self, later: Later) -> None:
@@ -360,7 +358,7 @@ class Job:
     async def record_with_fast_clock(self, action: str) -> Observation:
         """Run an action on processes with a fast clock, and wait for their slow timers."""
         await self._begin()
-        await self._restart(Later(speed=timings.FAST_CLOCK))
+        await self._restart(Later(speed=waits.FAST_CLOCK))
         await self.deployment.wait_until(lambda: not self.deployment.is_starting)
         with ExitStack() as stack:
             await self.deployment.wait_until(_Caller(self, action, 0, stack).has_ended)
@@ -382,7 +380,7 @@ class Job:
                 await deployment.wait_until(caller.has_ended)
             results.append(caller.result)
         self._traffic.release()
-        await self.linger(max(self.profile.longest_sleep, timings.START_QUIET))
+        await self.linger(max(self.profile.longest_sleep, waits.START_QUIET))
         return Recording(Workload(tuple(actions), run.steps), await self.observe(results), None)
 
     async def _act(self, action: str, entrance: int = 0, silence: float = 0.0) -> "_Caller":
@@ -404,10 +402,10 @@ class Job:
         for app, seconds, ends_with_poll in () if self.scenario.quiet else sleeps:
             # A run shows only a part of a poller's sleep.
             longest = max(seconds, self.poll_interval(app)) if ends_with_poll else seconds
-            usual = seconds if seconds < longest * timings.WOKEN_WITHIN else longest
-            profile.longest_sleep = max(profile.longest_sleep, timings.QUIET_MIN + timings.SLEEP_MARGIN * longest)
+            usual = seconds if seconds < longest * waits.WOKEN_WITHIN else longest
+            profile.longest_sleep = max(profile.longest_sleep, waits.QUIET_MIN + waits.SLEEP_MARGIN * longest)
             if not is_first_use:
-                profile.quiet = max(profile.quiet, timings.QUIET_MIN + timings.SLEEP_MARGIN * usual)
+                profile.quiet = max(profile.quiet, waits.QUIET_MIN + waits.SLEEP_MARGIN * usual)
 
     def _has_had(self, effects: Counter[Point] | None) -> bool:
         return effects_of(self._traffic.run.steps) >= (effects or Counter())
@@ -461,13 +459,13 @@ class Job:
         return ExperimentRun(results, run.events, untested_reason, run.hit is not None, stopped_at_fault)
 
     async def _wait_for_injection(self, task: Task, callers: Sequence["_Caller"]) -> None:
-        silence = self.profile.quiet if self.profile.is_synchronous else self.profile.quiet + timings.TIMER_WAIT
+        silence = self.profile.quiet if self.profile.is_synchronous else self.profile.quiet + waits.TIMER_WAIT
         sleep = task.wait if isinstance(task, Later) else 0.0
         run = self._traffic.run
         await self.deployment.wait_at_most(sleep, lambda: run.hit is not None)
         await self.deployment.wait_until(lambda: _have_ended(callers) or run.hit is not None)
         await self.deployment.wait_at_most(
-            timings.CALLER_TIMEOUT + silence, lambda: run.hit is not None or self.deployment.is_idle(silence)
+            waits.CALLER_TIMEOUT + silence, lambda: run.hit is not None or self.deployment.is_idle(silence)
         )
         for copy in self._senders():
             copy.is_starting = False  # It may be paused in the work that it does at its start.
@@ -523,10 +521,10 @@ class Job:
         def is_blocked() -> bool:
             if caller.has_ended():
                 has_finished = effects_of(steps[caller.first_step :]) >= usual_effects
-                is_overdue = time.monotonic() > caller.ended_at + self.profile.longest_sleep + timings.PAUSE_MAX
-                return is_overdue or self.deployment.is_idle(timings.SETTLE if has_finished else self._settle_time)
+                is_overdue = time.monotonic() > caller.ended_at + self.profile.longest_sleep + waits.PAUSE_MAX
+                return is_overdue or self.deployment.is_idle(waits.SETTLE if has_finished else self._settle_time)
             waits_for_lock = any(call.in_request for call in self._traffic.pending.keys() - {self._traffic.run.hit})
-            return self.deployment.is_idle(timings.QUIET_MIN if waits_for_lock else self.profile.quiet)
+            return self.deployment.is_idle(waits.QUIET_MIN if waits_for_lock else self.profile.quiet)
 
         await self.deployment.wait_until(is_blocked)
 
@@ -549,7 +547,7 @@ class Job:
             copy.process.signal_all(signal.SIGCONT)
         self._resume()
         consumers = [copy.tap for copy in senders if copy.tap.is_consumer]
-        await self.deployment.wait_at_most(timings.RESPONSE_WAIT, lambda: all(tap.has_joined for tap in consumers))
+        await self.deployment.wait_at_most(waits.RESPONSE_WAIT, lambda: all(tap.has_joined for tap in consumers))
         return untested_reason
 
     async def _terminate(self, copies: Sequence[Copy]) -> None:
@@ -558,9 +556,9 @@ class Job:
             copy.is_terminating = True
             copy.process.terminate()
             self._traffic.note(copy.tap.name, "gets SIGTERM")
-        await deployment.wait_until_idle(timings.QUIET_MIN)
+        await deployment.wait_until_idle(waits.QUIET_MIN)
         self._resume()
-        await deployment.wait_at_most(timings.GRACE_PERIOD, lambda: not any(copy.is_running for copy in copies))
+        await deployment.wait_at_most(waits.GRACE_PERIOD, lambda: not any(copy.is_running for copy in copies))
         await deployment.stop(*copies)
         await deployment.start(*copies)
 
@@ -570,7 +568,7 @@ class Job:
             # The other threads continue during the pause, and one of them may acknowledge the unfinished work.
             if experiment.step.point.operation != "OffsetCommit":
                 await self._wait_for_offsets(victims, since=deployment.clock.now + TICK)
-            await deployment.wait_until_idle(timings.QUIET_MIN)
+            await deployment.wait_until_idle(waits.QUIET_MIN)
         await deployment.stop(*victims)
         self._traffic.run.pauses.clear()
         for victim in victims:
@@ -592,8 +590,8 @@ class Job:
 
         # A process that is silent after its error, and has not passed it on to the caller, may yet repeat the write.
         if not has_failed and not self.scenario.quiet and experiment.step.point.operation != "OffsetCommit":
-            await deployment.wait_at_most(timings.TIMER_WAIT, has_reacted)
-        await deployment.wait_until_idle(self._settle_time + timings.BACKOFF)
+            await deployment.wait_at_most(waits.TIMER_WAIT, has_reacted)
+        await deployment.wait_until_idle(self._settle_time + waits.BACKOFF)
 
     async def _retried(self, result: ActionResult, has_failed: Callable[[ActionResult], bool]) -> ActionResult:
         """Return the result of an action, after repeating it if the scenario says that its callers do so."""
@@ -633,7 +631,7 @@ class _Caller:
     def has_ended(self) -> bool:
         """Return whether the action has ended or is stuck, and record that the first time."""
         status = self._command.status
-        if self._result is None and (status is not None or self._deployment.is_idle(timings.CALLER_TIMEOUT)):
+        if self._result is None and (status is not None or self._deployment.is_idle(waits.CALLER_TIMEOUT)):
             response = decisive_response(self.name, self._entrance.proxy.exchanges)
             self._result = ActionResult(self.name, status == 0, response)
             self.ended_at = time.monotonic()

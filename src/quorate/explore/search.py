@@ -17,7 +17,7 @@ from pathlib import Path
 from quorate.cluster.data_dir import reserved_ports, unavailable_reason
 from quorate.cluster.description import ClusterDescription
 from quorate.errors import QuorateError, UsageError
-from quorate.explore import coverage, recording, timers, timings
+from quorate.explore import coverage, recording, timers, waits
 from quorate.explore.application.apps import HOST, ApplicationError
 from quorate.explore.baseline import Baseline
 from quorate.explore.events import SearchEvent, StageStarted
@@ -73,7 +73,7 @@ class Search:
 
     async def _search(self, clock: faketime.FakeClock | None, *, is_synchronous: bool) -> None:
         scenario, options = self._scenario, self._options
-        quiet = scenario.quiet or timings.QUIET_MIN
+        quiet = scenario.quiet or waits.QUIET_MIN
         profile = Profile(is_synchronous, quiet, longest_sleep=quiet)
         settings = JobSettings(scenario, options.cluster, self._ports, options.reset, clock, profile)
         baseline = Baseline(scenario.ignore)

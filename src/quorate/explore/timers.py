@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 
-from quorate.explore import timings
+from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.baseline import Baseline
 from quorate.explore.data import Change, ChangeKind, DataEntry
@@ -42,8 +42,8 @@ class TimerProbe:
 
     async def _probe(self, job: Job, actions: Schedule) -> Workload | None:
         polling = max(map(job.poll_interval, job.profile.recovering_apps))
-        later = Later(job.scenario.later, wait=timings.SLEEP_MARGIN * polling)
-        fast = (Later(speed=timings.FAST_CLOCK),) if job.uses_fast_clock else ()
+        later = Later(job.scenario.later, wait=waits.SLEEP_MARGIN * polling)
+        fast = (Later(speed=waits.FAST_CLOCK),) if job.uses_fast_clock else ()
         recordings = await job.record((*actions, later, *fast))
         if actions:
             await self._has_probed_seed.wait()
@@ -74,7 +74,7 @@ class TimerProbe:
     ) -> Later | None:
         """Wait in real time for the work that the fast clock has shown. Return None if it does not come in time."""
         expected = frozenset(effects_of(fast.workload.steps) - self._start_effects)
-        longest = Later(job.scenario.later, wait=timings.SLOW_TIMER, until=expected)
+        longest = Later(job.scenario.later, wait=waits.SLOW_TIMER, until=expected)
         started = job.deployment.clock.now
         recordings = await job.record((*actions, longest))
         if not self._has_new_work(job, before, recordings[-1], is_slow=True):
@@ -102,7 +102,7 @@ async def learn_housekeeping(jobs: Sequence[Job], noise: Noise, survey: Survey) 
     scenario = jobs[0].scenario
     if not jobs[0].uses_fast_clock or not jobs[0].profile.background_apps:
         return
-    action, fast = next(iter(scenario.actions)), Later(speed=timings.FAST_CLOCK)
+    action, fast = next(iter(scenario.actions)), Later(speed=waits.FAST_CLOCK)
     idle, from_data, from_memory = (fast,), (action, fast), (fast, action)
     waiting: list[Schedule] = [idle, from_data, from_memory]
     changed: dict[Schedule, set[str]] = {}
@@ -117,6 +117,8 @@ async def learn_housekeeping(jobs: Sequence[Job], noise: Noise, survey: Survey) 
                 else:
                     observation = (await job.record(schedule))[-1].observation
                 entries = [change.entry for change in changes_between(noise, job.seed, observation.data)]
+                if schedule is from_memory and _has_other_result(noise, survey, observation.data):
+                    entries = []  # The fast clock has disturbed the action, so the further data may be its damage.
                 changed[schedule] = {entry.resource for entry in entries if not entry.kind.is_message}
             await job.deployment.stop(*job.deployment.running)
             job.replace_processes()
@@ -125,6 +127,11 @@ async def learn_housekeeping(jobs: Sequence[Job], noise: Noise, survey: Survey) 
     if changed.keys() == {idle, from_data, from_memory}:
         unprompted = changed[idle] | (changed[from_memory] - changed[from_data])
         noise.housekeeping |= unprompted - _written_by_actions(noise, survey)
+
+
+def _has_other_result(noise: Noise, survey: Survey, data: Sequence[DataEntry]) -> bool:
+    """Return whether a run of the first action has left other numbers of entries than its recording."""
+    return not _written_by_actions(noise, survey).isdisjoint(noise.uneven(survey.writes[0].after, data))
 
 
 def _written_by_actions(noise: Noise, survey: Survey) -> set[str]:

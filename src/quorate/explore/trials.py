@@ -11,7 +11,7 @@ from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
-from quorate.explore import timings
+from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.baseline import Baseline
 from quorate.explore.data import ActionResult, ChangeKind, Observation
@@ -151,7 +151,7 @@ class Examination:
         run = await job.run(self.experiment, self._baseline.checker(job, self.experiment).has_failed)
         snapshot = await self._snapshot(run._replace(events=list(run.events)))
         if not profile.is_synchronous and self._may_recover(self._compare(snapshot)):
-            await job.linger(profile.longest_sleep + timings.START_QUIET)
+            await job.linger(profile.longest_sleep + waits.START_QUIET)
             snapshot = await self._snapshot(run._replace(events=list(run.events)))
         return snapshot
 
@@ -206,7 +206,7 @@ class Examination:
             if self._may_recover(trial):
                 # In a race, only an error from a server would make a synchronous application try again later.
                 is_final = self.experiment.kind.is_race and job.profile.is_synchronous
-                await job.linger(timings.START_QUIET if is_final else job.timer_wait)
+                await job.linger(waits.START_QUIET if is_final else job.timer_wait)
                 late = await self._snapshot(snapshot.run)
                 if self._compare(late).verdict is not Verdict.WRONG:
                     self._snapshots = [late]
@@ -230,13 +230,14 @@ class Examination:
         await self._restart(Later())
         # The expiry of a wrong key would hide it, and not repair it. A check may have failed for such a key.
         changes = trial.difference.changes if trial.difference else ()
-        time_may_hide = all(change.entry.ttl is not None for change in changes) if changes else trial.race
+        expiring = [change.entry.ttl is not None and change.kind is not ChangeKind.MISSING for change in changes]
+        time_may_hide = all(expiring) if changes else trial.race
         if job.can_pass_time and not time_may_hide:
             # A job queue may mark a job as lost in one pass, and act on that only in the next.
-            if await self._restart(Later(timings.LEASE)):
-                await self._restart(Later(timings.LEASE))
-            if job.uses_fast_clock and await self._restart(Later(speed=timings.FAST_CLOCK)):
-                await self._restart(Later(timings.LEASE))
+            if await self._restart(Later(waits.LEASE)):
+                await self._restart(Later(waits.LEASE))
+            if job.uses_fast_clock and await self._restart(Later(speed=waits.FAST_CLOCK)):
+                await self._restart(Later(waits.LEASE))
 
     async def _restart(self, later: Later) -> bool:
         """Take one step of the recovery, if it is still needed. Return whether the apps have written anything."""

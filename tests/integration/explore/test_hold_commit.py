@@ -11,9 +11,9 @@ from tests.support.clusters import running_cluster
 from tests.support.fault_policies import through_proxy
 from tests.support.limits import TIMEOUT_S
 
+from quorate.faults.hold_commit import HoldCommit
 from quorate.faults.policy import Exchange, Fault, FaultPolicy
 from quorate.faults.protocols.postgres import PostgresRequest
-from quorate.faults.protocols.postgres_commit import HoldCommit
 from quorate.faults.request import RequestOutcome
 from quorate.testing import Cluster
 

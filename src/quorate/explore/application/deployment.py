@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from quorate.common.address import join_host_port
 from quorate.errors import UsageError
-from quorate.explore import timings
+from quorate.explore import waits
 from quorate.explore.application.apps import HOST, ApplicationError, AppProcess, Command, with_output
 from quorate.explore.application.bypasses import BypassDetector
 from quorate.explore.application.idle import LONG_TICK, TICK, IdleClock
@@ -198,7 +198,7 @@ class Deployment:
             copy.clock_variables, copy.tap.is_consumer = first.clock_variables, first.tap.is_consumer
             self.traffic.note(copy.tap.name, "starts")
             await self.start(copy)
-        await self.wait_until(lambda: not self.is_starting or self.silence > timings.RESPONSE_WAIT)
+        await self.wait_until(lambda: not self.is_starting or self.silence > waits.RESPONSE_WAIT)
         for copy in copies:
             if not copy.is_running:
                 raise SecondCopyError(copy.tap.app, copy.last_exit)
@@ -246,7 +246,7 @@ class Deployment:
         app, tap = copy.process.app, copy.tap
         if app.is_server and not copy.process.is_listening():
             return False
-        if self.silence > timings.TIMER_WAIT:
+        if self.silence > waits.TIMER_WAIT:
             return True
         if tap.is_consumer:
             return any(point.operation == "Fetch" for point in tap.sent)
@@ -254,7 +254,7 @@ class Deployment:
         if polls:
             # A standby sends only some of the polls, such as that for the leader's lease.
             has_polled = any(point.resources and self.traffic.is_polled(point) for point in tap.sent)
-            is_standby = has_polled and self.silence > timings.START_QUIET
+            is_standby = has_polled and self.silence > waits.START_QUIET
             return is_standby or max(polls, key=lambda point: len(polls[point])) in tap.sent
         return app.is_server or bool(tap.sent)
 
@@ -295,7 +295,7 @@ class Deployment:
         return any(copy.is_starting for copy in self.running)
 
     async def tick(self) -> None:
-        interval = LONG_TICK if self.is_starting or self.silence > timings.BACKOFF else TICK
+        interval = LONG_TICK if self.is_starting or self.silence > waits.BACKOFF else TICK
         await asyncio.sleep(interval)
         status = self._fake.tree.poll() if self._fake.tree else None
         if status is not None:
@@ -332,7 +332,7 @@ class Deployment:
         if self.silence < silence or self.is_starting:
             return False
         # A competitor that waits for the locks of a paused request is idle: that is the correct program.
-        wait = silence if self.traffic.run.pauses else timings.RESPONSE_WAIT
+        wait = silence if self.traffic.run.pauses else waits.RESPONSE_WAIT
         return all(self.clock.now - arrival >= wait for arrival in self.traffic.pending.values())
 
     async def wait_until_idle(self, silence: float) -> None:

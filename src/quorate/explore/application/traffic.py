@@ -19,9 +19,9 @@ from quorate.explore.stores.messages import MessageStore, publication
 from quorate.explore.verdict.findings import Event
 from quorate.faults import kinds
 from quorate.faults.clients import Sender
+from quorate.faults.hold_commit import HoldCommit
 from quorate.faults.policy import Exchange, Fault, FaultPolicy
 from quorate.faults.protocols.postgres import PostgresRequest
-from quorate.faults.protocols.postgres_commit import HoldCommit
 from quorate.faults.request import Request, RequestOutcome
 
 _READS_MAX: Final = OCCURRENCES + 1
@@ -133,7 +133,7 @@ class Traffic:
         """Count the steps from here, and inject the experiment's fault at one of them."""
         run = self.run
         run.experiment, run.steps, run.direct, run.occurrences = experiment, [], [], Counter()
-        run.sleeps.clear()
+        run.sleeps, run.silences = [], []
 
     def release(self) -> None:
         """Let all paused requests continue."""
@@ -155,7 +155,6 @@ class Traffic:
     def note(self, sender: str, text: str) -> None:
         """Record what has happened to a process or an action."""
         self.run.events.append(Event(sender, "", text))
-        self.run.silences.clear()
         self.touch()
 
     def is_polled(self, point: Point) -> bool:

@@ -27,8 +27,10 @@ _TABLES: Final = """
     )
     FROM pg_class class JOIN pg_namespace namespace ON namespace.oid = relnamespace
     WHERE relkind = 'r' AND nspname !~ '^pg_' AND nspname <> 'information_schema'
+        AND relname NOT IN ('quorate_decisions', 'quorate_registers', 'quorate_txn')
     ORDER BY nspname, relname
 """
+"""The application's tables. The log of two-phase commit is left out, because a coordinator refuses a restored one."""
 _OBJECTS: Final = """
     SELECT relname::text, relkind = 'v' OR relispartition OR relrowsecurity,
         relhasrules OR relispartition OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid = class.oid AND NOT tgisinternal)

@@ -17,7 +17,7 @@ from functools import cached_property
 from itertools import permutations
 from typing import Final, NamedTuple
 
-from quorate.explore import timings
+from quorate.explore import waits
 from quorate.explore.data import (
     TIME,
     ActionResult,
@@ -284,14 +284,14 @@ class Checker:
             # A cache has plain strings, and a database behind it. Any other key is the only copy of its data.
             is_string = "value" in {name.partition(".")[0] for name in entry.fields}
             may_be_cache = is_string and any(other.kind is EntryKind.ROW for other in found)
-            if may_be_cache or entry.ttl < timings.CALLER_TIMEOUT:
+            if may_be_cache or entry.ttl < waits.CALLER_TIMEOUT:
                 return "The absence of keys that may be a cache, or may have expired during the run"
-        is_note = entry.resource not in self._serial_resources or entry.ttl < timings.CALLER_TIMEOUT
+        is_note = entry.resource not in self._serial_resources or entry.ttl < waits.CALLER_TIMEOUT
         if change.kind in (ChangeKind.EXTRA, ChangeKind.DOUBLED) and self.has_workers and is_note:
             return "Further keys with a TTL that may be a worker's notes or heartbeats"
         is_repeated_write = change.kind in (ChangeKind.CHANGED, ChangeKind.DOUBLED) and not has_failure
-        if not self.is_race and entry.ttl <= timings.LEASE and not is_repeated_write:
-            return f"After a failure, keys that expire within {timings.LEASE // 3600} hours"
+        if not self.is_race and entry.ttl <= waits.LEASE and not is_repeated_write:
+            return f"After a failure, keys that expire within {waits.LEASE // 3600} hours"
         return None
 
     def _reason_for_field(self, change: Change, name: str, *, has_failure: bool) -> str | None:
