@@ -39,7 +39,7 @@ class Baseline:
         self._recordings[job, schedule].append(recording)
         if len(self._recordings[job, schedule]) > 1:
             self._repeated.add(schedule)
-        # Runs in which the actions have ended differently have different results, and that is no noise.
+        # Runs in which the actions have ended differently have different results, which are not noise.
         endings = tuple((action.succeeded, action.status) for action in actions)
         self.noise.learn((job, schedule, endings), [*data, *(action.response for action in actions if action.response)])
 

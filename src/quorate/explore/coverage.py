@@ -31,8 +31,11 @@ def describe(
 
 def _gaps(job: Job, workloads: Sequence[Workload]) -> Iterator[str]:
     """Yield what the scenario asks for, but the search could not do."""
-    if job.scenario.later and job.profile.background_apps and not job.can_pass_time:
-        yield f"Work that a timer starts, because {MISSING}. Set later = false to do without it."
+    if job.scenario.later and not job.can_pass_time:
+        steps = [step for workload in workloads for step in workload.steps]
+        workers = {step.point.app for step in steps if step.is_effect and not step.in_request}
+        for app in sorted(job.profile.background_apps - workers):
+            yield f"The background work of {app}, which may wait for a timer, because {MISSING}. Or set later = false."
     for workload in workloads:
         if not workload.footprint and isinstance(workload.schedule[-1], str):
             yield f"The action {workload.schedule[-1]}, because it has touched no data. Check its URL and its login."
@@ -59,6 +62,7 @@ def _limits(job: Job, workloads: Sequence[Workload], apps: Mapping[str, AppTrait
         yield f"Work that is due more than {Later(scenario.later)}, or for which a process sleeps over {sleep:g} s."
         yield "Work that becomes due by the clock of a Go program or a static program, which libfaketime cannot move."
     else:
-        yield f"Work that starts more than {job.timer_wait:g} s after its action."
+        reason = f", because {MISSING}" if scenario.later and job.profile.recovering_apps else ""
+        yield f"Work that starts more than {job.timer_wait:g} s after its action{reason}."
     yield "Errors of reads, and a lease that runs out while its holder is paused."
     yield "Several faults in one run, races of three requests, and races for the memory of one process."

@@ -9,7 +9,7 @@ from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.deployment import SecondCopyError
 from quorate.explore.baseline import Baseline
 from quorate.explore.plan import AppTraits, Later, Workload
-from quorate.explore.runner import Job, Recording, effects_of
+from quorate.explore.runner import Job, LateWorkError, Recording, effects_of
 from quorate.explore.tasks import together
 from quorate.explore.verdict.findings import ANY_APP
 from quorate.explore.verdict.noise import Writes
@@ -73,6 +73,8 @@ async def survey(jobs: Sequence[Job], baseline: Baseline) -> Survey:
         _require_stable_data(repetition, baseline)
 
     workloads = [common_steps(first.workload, second.workload) for _, first, second in repetitions]
+    if profile.is_synchronous and any(workload.irregular for workload in workloads):
+        raise LateWorkError  # The late work of one action may have run during the request of another.
     workloads.sort(key=lambda workload: actions.index(str(workload.schedule[0])))
     return Survey(workloads, _traits(jobs[0]), writes, start)
 

@@ -214,6 +214,8 @@ class Job:
     async def _begin(self, second_copies: Collection[str] = ()) -> Trace:
         """Put the seed back, and begin a run in which these apps have their second copies from the start."""
         deployment = self.deployment
+        if self._traffic.run.hit is None and not self._needs_restart:
+            self._refuse_late_work()
         self._traffic.begin_run()
         unwanted = self.profile.background_apps.difference(second_copies)
         await deployment.stop(*(deployment.second_copies[app] for app in unwanted))

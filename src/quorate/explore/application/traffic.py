@@ -287,7 +287,7 @@ class Tap(FaultPolicy):
 
     Args:
         traffic: The traffic of the whole job.
-        app: The app of which the process is a copy. It is empty for the actions' commands, which get no faults.
+        app: The app of which the process is a copy. It is empty for the actions' commands, which are only watched.
         name: The name of the copy in reports.
         is_server: Whether the process handles the actions' requests.
     """

@@ -181,7 +181,7 @@ class Checker:
             return False
         if not self._is_reader(action):
             return True
-        # A reader that misses its data for a moment has seen a half-done write, and that is no conflict.
+        # A reader that misses its data for a moment has seen a half-done write, which is not a conflict.
         is_list = any(name.startswith("body.*") for name in self._shape(action))
         return action.status in _TRY_AGAIN or (action.status < 400 and not is_list)
 

@@ -169,7 +169,7 @@ def same_cause(trial: Trial, other: Trial) -> bool:
     if trial.race:
         if not trial.difference.has_wrong_data and trial.point == other.point:
             return True  # A wrong response is the mildest outcome of that gap. It never explains wrong data.
-        # Either side of a race can be the one that is paused, and a stale write undoes whatever its rival wrote.
+        # Either side of a race can be the one that is paused, and a stale write undoes what the other wrote.
         both_undo = bool(_stale(trial.difference) & _stale(other.difference))
         same_write = trial.point == other.point and (both_undo or share_damage)
         same_pair = sorted(names) == sorted(other_names)
