@@ -197,6 +197,16 @@ def work(handler: str) -> None:
             globals()[handler]()
 
 
+def work_with_statistics() -> None:
+    """Count the jobs under a name that each process generates, as RQ does."""
+    name = f"worker:0{os.urandom(16).hex()}"
+    call("HSET", name, "state", "up")
+    while True:
+        if call("BRPOP", "jobs", "0.3"):
+            increment()
+            call("HINCRBY", name, "jobs", "1")
+
+
 def work_until_sigterm(shutdown: str) -> None:
     """Finish the present job after SIGTERM only if ``shutdown`` is "graceful"."""
     stopping = threading.Event()

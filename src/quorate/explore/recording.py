@@ -54,12 +54,14 @@ async def survey(jobs: Sequence[Job], baseline: Baseline) -> Survey:
 
     async def record_share(job: Job) -> list[_Repetition]:
         nonlocal start
-        if job is jobs[-1] and profile.recovering_apps:
-            start = await _record_restarts(job, restarts)
-            job.replace_processes()
         share = actions[recorders.index(job) :: len(recorders)] if job in recorders else []
         repetitions = [await _record_twice(job, action, baseline) for action in share]
-        if not share and profile.is_synchronous:
+        # The restarts come last, or the actions would seem to add the new processes' registrations.
+        if job is jobs[-1] and profile.recovering_apps:
+            if share:
+                await job.watch_for_late_work()  # A restart would cancel it.
+            start = await _record_restarts(job, restarts)
+        elif not share and profile.is_synchronous:
             await job.record((actions[0],), first_entrance=1)  # This starts its second copies while it is waiting.
         return repetitions
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.databases import why_no_postgres
-from tests.support.scenarios import explore, http_server, replay, write
+from tests.support.scenarios import QUICK, explore, http_server, replay, write
 
 from quorate.explore.plan import Kind, Later
 from quorate.runtime.process import faketime
@@ -25,6 +25,11 @@ def test_a_worker_must_finish_its_job_after_sigterm(tmp_path: Path, shutdown: st
     scenario = write(tmp_path, f"@ work_until_sigterm {shutdown}", "@ call LPUSH jobs a")
     output = explore(scenario, findings, replay(Kind.SIGTERM, "redis SET alice"))
     assert ("missing Redis key bob" if findings else "1 passed") in output
+
+
+def test_the_statistics_of_each_worker_are_not_compared(tmp_path: Path) -> None:
+    scenario = write(tmp_path, "@ work_with_statistics", "@ call LPUSH jobs a", QUICK)
+    assert "1 passed" in explore(scenario, 0, replay(Kind.PAUSE, "redis INCR count", competitor="go"))
 
 
 @pytest.fixture
