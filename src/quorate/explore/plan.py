@@ -8,7 +8,6 @@ competitor must conflict both with something before the pause and with something
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum
-from itertools import dropwhile
 from typing import Final, NamedTuple
 
 from quorate.explore.footprints import Footprint, stable_name, union
@@ -236,7 +235,7 @@ def _races_with_own_work(workload: Workload, apps: Mapping[str, AppTraits]) -> I
                 pauses[Kind.PAUSE, step] = ()
         is_timer = isinstance(workload.schedule[-1], Later)
         if (app.works_in_background or is_timer) and app.has_second_copy:
-            job_steps = list(dropwhile(lambda step: step.in_request, own))
+            job_steps = [step for step in own if not step.in_request]
             footprint = union(step.footprint for step in job_steps)
             pauses |= dict.fromkeys(_pauses(workload._replace(steps=job_steps), name, footprint), (name,))
         for (kind, step), copies in pauses.items():

@@ -25,10 +25,10 @@ _Field = tuple[EntryKind, str, str]
 def wrong_references(found: Sequence[HiddenValue], expected: Sequence[HiddenValue]) -> list[Change]:
     """Return a change if the new ids connect the rows and responses in another way."""
     uses, expected_uses = _uses(found), _uses(expected)
-    unexpected, missing = list(uses - expected_uses), list(expected_uses - uses)
+    unexpected, missing = sorted(uses - expected_uses, key=len), sorted(expected_uses - uses, key=len)
     if not unexpected or not missing:
         return []
-    fields, expected_fields = (Counter(max(some, key=len)) for some in (unexpected, missing))
+    fields, expected_fields = Counter(unexpected[-1]), Counter(missing[-1])
     field = next(iter((fields - expected_fields) + (expected_fields - fields)))
     return [_change(field, f"the same new id in {fields[field]} entries", f"it in {expected_fields[field]}")]
 
