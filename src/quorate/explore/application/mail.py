@@ -1,13 +1,17 @@
 """The SMTP server behind ``$SMTP_PORT``. It records each mail, and treats its delivery like any other write."""
 
 import asyncio
-
-from aiosmtpd.smtp import SMTP, AuthResult, Envelope, Session
+import warnings
 
 from quorate.explore.application.apps import HOST
 from quorate.explore.application.traffic import Injection, Tap
 from quorate.explore.stores import messages
 from quorate.faults.request import Request, RequestOutcome
+
+with warnings.catch_warnings():
+    # aiosmtpd 1.4.6 imports typing.ByteString, about which Python 3.15 warns.
+    warnings.filterwarnings("ignore", ".*ByteString", DeprecationWarning)
+    from aiosmtpd.smtp import SMTP, AuthResult, Envelope, Session
 
 
 async def start_mail_server(tap: Tap) -> asyncio.Server:
