@@ -112,7 +112,7 @@ def test_an_action_cannot_use_the_url_of_an_app_without_a_port(tmp_path: Path) -
 def test_a_search_that_misses_most_faults_has_no_verdict(tmp_path: Path) -> None:
     until_the_first_fault = "test -e failed || @ ask || { touch failed; false; }"
     scenario = write(tmp_path, "LISTEN=$PORT @ serve mark", until_the_first_fault)
-    assert "the application did not send this request again" in explore(scenario, 3, "--jobs=1")
+    assert "the application did not repeat a write" in explore(scenario, 3, "--jobs=1")
 
 
 def test_only_env_passes_on_the_addresses_of_other_servers(tmp_path: Path) -> None:
