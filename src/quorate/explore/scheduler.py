@@ -114,6 +114,11 @@ class Scheduler:
         for suspicion in self._suspicions:
             if suspicion.confirmed is None:
                 result.add(replace(suspicion.trial, verdict=Verdict.UNCONFIRMED))
+            # A budget must not excuse an outcome that was wrong, and was still waiting for its own confirmation.
+            for other in suspicion.similar:
+                if other.experiment in self._queue:
+                    self._queue.remove(other.experiment)
+                    result.add(replace(other.verdict(), verdict=Verdict.UNCONFIRMED))
         result.untried = len(self._planned) - len(result.trials) + len(self._unprobed)
 
     def _take(self, job: Job) -> Experiment:
