@@ -21,8 +21,8 @@ from tests.support.processes import ROOT, ServerProcess
 
 APPS = ROOT / ".deps" / "consul-apps" / "bin"
 SERVER, A, B = range(3)
-WEB_PORT, PROXY_PORT, NOMAD_PORT = 8080, 8000, 4646
-"""The ports are fixed, because each host has its own namespace."""
+WEB_PORT, PROXY_PORT, NOMAD_PORT = 18080, 18000, 14646
+"""The ports are fixed, because each host has its own namespace. They lie above those that the agents can get."""
 
 
 def fetch(host: str, port: int, target: str, body: object = None) -> tuple[int, bytes]:
@@ -172,6 +172,7 @@ def nomad(site: Site, host: int, agent: Agent) -> Iterator[None]:
         "name": agent.name,
         "data_dir": str(site.folder / f"nomad-{host}"),
         "bind_addr": agent.host,
+        "ports": {"http": NOMAD_PORT, "rpc": NOMAD_PORT + 1, "serf": NOMAD_PORT + 2},
         "disable_update_check": True,
         "consul": {"address": agent.http},
         **(role if host == SERVER else {"client": client}),
