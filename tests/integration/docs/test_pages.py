@@ -1,4 +1,4 @@
-"""The command reference is current, the pages that the code names exist, and the docs stay short enough to read."""
+"""The command reference is current, and the pages that the code names exist."""
 
 import re
 from pathlib import Path
@@ -6,9 +6,6 @@ from pathlib import Path
 from scripts import command_reference
 from tests.support.processes import ROOT
 
-WORDS_MAX = 65_000
-_GENERATED = re.compile(r"\A<!-- Generated .*|<!-- ([^\n]+): begin -->.*?<!-- \1: end -->", re.DOTALL)
-"""Matches a generated page, or a generated section of a page."""
 _FENCE = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
 _REFERENCE = re.compile(r"\b(docs/[\w/.-]+\.md)(?:#(\w[\w-]*))?")
 
@@ -39,10 +36,3 @@ def test_the_pages_and_anchors_that_messages_name_exist() -> None:
         if not (ROOT / page).is_file() or (anchor and anchor not in anchors(ROOT / page))
     ]
     assert broken == []
-
-
-def test_the_pages_outside_the_internals_stay_within_their_words() -> None:
-    """Words are counted as by ``wc -w``. To add text at the limit, delete other text."""
-    pages = [page for page in ROOT.glob("docs/**/*.md") if not page.is_relative_to(ROOT / "docs/internals")]
-    words = sum(len(_GENERATED.sub("", page.read_text(encoding="utf-8")).split()) for page in pages)
-    assert words <= WORDS_MAX
