@@ -73,6 +73,7 @@ nav:
           - guides/outbox.md
           - guides/consumer.md
           - guides/optimistic.md
+          - guides/orms-and-queues.md
           - guides/locks.md
           - guides/sentinel-writes.md
       - Transactions:

@@ -22,40 +22,43 @@ settings.configure(
 )
 django.setup()
 
+from concurrency.fields import AutoIncVersionField  # noqa: E402  # It reads the settings.
+
 
 class Page(models.Model):
     text = models.TextField()
-    version = models.BigIntegerField(default=1)
+    version = AutoIncVersionField()
 
     class Meta:
         app_label = "wiki"
 
 
 def respond(page):
-    return JsonResponse({"text": page.value.text}, headers={"ETag": f'"{page.version}"'})
+    return JsonResponse({"text": page.text}, headers={"ETag": f'"{page.version}"'})
 
 
 class PageView(View):
     def dispatch(self, request, number):
         try:
             return super().dispatch(request, number)
-        except optimistic.MissingValueError:
+        except Page.DoesNotExist:
             return HttpResponse(status=404)
         except optimistic.VersionMismatchError:
             return HttpResponse(status=412)
 
     def get(self, _request, number):
-        return respond(optimistic.read(optimistic.DjangoRow(Page, number)))
+        return respond(Page.objects.get(pk=number))
 
+    @optimistic.retry
     def put(self, request, number):
         if (if_match := request.headers.get("If-Match")) is None:
             return HttpResponse("Send the page's ETag in If-Match.", status=428)
-        seen = None if if_match == "*" else if_match.strip('"')
-
-        def change(page):
+        with optimistic.transaction(connection):
+            page = Page.objects.get(pk=number)
+            optimistic.check_version(page.version, if_match)
             page.text = json.loads(request.body)["text"]
-
-        return respond(optimistic.update(optimistic.DjangoRow(Page, number), change, version=seen))
+            page.save(update_fields=["text", "version"])
+        return respond(page)
 
 
 urlpatterns = [path("pages/<int:number>", PageView.as_view())]

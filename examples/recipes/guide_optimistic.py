@@ -29,13 +29,16 @@ class Seat(Base):
     __mapper_args__ = {"version_id_col": version}
 
 
+Session = sessionmaker(engine)
+
+
+@optimistic.retry
 def book(name: str, who: str) -> None:
-    def change(seat: Seat) -> None:
+    with optimistic.transaction(Session) as session:
+        seat = session.get_one(Seat, name)
         if seat.taken_by not in (None, who):
             raise Taken(name)
         seat.taken_by = who
-
-    optimistic.update(optimistic.SqlAlchemyRow(sessionmaker(engine), Seat, name), change)
 
 
 def take(name, who):

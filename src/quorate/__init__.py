@@ -21,6 +21,7 @@ A package imports only the packages listed below it (see docs/internals/architec
     transactions, outbox    two-phase commit across databases; the outbox, its relay and the inbox
     alembic_plugin          keeps their tables out of Alembic's migrations
     eureka, optimistic      Eureka's API; optimistic concurrency control
+    sql                     runs statements on the application's connections
     consul                  Consul's HTTP and DNS APIs
     registry                the service catalog and health checks
     zookeeper, sentinel, kv, kafka

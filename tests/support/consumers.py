@@ -11,7 +11,7 @@ import psycopg
 import pymysql
 
 from quorate import outbox
-from quorate.outbox.consumer.transactions import resolved
+from quorate.runtime.coroutines import resolved
 
 POSTGRES_KINDS = [
     *("url", "async url", "psycopg", "asyncpg"),

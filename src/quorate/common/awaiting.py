@@ -7,8 +7,7 @@ import sys
 from collections.abc import Callable, Coroutine
 from functools import wraps
 from inspect import CORO_CLOSED, CORO_CREATED, getcoroutinestate
-from typing import Any, Final, TypeVar, cast
-from weakref import WeakKeyDictionary, ref
+from typing import Any, TypeVar, cast
 
 from quorate.errors import UsageError
 
@@ -18,8 +17,7 @@ Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 class Calls:
     """The coroutines that an application has got from one transaction."""
 
-    def __init__(self, is_open: Callable[[], bool] = lambda: True) -> None:
-        self.is_open = is_open
+    def __init__(self) -> None:
         self._calls: list[tuple[Coroutine[Any, Any, Any], str, bool]] = []
 
     def add(self, name: str, coroutine: Coroutine[Any, Any, Any], ends: bool = False) -> Coroutine[Any, Any, Any]:
@@ -28,15 +26,8 @@ class Calls:
         A call that ``ends`` the transaction only has to start before the commit. Any other call has to finish.
         """
         caller = sys._getframe(2)
-        self.record(f"{name}() at {caller.f_code.co_filename}:{caller.f_lineno}", coroutine, ends)
+        self._calls.append((coroutine, f"{name}() at {caller.f_code.co_filename}:{caller.f_lineno}", ends))
         return coroutine
-
-    def record(self, description: str, coroutine: Coroutine[Any, Any, Any], ends: bool = False) -> None:
-        self._calls.append((coroutine, description, ends))
-
-    def cover(self, connection: object) -> None:
-        """Let other packages find this transaction from a driver's connection, with ``calls_of``."""
-        _covered[connection] = ref(self)
 
     def not_awaited(self) -> str:
         """Describe the calls that were not awaited, or return "". Those that have not started will never run."""
@@ -49,15 +40,6 @@ class Calls:
                 continue
             found.append(f"{call} was not awaited")
         return "; ".join(dict.fromkeys(found))
-
-
-_covered: Final[WeakKeyDictionary[object, ref[Calls]]] = WeakKeyDictionary()
-
-
-def calls_of(connection: object) -> Calls | None:
-    """Return the calls of the open distributed transaction in which a driver's connection is enlisted, if any."""
-    calls = _covered[connection]() if connection in _covered else None
-    return calls if calls and calls.is_open() else None
 
 
 def must_await(owner: str, *, ends: bool = False) -> Callable[[Method], Method]:

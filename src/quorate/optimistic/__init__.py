@@ -8,46 +8,60 @@ Example::
     optimistic.update(apples, lambda row: {"units": row["units"] - 1})
 
 ``core``
-    ``read`` and ``update``, and the base class of the resources, each of which has a module.
+    ``read``, ``update`` and ``delete``, and the base class of the resources, each of which has a module.
 ``conflicts``
     Recognizes the exceptions that mean a conflict with a concurrent transaction.
 ``retry``
     The decorator, with its backoff, deadline and counters.
+``transactions``
+    Makes sure that an attempt has left nothing behind before it is repeated.
 
 A resource imports its client's library only when it is used.
 """
 
 from quorate.optimistic.conflicts import is_conflict
 from quorate.optimistic.consul_key import ConsulKey
-from quorate.optimistic.core import Versioned, aread, aupdate, read, update
-from quorate.optimistic.django_row import DjangoRow
-from quorate.optimistic.errors import MissingValueError, OutcomeUnknownError, VersionMismatchError
+from quorate.optimistic.core import Versioned, adelete, aread, aupdate, check_version, delete, read, update
+from quorate.optimistic.errors import (
+    AfterCommitError,
+    ConflictError,
+    MissingValueError,
+    NotWritableError,
+    OutcomeUnknownError,
+    VersionMismatchError,
+)
 from quorate.optimistic.kv_key import KvKey
 from quorate.optimistic.redis_key import RedisKey
 from quorate.optimistic.retry import Metrics, RetriesExhaustedError, Retry, retry
-from quorate.optimistic.row import Row
-from quorate.optimistic.sqlalchemy_row import SqlAlchemyRow
+from quorate.optimistic.row import Row, RowValues
+from quorate.optimistic.transactions import transaction
 from quorate.optimistic.znode import Znode
 
 __all__ = [
+    "AfterCommitError",
+    "ConflictError",
     "ConsulKey",
-    "DjangoRow",
     "KvKey",
     "Metrics",
     "MissingValueError",
+    "NotWritableError",
     "OutcomeUnknownError",
     "RedisKey",
     "RetriesExhaustedError",
     "Retry",
     "Row",
-    "SqlAlchemyRow",
+    "RowValues",
     "VersionMismatchError",
     "Versioned",
     "Znode",
+    "adelete",
     "aread",
     "aupdate",
+    "check_version",
+    "delete",
     "is_conflict",
     "read",
     "retry",
+    "transaction",
     "update",
 ]

@@ -8,9 +8,7 @@ changed since it was read, 1205: lock wait timeout); SQLAlchemy, "Configuring a 
 BadVersion.
 """
 
-import traceback
 from collections.abc import Iterator
-from itertools import pairwise
 
 SQLSTATES = frozenset(("40001", "40P01"))
 """PostgreSQL's serialization failure and deadlock. psycopg 3 and asyncpg use ``sqlstate``, psycopg2 ``pgcode``."""
@@ -39,7 +37,7 @@ def is_conflict(error: BaseException, *, lock_wait_timeout: bool = False) -> boo
     """Return True if an exception, or one that it wraps, is an optimistic locking conflict.
 
     To mark your own exception as a conflict, set ``__optimistic_conflict__ = True`` in its class. With ``False``, it
-    is none, whatever caused it. Neither is an unknown outcome, or an error of a hook that runs after the commit.
+    is none, whatever caused it. An unknown outcome is never a conflict.
 
     Args:
         error: The exception. Its ``orig`` and ``__cause__`` are inspected too. A group must hold only conflicts.
@@ -60,26 +58,7 @@ def _is_conflict(error: BaseException, codes: frozenset[int], depth: int) -> boo
 
 def _forbids_retry(error: BaseException) -> bool:
     is_marked = getattr(type(error), "__optimistic_conflict__", None) is False
-    return is_marked or _is_one_of(error, _MAYBE_COMMITTED) or is_after_commit(error) or _kazoo_repeated(error)
-
-
-def _kazoo_repeated(error: BaseException) -> bool:
-    """Return whether ``KazooRetry`` sent the request again, so that it may have conflicted with its own first try."""
-    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
-    retries = (frame.f_locals.get("self") for frame in frames if frame.f_globals.get("__name__") == "kazoo.retry")
-    return any(getattr(retry, "_attempts", 0) for retry in retries)
-
-
-def is_after_commit(error: BaseException) -> bool:
-    """Return whether the error has come out of Django's ``on_commit`` or SQLAlchemy's ``after_commit``.
-
-    Neither library wraps such an error. A traceback starts where it is caught, so a retry inside a hook still works.
-    """
-    frames = traceback.walk_tb(error.__traceback__)
-    calls = [f"{frame.f_globals.get('__name__')}.{frame.f_code.co_name}" for frame, _ in frames]
-    in_django = "django.db.backends.base.base.run_and_clear_commit_hooks" in calls
-    in_sqlalchemy = ("sqlalchemy.orm.session.commit", "sqlalchemy.event.attr.__call__") in pairwise(calls)
-    return in_django or in_sqlalchemy
+    return is_marked or _is_one_of(error, _MAYBE_COMMITTED)
 
 
 def _is_direct_conflict(error: BaseException, codes: frozenset[int]) -> bool:

@@ -7,15 +7,14 @@ repetition would take the first request for a rival. The request therefore has a
 """
 
 import base64
-import inspect
 import json
 from collections.abc import AsyncIterator, Iterator
 from http import HTTPStatus
 from typing import Any
 
 from quorate.errors import QuorateError
-from quorate.optimistic.core import Steps
 from quorate.optimistic.keys import Key, KeyState
+from quorate.runtime.coroutines import resolved
 
 _REJECTIONS = frozenset(
     (
@@ -71,20 +70,20 @@ class ConsulKey(Key):
     _value_types = (bytes, str)
 
     def __init__(self, client: Any, key: str, *, default: bytes | None = None) -> None:
-        is_async = inspect.iscoroutinefunction(getattr(client.http, "_request", None))
+        is_async = any(base.__module__ == "consul.aio" for base in type(client.http).__mro__)
         super().__init__(client, key, default, is_async=is_async)
         # A stale read could contradict a version that the caller has seen.
         self._consistency = "default" if client.consistency == "stale" else client.consistency
 
-    def _get(self) -> Steps[KeyState | None]:
-        _, found = yield self._client.kv.get(self._key, consistency=self._consistency)
+    async def _get(self) -> KeyState | None:
+        _, found = await resolved(self._client.kv.get(self._key, consistency=self._consistency))
         return None if found is None else _state(found["Value"], found)
 
-    def _put(self, old: KeyState | None, value: bytes | str) -> Steps[KeyState | None]:
+    async def _put(self, old: KeyState | None, value: bytes | str) -> KeyState | None:
         transaction = self._transaction(old, value)
         body = _AiohttpBody(transaction) if self.is_async else _RequestsBody(transaction)
         try:
-            response = yield self._send(body)
+            response = await resolved(self._send(body))
         except Exception as error:
             if not body.sent:
                 raise

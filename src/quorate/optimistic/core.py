@@ -1,21 +1,20 @@
 """Reads a value with its version, applies a function, writes if the version is unchanged, and retries.
 
-A resource's logic is a generator, so that it serves blocking and asyncio clients alike. It yields what each call of its
-client returns, as in ``reply = yield client.get(key)``. A blocking call has finished by then. An asyncio call is
-awaited here, and its result or exception appears at the ``yield``.
+A resource's methods are coroutines for blocking clients too: see ``quorate.runtime.coroutines``.
 """
 
 import inspect
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Generator
-from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
+from collections.abc import Callable, Coroutine
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from quorate.errors import UsageError
 from quorate.optimistic.errors import VersionMismatchError
-from quorate.optimistic.retry import Retry
+from quorate.optimistic.retry import Retry, repeat
+from quorate.runtime.coroutines import resolved, run_blocking
 
 Value = TypeVar("Value")
-Steps: TypeAlias = Generator[Any, Any, Value]
+Result = TypeVar("Result")
 
 _DEFAULT_RETRY = Retry()
 
@@ -32,65 +31,37 @@ class Versioned(NamedTuple, Generic[Value]):
     version: str
 
 
-Apply: TypeAlias = Callable[[Versioned[Value]], Any]
-"""Checks the caller's version, and calls the caller's function: ``new = yield apply(current)``."""
-
-
 class Resource(ABC, Generic[Value]):
-    """Names a value in a store. Creating it does no I/O, and its ``str`` appears in errors."""
+    """Names a value in a store. Creating it does no I/O, and its ``str`` appears in errors.
 
-    is_async: bool | None
-    """Whether the client is for asyncio, or None if it serves both kinds of caller."""
+    The methods implement the functions of the same names. Each attempt sends its write at most once. It raises
+    ConflictError only if the write certainly had no effect, and OutcomeUnknownError if it may have had one.
+    """
+
+    is_async: bool
+    """Whether the client is for asyncio."""
 
     @abstractmethod
-    def read(self) -> Steps[Versioned[Value]]:
-        """Return the current value. Raises MissingValueError."""
+    async def _read(self) -> Versioned[Value]: ...
 
     @abstractmethod
-    def attempt(self, apply: Apply[Value]) -> Steps[Versioned[Value]]:
-        """Read, apply, and send the write at most once. Return what was written.
+    async def _update(
+        self, change: Callable[[Value], Any], version: str | None, retry: Retry | None
+    ) -> Versioned[Value]: ...
 
-        Raises ConflictError only if the write certainly had no effect, and OutcomeUnknownError if it may have had one.
-        """
+    async def _delete(self, version: str | None, retry: Retry | None) -> Versioned[Value]:
+        raise UsageError(f"delete got {self}, expected a Row")
 
-    async def run_async(self, steps: Steps[Versioned[Value]]) -> Versioned[Value]:
-        """Run the steps for an asyncio caller."""
-        try:
-            result = next(steps)
-            while True:
-                try:
-                    if inspect.isawaitable(result):
-                        result = await result
-                except BaseException as error:  # After cancellation too, the steps have to roll back.
-                    result = steps.throw(error)
-                else:
-                    result = steps.send(result)
-        except StopIteration as end:
-            found: Versioned[Value] = end.value
-            return found
+    async def _apply(self, change: Callable[[Value], Any], value: Value) -> Any:
+        result = change(value)
+        if not self.is_async and inspect.isawaitable(result):
+            if inspect.iscoroutine(result):
+                result.close()
+            raise UsageError("change is async, expected a plain function; use aupdate with an asyncio client")
+        return await resolved(result)
 
-
-def _refuse_awaitable(awaitable: Awaitable[Any]) -> Any:
-    if inspect.iscoroutine(awaitable):
-        awaitable.close()
-    raise UsageError("change is async, expected a plain function; use aupdate with an asyncio client")
-
-
-def run(steps: Steps[Value], wait: Callable[[Awaitable[Any]], Any] = _refuse_awaitable) -> Value:
-    """Run the steps of a blocking client. ``wait`` gets the result of an async ``change``."""
-    try:
-        result = next(steps)
-        while True:
-            try:
-                if hasattr(result, "__await__"):
-                    result = wait(result)
-            except BaseException as error:
-                result = steps.throw(error)
-            else:
-                result = steps.send(result)
-    except StopIteration as end:
-        value: Value = end.value
-        return value
+    async def _repeat(self, attempt: Callable[[], Coroutine[Any, Any, Result]], retry: Retry | None) -> Result:
+        return await repeat(retry or _DEFAULT_RETRY, attempt, str(self), self.is_async)
 
 
 def read(resource: Resource[Value]) -> Versioned[Value]:
@@ -102,9 +73,13 @@ def read(resource: Resource[Value]) -> Versioned[Value]:
     Raises:
         MissingValueError: It does not exist.
         UsageError: The client is for asyncio, or the row has no version.
+
+    Examples:
+        >>> optimistic.read(optimistic.Row(connection, "stock", {"item": "apples"}))
+        Versioned(value={'item': 'apples', 'units': 10, 'version': 1}, version='1')
     """
     _require_blocking(resource)
-    return run(resource.read())
+    return run_blocking(resource._read())
 
 
 async def aread(resource: Resource[Value]) -> Versioned[Value]:
@@ -114,7 +89,7 @@ async def aread(resource: Resource[Value]) -> Versioned[Value]:
         resource: The row or key.
     """
     _require_async(resource)
-    return await resource.run_async(resource.read())
+    return await resource._read()
 
 
 def update(
@@ -122,27 +97,32 @@ def update(
 ) -> Versioned[Value]:
     """Change a value without losing a concurrent update, and return what was written.
 
+    If the connection of a ``Row`` has an open transaction, the update joins it. It then makes one attempt, and leaves
+    the commit to you. Otherwise it commits by itself, and starts again after a conflict.
+
     Args:
         resource: The row or key.
         change: Gets the value, and returns the new one. It may raise to abort, and runs again after a conflict.
-        version: The version that the value must have, such as the one that a user saw.
-        retry: The policy for conflicts. The default gives up after 10 seconds.
+        version: The version that the value must have, or an ``If-Match`` header: see ``check_version``.
+        retry: The policy for conflicts outside a transaction. The default gives up after 10 seconds.
 
     Raises:
+        ConflictError: Another writer has changed the row, and you have to repeat your transaction.
         VersionMismatchError: The value does not have ``version``.
         MissingValueError: It does not exist.
+        NotWritableError: A policy or a trigger prevents the write, or ``change`` has written the row itself.
         OutcomeUnknownError: The write was sent, but not confirmed.
+        AfterCommitError: The write has committed, but a hook of the session or of Django has failed.
         RetriesExhaustedError: Every attempt conflicted.
-        UsageError: The client is for asyncio or inside a transaction, or the row has no version.
+        UsageError: The client is for asyncio, the row has no version, or ``change`` has ended the transaction.
+
+    Examples:
+        >>> apples = optimistic.Row(connection, "stock", {"item": "apples"})
+        >>> optimistic.update(apples, lambda row: {"units": row["units"] - 1})
+        Versioned(value={'item': 'apples', 'units': 9, 'version': 2}, version='2')
     """
     _require_blocking(resource)
-    apply = _checked(resource, change, version)
-
-    def attempt() -> Versioned[Value]:
-        return run(resource.attempt(apply))
-
-    attempt.__qualname__ = str(resource)  # RetriesExhaustedError shows it.
-    return (retry or _DEFAULT_RETRY).call(attempt)
+    return run_blocking(resource._update(change, version, retry))
 
 
 async def aupdate(
@@ -157,33 +137,74 @@ async def aupdate(
         retry: The policy for conflicts.
     """
     _require_async(resource)
-    apply = _checked(resource, change, version)
-
-    async def attempt() -> Versioned[Value]:
-        return await resource.run_async(resource.attempt(apply))
-
-    attempt.__qualname__ = str(resource)
-    return await (retry or _DEFAULT_RETRY).acall(attempt)
+    return await resource._update(change, version, retry)
 
 
-def _checked(resource: Resource[Value], change: Callable[[Value], Any], version: object) -> Apply[Value]:
-    """Put the check of the version before ``change``. After a conflict, the next read finds the mismatch."""
-    if version is not None and not isinstance(version, str):
-        raise UsageError(f"version is of type {type(version).__name__}, expected the str that read returns")
+def delete(resource: Resource[Value], *, version: str | None, retry: Retry | None = None) -> Versioned[Value]:
+    """Delete a row if it still has a version, and return what was deleted.
 
-    def apply(current: Versioned[Value]) -> Any:
-        if version is not None and current.version != version:
-            raise VersionMismatchError(f"{resource} has the version {current.version!r}, expected {version!r}")
-        return change(current.value)
+    It joins an open transaction, and raises the same errors, as ``update``.
 
-    return apply
+    Args:
+        resource: A ``Row``.
+        version: The version that the row must have, or an ``If-Match`` header. None accepts any version.
+        retry: The policy for conflicts outside a transaction.
+
+    Examples:
+        >>> optimistic.delete(optimistic.Row(connection, "stock", {"item": "apples"}), version="1").value
+        {'item': 'apples', 'units': 10, 'version': 1}
+    """
+    _require_blocking(resource)
+    return run_blocking(resource._delete(version, retry))
+
+
+async def adelete(resource: Resource[Value], *, version: str | None, retry: Retry | None = None) -> Versioned[Value]:
+    """Like ``delete``, for an asyncio client.
+
+    Args:
+        resource: A ``Row``.
+        version: The version that the row must have.
+        retry: The policy for conflicts.
+    """
+    _require_async(resource)
+    return await resource._delete(version, retry)
+
+
+def check_version(current: object, expected: str | None, *, name: object = "the value") -> None:
+    """Check that a version, such as that of an ORM's instance, is the one that the client saw.
+
+    RFC 9110, section 13.1.1, lets no weak ETag match. This function accepts one, because nginx and Django's
+    ``GZipMiddleware`` weaken the ETag of a response that they compress, and it still names the same version.
+
+    Args:
+        current: The stored version. It is compared as text.
+        expected: A version, or an ``If-Match`` header with one or more ETags. ``*`` and None accept any version.
+        name: The name of the value, for the error's message.
+
+    Raises:
+        VersionMismatchError: The version is another one. Respond with status 412.
+        UsageError: ``expected`` is not a ``str``.
+
+    Examples:
+        >>> optimistic.check_version(7, 'W/"7"')
+        >>> optimistic.check_version(8, '"7"')
+        Traceback (most recent call last):
+        quorate.optimistic.errors.VersionMismatchError: the value has the version '8', expected '"7"'
+    """
+    if expected is None or expected == "*":
+        return
+    if not isinstance(expected, str):
+        raise UsageError(f"version is of type {type(expected).__name__}, expected the str that read returns")
+    accepted = [etag.strip().removeprefix("W/").strip('"') for etag in expected.split(",")]
+    if str(current) not in accepted:
+        raise VersionMismatchError(f"{name} has the version {str(current)!r}, expected {expected!r}")
 
 
 def _require_blocking(resource: Resource[Any]) -> None:
     if resource.is_async:
-        raise UsageError(f"the client of {resource} is for asyncio; await aread or aupdate instead")
+        raise UsageError(f"the client of {resource} is for asyncio; await aread, aupdate or adelete instead")
 
 
 def _require_async(resource: Resource[Any]) -> None:
-    if resource.is_async is False:
-        raise UsageError(f"the client of {resource} is blocking; call read or update instead")
+    if not resource.is_async:
+        raise UsageError(f"the client of {resource} is blocking; call read, update or delete instead")

@@ -1,10 +1,13 @@
-"""The errors of ``read`` and ``update``."""
+"""The errors of optimistic locking."""
 
 from quorate.errors import QuorateError
 
 
 class ConflictError(QuorateError):
-    """Another writer came between the read and the write. The attempt had no effect, so it is repeated."""
+    """Another writer came between the read and the write, and the update had no effect.
+
+    You see this error only inside your own transaction. Roll that back, and repeat it from its start.
+    """
 
     __optimistic_conflict__ = True
 
@@ -19,7 +22,17 @@ class VersionMismatchError(QuorateError):
     __optimistic_conflict__ = False
 
 
+class NotWritableError(QuorateError):
+    """The write matched no row, although no other writer has changed it. Nothing was written."""
+
+
 class OutcomeUnknownError(QuorateError):
     """The write was sent, but not confirmed. It was applied once or not at all, and is never retried."""
+
+    __optimistic_conflict__ = False
+
+
+class AfterCommitError(QuorateError):
+    """The transaction has committed, but one of your hooks then raised ``__cause__``. It is never retried."""
 
     __optimistic_conflict__ = False

@@ -1,11 +1,13 @@
 """The base class of the resources that are one key of a store with a conditional write."""
 
 from abc import abstractmethod
+from collections.abc import Callable
 from typing import Any, ClassVar, NamedTuple
 
 from quorate.errors import UsageError
-from quorate.optimistic.core import Apply, Resource, Steps, Versioned
+from quorate.optimistic.core import Resource, Versioned, check_version
 from quorate.optimistic.errors import ConflictError, MissingValueError, OutcomeUnknownError
+from quorate.optimistic.retry import Retry
 
 _MISSING_VERSION = "0"
 """The version of a default value."""
@@ -34,27 +36,32 @@ class Key(Resource[Any]):
     def __str__(self) -> str:
         return f"{self._kind} {self._key!r}"
 
-    def read(self) -> Steps[Versioned[Any]]:
-        found = yield from self._get()
+    async def _read(self) -> Versioned[Any]:
+        found = await self._get()
         return self._versioned(found)
 
-    def attempt(self, apply: Apply[Any]) -> Steps[Versioned[Any]]:
-        old = yield from self._get()
-        value = yield apply(self._versioned(old))
+    async def _update(self, change: Callable[[Any], Any], version: str | None, retry: Retry | None) -> Versioned[Any]:
+        return await self._repeat(lambda: self._attempt(change, version), retry)
+
+    async def _attempt(self, change: Callable[[Any], Any], version: str | None) -> Versioned[Any]:
+        old = await self._get()
+        current = self._versioned(old)
+        check_version(current.version, version, name=self)
+        value = await self._apply(change, current.value)
         if not isinstance(value, self._value_types):
             expected = " or ".join(kind.__name__ for kind in self._value_types)
             raise UsageError(f"change returned {type(value).__name__} for {self}, expected {expected}")
-        new = yield from self._put(old, value)
+        new = await self._put(old, value)
         if new is None:
             raise ConflictError(f"{self} has changed since it was read")
         return Versioned(new.value, new.version)
 
     @abstractmethod
-    def _get(self) -> Steps[KeyState | None]:
+    async def _get(self) -> KeyState | None:
         """Return the key's state, or None if it is missing."""
 
     @abstractmethod
-    def _put(self, old: KeyState | None, value: Any) -> Steps[KeyState | None]:
+    async def _put(self, old: KeyState | None, value: Any) -> KeyState | None:
         """Write if the key is still as ``_get`` found it. Return the new state, or None after a conflict."""
 
     def _versioned(self, found: KeyState | None) -> Versioned[Any]:

@@ -6,8 +6,8 @@ outcome is unknown only after the client's timeout, or the end of its session.
 
 from typing import Any
 
-from quorate.optimistic.core import Steps
 from quorate.optimistic.keys import Key, KeyState
+from quorate.runtime.coroutines import resolved
 
 
 class KvKey(Key):
@@ -26,11 +26,11 @@ class KvKey(Key):
     def __init__(self, client: Any, key: str | bytes, *, default: bytes | None = None) -> None:
         super().__init__(client, key, default, is_async=hasattr(client, "__aenter__"))
 
-    def _get(self) -> Steps[KeyState | None]:
-        item = yield self._client.get(self._key)
+    async def _get(self) -> KeyState | None:
+        item = await resolved(self._client.get(self._key))
         return None if item is None else KeyState(item.value, str(item.modified), item)
 
-    def _put(self, old: KeyState | None, value: bytes) -> Steps[KeyState | None]:
+    async def _put(self, old: KeyState | None, value: bytes) -> KeyState | None:
         from quorate.kv.client import errors, records
 
         if old is None:
@@ -38,7 +38,7 @@ class KvKey(Key):
         else:
             unchanged, lease = records.modified_at(self._key, old.metadata.modified), old.metadata.lease
         try:
-            committed = yield self._client.commit([unchanged], [records.put(self._key, value, lease=lease)])
+            committed = await resolved(self._client.commit([unchanged], [records.put(self._key, value, lease=lease)]))
         except (errors.ConflictError, errors.LeaseExpiredError):  # The end of a lease deletes its keys.
             return None
         except errors.OutcomeUnknownError as error:

@@ -14,8 +14,8 @@ import sys
 from typing import Any
 
 from quorate.errors import UsageError
-from quorate.optimistic.core import Steps
 from quorate.optimistic.keys import Key, KeyState
+from quorate.runtime.coroutines import resolved
 
 _REPLACE = b"""if redis.call('GET', KEYS[1]) ~= ARGV[2] then return false end
 return redis.call('SET', KEYS[1], ARGV[1], 'KEEPTTL')"""
@@ -47,22 +47,22 @@ class RedisKey(Key):
         self._pool = client.connection_pool
         self._encoder = self._pool.get_encoder()
 
-    def _get(self) -> Steps[KeyState | None]:
-        value = yield self._client.get(self._key)
+    async def _get(self) -> KeyState | None:
+        value = await resolved(self._client.get(self._key))
         return None if value is None else self._state(value)
 
-    def _put(self, old: KeyState | None, value: Any) -> Steps[KeyState | None]:
+    async def _put(self, old: KeyState | None, value: Any) -> KeyState | None:
         new, handled = self._state(value), sys.exception()
-        connection = yield self._pool.get_connection(*_pool_arguments(type(self._pool).get_connection))
+        connection = await resolved(self._pool.get_connection(*_pool_arguments(type(self._pool).get_connection)))
         try:
-            yield connection.send_command(*self._command(old, new))
-            written = yield connection.read_response()
+            await resolved(connection.send_command(*self._command(old, new)))
+            written = await resolved(connection.read_response())
         except Exception as error:
             if _is_rejection(error, handled):
                 raise
             raise self._unknown(error) from error
         finally:
-            yield self._pool.release(connection)
+            await resolved(self._pool.release(connection))
         return new if written else None
 
     def _state(self, value: Any) -> KeyState:

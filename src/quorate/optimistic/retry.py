@@ -12,11 +12,12 @@ import functools
 import inspect
 import random
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, ParamSpec, TypeVar, overload
 
 from quorate.errors import QuorateError, UsageError
 from quorate.optimistic.conflicts import is_conflict
+from quorate.runtime.coroutines import resolved, run_blocking
 
 Parameters = ParamSpec("Parameters")
 Value = TypeVar("Value")
@@ -254,6 +255,17 @@ class Retry:
         return called
 
 
+async def repeat(policy: Retry, attempt: Callable[[], Coroutine[Any, Any, Value]], name: str, is_async: bool) -> Value:
+    """Retry a coroutine function that serves both kinds of client: see ``quorate.runtime.coroutines``."""
+
+    def call() -> Any:
+        return attempt() if is_async else run_blocking(attempt())
+
+    call.__qualname__ = name  # RetriesExhaustedError shows it.
+    value: Value = await resolved(policy.call(call))
+    return value
+
+
 def _name(function: Callable[..., object]) -> str:
     while isinstance(function, functools.partial):
         function = function.func
@@ -274,6 +286,9 @@ def retry(**settings: Any) -> Retry: ...
 
 def retry(function: Callable[..., Any] | None = None, /, **settings: Any) -> Any:
     """Retry a function on conflicts. Use it as ``@retry``, or with settings as ``@retry(deadline=5, attempts=10)``.
+
+    The whole function runs again, so it must roll back after an error, and must commit only once, at its end. A block
+    of ``transaction`` does both, and has an example.
 
     Args:
         function: The function, when the decorator is used without parentheses.

@@ -1,36 +1,75 @@
-"""A row with a version column, through a driver or SQLAlchemy Core."""
+"""A row with a version column.
 
-from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
-from threading import get_ident
-from typing import Any, TypeAlias
+An attempt is a transaction of its own, or a savepoint in the caller's transaction. Either way, what ``change`` writes
+on the same connection is kept only if the row is written.
+
+A write that matches no row is not always a conflict. So the attempt is rolled back, and the row is read again. If it
+still has the same version, no other writer is to blame, and another attempt would fail in the same way.
+"""
+
+import copy
+import warnings
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, Final, TypeAlias
 
 from quorate.errors import UsageError
-from quorate.optimistic.core import Apply, Resource, Steps, Versioned
-from quorate.optimistic.drivers import Driver, driver_of, run_in_greenlet
-from quorate.optimistic.errors import ConflictError, MissingValueError
-from quorate.optimistic.transactions import ended_early, version_text
-from quorate.runtime.sql_drivers import kind_of
+from quorate.optimistic.core import Resource, Versioned, check_version
+from quorate.optimistic.errors import ConflictError, NotWritableError
+from quorate.optimistic.retry import Retry
+from quorate.optimistic.statements import Address, Statements
+from quorate.optimistic.transactions import committing, joining, unbroken
+from quorate.sql import drivers
+from quorate.sql.adapter import Adapter, Columns
 
-Columns: TypeAlias = dict[str, Any]
+_Write: TypeAlias = Callable[[Statements, Columns], Awaitable[Columns]]
+"""Updates or deletes a row that has been read, and returns the result. Raises _NoMatchError."""
 
-_BEGAN = "cast(date_part('epoch', transaction_timestamp()) * 1000000 as bigint)"
-"""Identifies a transaction on a connection to PostgreSQL."""
-
-_threads: dict[int, int] = {}
-"""The thread that is using each connection, by the connection's ``id``."""
+_users: Final[dict[int, object]] = {}
+"""The call that is using each connection, by the connection's ``id``."""
+_enclosing_calls: Final[ContextVar[tuple[object, ...]]] = ContextVar("enclosing_calls", default=())
 
 
-class Row(Resource[Columns]):
-    """A row in PostgreSQL, MySQL, MariaDB or SQLite. The value is a dict, and ``change`` returns the columns to set.
+class _NoMatchError(Exception):
+    """The write has matched no row."""
+
+
+class RowValues(dict[str, Any]):
+    """The columns of a row by name, as ``change`` gets them.
+
+    Attributes:
+        connection: The connection or session of this attempt. Pass it to ``outbox.add``, or run other statements on it.
+    """
+
+    connection: Any
+
+
+class Row(Resource[Any]):
+    """A row in PostgreSQL, MySQL, MariaDB or SQLite.
+
+    ``change`` gets the row as ``RowValues``, and returns a dict of the columns to set. It may also modify the row and
+    return it, because only the columns that differ are written. Values are read as the driver returns them, and a dict
+    or list is encoded for a JSON column. The result of an update is read back, so it includes the work of triggers.
 
     Args:
-        connection: A connection of psycopg, psycopg2, asyncpg, PyMySQL, aiomysql, sqlite3 or SQLAlchemy, or an engine.
-            Threads and tasks may share only an engine. sqlite3's ``autocommit=False`` is always in a transaction, so
-            it cannot be used.
+        connection: A connection of psycopg, psycopg2, asyncpg, PyMySQL, aiomysql, sqlite3 or Django, or a connection,
+            session, engine or session maker of SQLAlchemy. Threads and tasks must not share a connection or session.
         table: The table's name, or ``schema.table``.
         key: The columns and values that identify the row.
-        version_column: An integer column, which every writer must increase.
+        version_column: An integer column, which every writer must increase. ``change`` cannot set it.
+
+    Raises:
+        TypeError: The connection is of another kind.
+        UsageError: The key is empty.
+
+    Examples:
+        >>> def sell(row):
+        ...     outbox.add(row.connection, "stock", row["item"], "sold", {"units": 1})
+        ...     return {"units": row["units"] - 1}
+        >>> optimistic.update(optimistic.Row(connection, "stock", {"item": "apples"}), sell).version
+        '2'
     """
 
     def __init__(
@@ -38,107 +77,118 @@ class Row(Resource[Columns]):
     ) -> None:
         if not key or not hasattr(key, "keys"):
             raise UsageError(f"the key for {table} is {key!r}, expected columns with values, such as {{'id': 7}}")
-        self._table, self._key, self._version_column = table, dict(key), version_column
-        self._in_greenlet = hasattr(connection, "sync_engine")
-        if self._in_greenlet:
-            connection = getattr(connection, "sync_connection", connection.sync_engine)
-        self._connection = connection
-        self._is_engine = hasattr(connection, "raw_connection")
-        kind = "" if self._is_engine else kind_of(connection)
-        self.is_async = self._in_greenlet or kind.startswith(("aiomysql.", "asyncpg.", "psycopg.Async"))
+        self.is_async = drivers.is_async(connection)
+        self._source = connection
+        self._address = Address(table, dict(key), version_column)
 
     def __str__(self) -> str:
-        return f"the row {self._key} of {self._table}"
+        return str(self._address)
 
-    def read(self) -> Steps[Versioned[Columns]]:
-        with self._connect() as connection:
-            driver = driver_of(connection)
-            return (yield from driver.reading(self._select(driver)))
+    async def _read(self) -> Versioned[Any]:
+        async with drivers.connected(self._source) as adapter:
+            with _exclusive(adapter.connection):
+                return await self._select(adapter)
 
-    def attempt(self, apply: Apply[Columns]) -> Steps[Versioned[Columns]]:
-        with self._connect() as connection:
-            driver = driver_of(connection)
-            return (yield from driver.writing(self, self._update(driver, apply)))
+    async def _update(self, change: Callable[[Any], Any], version: str | None, retry: Retry | None) -> Versioned[Any]:
+        return await self._write(partial(self._change_row, change), version, retry)
 
-    async def run_async(self, steps: Steps[Versioned[Columns]]) -> Versioned[Columns]:
-        return await (run_in_greenlet(steps) if self._in_greenlet else super().run_async(steps))
+    async def _delete(self, version: str | None, retry: Retry | None) -> Versioned[Any]:
+        return await self._write(_delete_row, version, retry)
 
-    def _connect(self) -> AbstractContextManager[Any]:
-        return self._connection.connect() if self._is_engine else _in_one_thread(self._connection)
+    async def _write(self, write: _Write, version: str | None, retry: Retry | None) -> Versioned[Any]:
+        async with drivers.connected(self._source) as adapter:
+            with _exclusive(adapter.connection):
+                attempt = partial(self._attempt, adapter, write, version)
+                if not await adapter.in_transaction():
+                    return await self._repeat(lambda: attempt(committing(adapter, self)), retry)
+                if retry is not None:
+                    warnings.warn(
+                        "retry= has no effect in an open transaction; retry the whole transaction", stacklevel=5
+                    )
+                async with joining(adapter, str(self)):
+                    return await attempt(adapter.savepoint())
 
-    def _select(self, driver: Driver, columns: str = "*") -> Steps[Versioned[Columns]]:
-        where = _equations(driver, self._key, " and ")
-        sql = f"select {columns} from {self._quoted_table(driver)} where {where} limit 2"
-        found = yield from driver.execute(sql, list(self._key.values()))
-        if not found.rows:
-            raise MissingValueError(f"{self} does not exist")
-        self._refuse_several(found.matched)
-        row = found.rows[0]
-        if self._version_column not in row:
-            raise UsageError(
-                f"{self._table} has no column {self._version_column}; pass version_column, or run: "
-                f"alter table {self._table} add {self._version_column} bigint not null default 1"
+    async def _attempt(
+        self, adapter: Adapter, write: _Write, version: str | None, block: AbstractAsyncContextManager[None]
+    ) -> Versioned[Any]:
+        statements = Statements(adapter, self._address)
+        try:
+            async with block:
+                row = await statements.select()
+                check_version(statements.version, version, name=self)
+                row = await write(statements, row)
+            return Versioned(row, str(statements.version))
+        except _NoMatchError:
+            pass
+        latest = await self._select(adapter, latest=True)
+        if latest.version == str(statements.version):
+            raise NotWritableError(
+                f"the write to {self} matched no row, although no other writer has changed it; either a row-level "
+                "policy or a trigger prevents the write, or change has itself deleted the row or increased its version"
             )
-        version = row[self._version_column]
-        if not isinstance(version, int | None):
-            raise UsageError(f"the version of {self} is of type {type(version).__name__}, expected an integer")
-        return Versioned(row, version_text(self, version))
+        check_version(latest.version, version, name=self)
+        raise ConflictError(f"{self} no longer has the version {statements.version}")
 
-    def _update(self, driver: Driver, apply: Apply[Columns]) -> Steps[Versioned[Columns]]:
-        if driver.dialect == "postgresql":
-            # The write itself compares the transaction, which saves the two round trips of ``unbroken``.
-            row, version = yield from self._select(driver, f"*, {_BEGAN} as quorate_began")
-            began = row.pop("quorate_began")
-            changes = yield from _applied(apply, row, version)
-        else:
-            row, version = yield from self._select(driver)
-            began = None
-            changes = yield from driver.unbroken(self, _applied(apply, row, version))
-        if not isinstance(changes, Mapping):
-            raise UsageError(f"change returned {type(changes).__name__} for {self}, expected a dict of columns to set")
-        # The whole row may come back, and PostgreSQL refuses to set an identity column even to its own value.
-        columns = {name: value for name, value in changes.items() if (name, value) not in self._key.items()}
-        columns[self._version_column] = new_version = row[self._version_column] + 1
-        condition = {**self._key, self._version_column: row[self._version_column]}
-        assignments, where = _equations(driver, columns, ", "), _equations(driver, condition, " and ")
-        sql = f"update {self._quoted_table(driver)} set {assignments} where {where}"
-        parameters = [*columns.values(), *condition.values()]
-        if began is not None:
-            sql += f" and {_BEGAN} = %s"
-            parameters.append(began)
-        written = yield from driver.execute(sql, parameters)
-        if not written.matched:
-            if began is not None and (yield from driver.execute(f"select 1 where {_BEGAN} <> %s", [began])).matched:
-                raise ended_early(self)
-            raise ConflictError(f"{self} no longer has the version {version}")
-        self._refuse_several(written.matched)
-        return Versioned(row | columns, str(new_version))
+    async def _select(self, adapter: Adapter, *, latest: bool = False) -> Versioned[Any]:
+        """Read the row in the caller's transaction, or else leave none open."""
+        statements = Statements(adapter, self._address)
+        async with nullcontext() if await adapter.in_transaction() else adapter.reading():
+            row = await statements.select(latest=latest)
+        return Versioned(row, str(statements.version))
 
-    def _quoted_table(self, driver: Driver) -> str:
-        return ".".join(map(driver.quoted, self._table.split(".")))
-
-    def _refuse_several(self, rows: int) -> None:
-        if rows > 1:
-            raise UsageError(f"{self._key} matches several rows of {self._table}, expected a unique key")
+    async def _change_row(self, change: Callable[[Any], Any], statements: Statements, row: Columns) -> Columns:
+        adapter, old_version = statements.adapter, statements.version
+        values = RowValues({name: _copy(value) for name, value in row.items()})
+        values.connection = adapter.connection
+        async with nullcontext() if adapter.vendor == "postgresql" else unbroken(adapter, self):
+            returned = await self._apply(change, values)
+        if not isinstance(returned, Mapping):
+            raise UsageError(f"change returned {type(returned).__name__} for {self}, expected a dict of columns to set")
+        changes = {name: value for name, value in returned.items() if name not in row or _differs(value, row[name])}
+        if not await statements.update(changes):
+            raise _NoMatchError
+        # RETURNING would miss the work of an AFTER trigger, and MySQL lacks it.
+        written = await statements.select()
+        if statements.version == old_version:
+            raise UsageError(f"{self} has kept the version {old_version}, expected its triggers to let it change")
+        return written
 
 
-def _applied(apply: Apply[Columns], row: Columns, version: str) -> Steps[object]:
-    return (yield apply(Versioned(dict(row), version)))
+async def _delete_row(statements: Statements, row: Columns) -> Columns:
+    if not await statements.delete():
+        raise _NoMatchError
+    return row
 
 
-def _equations(driver: Driver, columns: Columns, separator: str) -> str:
-    return separator.join([f"{driver.quoted(name)} = %s" for name in columns])
+def _copy(value: object) -> object:
+    """Copy a value, so that a modification in place shows as a difference."""
+    try:
+        return copy.deepcopy(value)
+    except TypeError:  # psycopg2's memoryview and asyncpg's Record are read-only.
+        return value
+
+
+def _differs(new: object, old: object) -> bool:
+    if new is old:
+        return False
+    # In Python, 1 equals True, also inside a JSON value. The comparison of two NumPy arrays is not a bool.
+    return repr(new) != repr(old) or (new == old) is not True
 
 
 @contextmanager
-def _in_one_thread(connection: object) -> Iterator[Any]:
-    """Refuse a second thread, whose rollback would discard the write of the first. psycopg itself allows one."""
-    key, thread = id(connection), get_ident()
-    is_nested = _threads.get(key) == thread
-    if _threads.setdefault(key, thread) != thread:
-        raise UsageError("another thread is using the connection, expected a connection for each thread, or an engine")
+def _exclusive(connection: object) -> Iterator[None]:
+    """Refuse a second thread or task, because a rollback of the first would undo its write. ``change`` may nest."""
+    call, enclosing_calls = object(), _enclosing_calls.get()
+    user = _users.setdefault(id(connection), call)
+    if user is not call and user not in enclosing_calls:
+        raise UsageError("another thread or task is using the connection, expected one for each of them, or an engine")
+    _users[id(connection)] = call
+    token = _enclosing_calls.set((*enclosing_calls, call))
     try:
-        yield connection
+        yield
     finally:
-        if not is_nested:
-            del _threads[key]
+        if user is call:
+            del _users[id(connection)]
+        elif id(connection) in _users:
+            _users[id(connection)] = user
+        _enclosing_calls.reset(token)

@@ -1,127 +1,199 @@
-"""The SQL transaction of one attempt. It includes whatever ``change`` writes on the same connection.
+"""Transactions that are safe to repeat.
 
-Only the commit can leave the outcome unknown. After any earlier failure, the database rolls back.
+A conflict may be retried only if nothing of the attempt remains. Two things can break that rule:
+
+- The error comes after the commit, from a hook that has met a conflict of its own. ``committing`` knows how far its
+  transaction has come, and replaces such an error with one that is never retried.
+- The caller repeats its work without a rollback. ``joining`` leaves a mark in a transaction that has had a conflict,
+  and refuses another attempt while the mark exists.
 """
 
-from abc import ABC, abstractmethod
-from contextlib import suppress
-from urllib.parse import quote
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from contextvars import ContextVar
+from typing import Any, Final, NamedTuple
 
 from quorate.errors import QuorateError, UsageError
-from quorate.optimistic.conflicts import causes, is_after_commit, is_conflict, is_missing_savepoint, sqlstate
-from quorate.optimistic.core import Steps, Value
-from quorate.optimistic.errors import ConflictError, OutcomeUnknownError
+from quorate.optimistic.conflicts import causes, is_conflict, is_missing_savepoint, sqlstate
+from quorate.optimistic.errors import AfterCommitError, ConflictError, OutcomeUnknownError
+from quorate.runtime.coroutines import run_blocking
+from quorate.sql import drivers
+from quorate.sql.adapter import Adapter, Stage, savepoint_name
 
-_CONSTRAINT_ERRORS = ("22", "23", "P0")
+_CONSTRAINT_ERRORS: Final = ("22", "23", "P0")
 """The classes of SQLSTATE with which a deferred constraint or trigger refuses a commit."""
-_ENDED = ("25P01", "25P02", "3B001")
-"""PostgreSQL's errors for no transaction, a failed one, and a missing savepoint."""
 
 
-class Transaction(ABC):
-    """Begins and ends a transaction in the way of one library."""
+class _Conflict(NamedTuple):
+    row: str
+    mark: str
 
-    dialect: str
 
-    @abstractmethod
-    def begin(self) -> Steps[bool]:
-        """Begin, or return False if the caller has a transaction open."""
+_last_conflict: Final[ContextVar[_Conflict | None]] = ContextVar("last_conflict", default=None)
 
-    @abstractmethod
-    def commit(self) -> Steps[None]: ...
 
-    @abstractmethod
-    def rollback(self) -> Steps[None]: ...
+class Transaction:
+    """The result of ``transaction``, for one ``with`` or ``async with`` block."""
 
-    @abstractmethod
-    def execute(self, sql: str) -> Steps[object]: ...
+    def __init__(self, source: Any) -> None:
+        self._is_async = drivers.is_async(source)
+        self._block = _transaction(source)
 
-    def unbroken(self, resource: object, steps: Steps[Value]) -> Steps[Value]:
-        """Run steps that call the application, and raise UsageError unless they leave this transaction usable.
+    def __enter__(self) -> Any:
+        if self._is_async:
+            raise UsageError("the connection is for asyncio, expected: async with optimistic.transaction(...)")
+        return run_blocking(self._block.__aenter__())
 
-        After a deadlock, MySQL silently goes on in a new transaction. After any error, PostgreSQL turns COMMIT into
-        ROLLBACK. A savepoint can be released only if neither has happened, and no code has committed or rolled back.
-        """
-        if self.dialect == "sqlite":
-            # Under SQLAlchemy, sqlite3 has not begun yet, so releasing the outermost savepoint would commit.
-            yield from self.execute("savepoint quorate_outermost")
-        yield from self.execute("savepoint quorate_attempt")
-        value = yield from steps
-        try:
-            yield from self.execute("release savepoint quorate_attempt")
-        except Exception as error:
-            if any(map(_has_ended, causes(error))):
-                raise ended_early(resource) from None
-            raise
-        return value
+    def __exit__(self, *error: Any) -> None:
+        run_blocking(self.__aexit__(*error))
 
-    def reading(self, steps: Steps[Value]) -> Steps[Value]:
-        """Run the steps in the caller's transaction, or else leave none open."""
-        if not (yield from self.begin()):
-            return (yield from steps)
-        return (yield from self._finish(steps, self.commit()))
+    async def __aenter__(self) -> Any:
+        if not self._is_async:
+            raise UsageError("the connection is blocking, expected: with optimistic.transaction(...)")
+        return await self._block.__aenter__()
 
-    def writing(self, resource: object, steps: Steps[Value]) -> Steps[Value]:
-        """Run the steps in a transaction of their own."""
-        if not (yield from self.begin()):
+    async def __aexit__(self, *error: Any) -> None:
+        await self._block.__aexit__(*error)
+
+
+def transaction(connection: Any) -> Transaction:
+    """Return a context manager for a transaction that ``retry`` can safely repeat.
+
+    It commits at the end of the block, and rolls back after an exception, like SQLAlchemy's ``begin()`` and Django's
+    ``atomic()``. Unlike those, it says whether an error came before or after the commit. Inside Django's ``atomic``,
+    it uses a savepoint.
+
+    Args:
+        connection: Any connection, session, engine or session maker that ``Row`` accepts. The block gets the
+            connection or session.
+
+    Raises:
+        AfterCommitError: The transaction has committed, but a hook such as ``on_commit`` has failed.
+        OutcomeUnknownError: The commit was sent, but not confirmed.
+        UsageError: A transaction is already open, and the connection is not Django's.
+
+    Examples:
+        >>> @optimistic.retry
+        ... def sell_one_of_each(*items):
+        ...     with optimistic.transaction(connection):
+        ...         for item in items:
+        ...             stock = optimistic.Row(connection, "stock", {"item": item})
+        ...             optimistic.update(stock, lambda row: {"units": row["units"] - 1})
+        >>> sell_one_of_each("apples", "pears")
+    """
+    return Transaction(connection)
+
+
+@asynccontextmanager
+async def _transaction(source: Any) -> AsyncIterator[Any]:
+    async with drivers.connected(source) as adapter, AsyncExitStack() as stack:
+        if not await adapter.in_transaction():
+            await stack.enter_async_context(committing(adapter, "the transaction"))
+        elif "django.BaseDatabaseWrapper" in drivers.class_names(adapter.connection):
+            await stack.enter_async_context(adapter.savepoint())
+        else:
             raise UsageError(
-                f"the update of {resource} is inside a transaction, which it cannot retry; "
-                "end that transaction first, and move its writes into change"
+                "a transaction is already open, and a retry would not repeat its earlier writes; "
+                "call commit() or rollback() first, also if it has only read"
             )
-        try:
-            return (yield from self._finish(steps, self._commit_write(resource)))
-        except Exception as error:
-            # SQLite does not let a reader wait to become a writer.
-            is_busy = any(_sqlite_code(found).startswith("SQLITE_BUSY") for found in causes(error))
-            if is_busy and not is_after_commit(error):
-                raise ConflictError(f"another connection has locked the database of {resource}") from error
-            raise
-
-    def _finish(self, steps: Steps[Value], commit: Steps[None]) -> Steps[Value]:
-        try:
-            value = yield from steps
-            yield from commit
-        except GeneratorExit:
-            raise  # A closed generator cannot yield a rollback.
-        except BaseException:
-            with suppress(Exception):  # The first error says why the connection is broken.
-                yield from self.rollback()
-            raise
-        return value
-
-    def _commit_write(self, resource: object) -> Steps[None]:
-        try:
-            yield from self.commit()
-        except Exception as error:
-            if is_after_commit(error) or is_conflict(error) or any(map(_is_definite_failure, causes(error))):
-                raise
-            raise OutcomeUnknownError(f"the commit of {resource} was not confirmed, and may have succeeded") from error
+        yield adapter.connection
 
 
-def ended_early(resource: object) -> UsageError:
+@asynccontextmanager
+async def committing(adapter: Adapter, name: object) -> AsyncIterator[None]:
+    """Run the block in a transaction of its own. An error is a conflict only if nothing was committed."""
+    try:
+        with _sqlite_conflicts(name):
+            async with adapter.transaction():
+                yield
+    except Exception as error:
+        if adapter.stage is Stage.COMMITTED:
+            raise AfterCommitError(f"{name} was committed, but a hook has failed afterwards: {error!r}") from error
+        if adapter.stage is Stage.COMMITTING and not _is_refused_commit(error):
+            raise OutcomeUnknownError(f"the commit of {name} was not confirmed, and may have succeeded") from error
+        raise
+
+
+@asynccontextmanager
+async def joining(adapter: Adapter, row: str) -> AsyncIterator[None]:
+    """Make one attempt in the caller's transaction, unless an earlier one has conflicted in the same transaction."""
+    conflict = _last_conflict.get()
+    if conflict is not None and conflict.row == row:
+        _last_conflict.set(None)
+        if await _has_mark(adapter, conflict.mark):
+            raise UsageError(
+                f"the update of {row} is repeated after a conflict without a rollback, so the transaction's other "
+                "writes would be doubled; put optimistic.transaction(connection) inside the function that is retried"
+            )
+    try:
+        with _sqlite_conflicts(row):
+            yield
+    except Exception as error:
+        if is_conflict(error):
+            with suppress(Exception):  # A transaction that cannot take the mark cannot commit either.
+                _last_conflict.set(_Conflict(row, await _set_mark(adapter)))
+        raise
+
+
+@asynccontextmanager
+async def unbroken(adapter: Adapter, row: object) -> AsyncIterator[None]:
+    """Raise UsageError if the block ends the transaction. After a deadlock, MySQL silently goes on in a new one."""
+    mark = await _set_mark(adapter)
+    yield
+    if not await _has_mark(adapter, mark):
+        raise ended_early(row)
+
+
+def ended_early(row: object) -> UsageError:
     """Return the error for a broken attempt. It is not retried, because a part may have been committed."""
     return UsageError(
-        f"the transaction of {resource} ended early, expected change and the model's hooks not to commit, "
-        "roll back, or catch an error that aborts the transaction, such as a deadlock"
+        f"the transaction of {row} ended early, expected change not to commit, roll back, "
+        "or catch an error that aborts the transaction, such as a deadlock"
     )
 
 
-def _has_ended(error: BaseException) -> bool:
-    return sqlstate(error) in _ENDED or is_missing_savepoint(error) or _sqlite_code(error) == "SQLITE_ERROR"
+async def _set_mark(adapter: Adapter) -> str:
+    """Set a mark that lasts until the transaction ends, or is rolled back to an earlier savepoint."""
+    mark = savepoint_name()
+    if adapter.vendor == "postgresql":
+        # The test for a missing savepoint would abort the transaction.
+        await adapter.execute("select set_config('quorate.mark', %s, true)", mark)
+    else:
+        await adapter.execute(f"savepoint {mark}")
+    return mark
 
 
-def _is_definite_failure(error: BaseException) -> bool:
-    """Return whether the error shows that nothing was committed. The outbox refuses an event that was not awaited."""
-    in_sqlite = _sqlite_code(error).startswith(("SQLITE_BUSY", "SQLITE_CONSTRAINT"))
-    return in_sqlite or sqlstate(error).startswith(_CONSTRAINT_ERRORS) or isinstance(error, QuorateError)
+async def _has_mark(adapter: Adapter, mark: str) -> bool:
+    if adapter.vendor == "postgresql":
+        return bool(await adapter.fetch("select 1 where current_setting('quorate.mark', true) = %s", mark))
+    try:
+        await adapter.execute(f"release savepoint {mark}")
+    except Exception as error:
+        if any(is_missing_savepoint(cause) or _sqlite_code(cause) == "SQLITE_ERROR" for cause in causes(error)):
+            return False
+        raise
+    return True
+
+
+@contextmanager
+def _sqlite_conflicts(name: object) -> Iterator[None]:
+    """Report SQLITE_BUSY as a conflict, because SQLite does not let a reader wait to become a writer."""
+    try:
+        yield
+    except Exception as error:
+        is_busy = any(_sqlite_code(cause).startswith("SQLITE_BUSY") for cause in causes(error))
+        if is_busy and not isinstance(error, QuorateError):
+            raise ConflictError(f"another connection has locked the database of {name}") from error
+        raise
+
+
+def _is_refused_commit(error: BaseException) -> bool:
+    """Return whether an error of COMMIT shows that nothing was committed."""
+    return is_conflict(error) or any(
+        sqlstate(cause).startswith(_CONSTRAINT_ERRORS) or _sqlite_code(cause).startswith("SQLITE_CONSTRAINT")
+        for cause in causes(error)
+    )
 
 
 def _sqlite_code(error: BaseException) -> str:
     return getattr(error, "sqlite_errorname", "")
-
-
-def version_text(resource: object, version: object) -> str:
-    """Return the value of a version column in a form that fits an ETag."""
-    if version is None:
-        raise UsageError(f"the version of {resource} is NULL, expected a column such as: bigint not null default 1")
-    return quote(str(version))

@@ -6,12 +6,14 @@ ZooKeeper compares a counter that starts at 0 again when a znode is created agai
 The version that callers see is the zxid of the last change, which never repeats.
 """
 
+from collections.abc import Callable
 from typing import Any
 
 from quorate.errors import QuorateError
-from quorate.optimistic.core import Apply, Steps, Versioned
+from quorate.optimistic.core import Versioned
 from quorate.optimistic.errors import MissingValueError, VersionMismatchError
 from quorate.optimistic.keys import Key, KeyState
+from quorate.runtime.coroutines import resolved
 from quorate.zookeeper.protocol.constants import Code
 
 _REJECTIONS = frozenset(
@@ -83,29 +85,29 @@ class Znode(Key):
         is_async = hasattr(client, "__aenter__")
         super().__init__(_KazooInterface(client) if is_async else client, path, default, is_async=is_async)
 
-    def attempt(self, apply: Apply[Any]) -> Steps[Versioned[Any]]:
+    async def _attempt(self, change: Callable[[Any], Any], version: str | None) -> Versioned[Any]:
         try:
-            return (yield from super().attempt(apply))
+            return await super()._attempt(change, version)
         except (MissingValueError, VersionMismatchError):
             # Nothing was written. This server may lag behind the one at which the caller saw the znode.
-            yield self._client.sync(self._key)
-        return (yield from super().attempt(apply))
+            await resolved(self._client.sync(self._key))
+        return await super()._attempt(change, version)
 
-    def _get(self) -> Steps[KeyState | None]:
+    async def _get(self) -> KeyState | None:
         try:
-            data, stat = yield self._client.get(self._key)
+            data, stat = await resolved(self._client.get(self._key))
         except Exception as error:
             if getattr(error, "code", None) == Code.NO_NODE:
                 return None
             raise
         return _state(data, stat)
 
-    def _put(self, old: KeyState | None, value: bytes) -> Steps[KeyState | None]:
+    async def _put(self, old: KeyState | None, value: bytes) -> KeyState | None:
         try:
             if old is None:
-                _, stat = yield self._client.create(self._key, value, include_data=True)
+                _, stat = await resolved(self._client.create(self._key, value, include_data=True))
             else:
-                stat = yield self._client.set(self._key, value, old.metadata.version)
+                stat = await resolved(self._client.set(self._key, value, old.metadata.version))
         except Exception as error:
             code = getattr(error, "code", None)
             if _is_conflict(old, code):

@@ -9,7 +9,7 @@ Example::
         outbox.add(connection, "order", 17, "created", {"item": "apples"})
 
 ``events`` and ``inbox``
-    Write into the caller's transaction, through ``connections``.
+    Write into the caller's transaction, through ``quorate.sql``.
 ``relay``
     Moves the events from ``table`` to ``publisher``, as ``core`` decides.
 ``consumer``
@@ -26,7 +26,6 @@ from quorate.outbox.consumer.event import Event
 from quorate.outbox.consumer.loop import AsyncConsumer, Consumer
 from quorate.outbox.dialects import ddl
 from quorate.outbox.events import add, add_async
-from quorate.outbox.guards import UncommittedEventError
 from quorate.outbox.inbox import Inbox
 from quorate.outbox.relay import Relay
 from quorate.outbox.table import DatabaseError
@@ -42,7 +41,6 @@ __all__ = [
     "NoTransactionError",
     "Relay",
     "Status",
-    "UncommittedEventError",
     "add",
     "add_async",
     "ddl",

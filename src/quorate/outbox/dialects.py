@@ -22,12 +22,6 @@ class Dialect(NamedTuple):
     """A template for the seconds since a time."""
     insert_new: str
     """A template for an insert that skips an existing key. It waits for a transaction that is inserting that key."""
-    limit_lock_wait: str
-    """A statement that saves the limit on waiting for a lock, and sets it to one second."""
-    restore_lock_wait: str
-    save_scope: tuple[str, ...] = ()
-    """Statements that save the transaction's role and schema, which a consumer's handler may change."""
-    restore_scope: tuple[str, ...] = ()
 
     def after(self, seconds: float) -> str:
         """Return an expression for the database's time plus ``seconds``, which may be negative."""
@@ -76,19 +70,7 @@ POSTGRESQL: Final = Dialect(
     now="statement_timestamp()",
     interval="{} * interval '1 microsecond'",
     age="extract(epoch from statement_timestamp() - {})",
-    insert_new="insert into {} on conflict do nothing returning 1",
-    limit_lock_wait="select set_config('lock_timeout', '1s', true) "
-    "from set_config('quorate.lock_timeout', current_setting('lock_timeout'), true)",
-    restore_lock_wait="select set_config('lock_timeout', current_setting('quorate.lock_timeout'), true)",
-    save_scope=(
-        "select set_config('quorate.role', current_setting('role'), true), "
-        "set_config('quorate.search_path', current_setting('search_path'), true)",
-    ),
-    restore_scope=(
-        "set constraints all immediate",  # The handler's deferred triggers need its scope.
-        "select set_config('role', current_setting('quorate.role'), true), "
-        "set_config('search_path', current_setting('quorate.search_path'), true)",
-    ),
+    insert_new="insert into {} on conflict do nothing",
 )
 
 MYSQL: Final = Dialect(
@@ -136,8 +118,6 @@ MYSQL: Final = Dialect(
     age="timestampdiff(microsecond, {}, utc_timestamp(6)) / 1e6",
     # With "on duplicate key", the count of rows would depend on a flag of the connection.
     insert_new="insert ignore into {}",
-    limit_lock_wait="set @quorate_lock_wait = @@innodb_lock_wait_timeout, innodb_lock_wait_timeout = 1",
-    restore_lock_wait="set innodb_lock_wait_timeout = @quorate_lock_wait",
 )
 
 SQLITE: Final = POSTGRESQL._replace(
@@ -180,11 +160,6 @@ SQLITE: Final = POSTGRESQL._replace(
     now="julianday('now')",
     interval="{} / 86400e6",
     age="(julianday('now') - {}) * 86400",
-    insert_new="insert into {} on conflict do nothing",
-    limit_lock_wait="select 1",  # The driver always has a limit.
-    restore_lock_wait="select 1",
-    save_scope=(),
-    restore_scope=(),
 )
 """For an application's unit tests. No relay runs on it, but it has all tables, so that one migration fits all."""
 

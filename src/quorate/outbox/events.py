@@ -4,15 +4,15 @@ import base64
 import json
 import re
 import sys
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Mapping, Sequence
 from datetime import date, time
 from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID, uuid4
 
-from quorate.outbox import connections
-from quorate.outbox.connections import Statement, Steps
-from quorate.outbox.dialects import MYSQL, Dialect, checked_name
+from quorate.outbox.connections import join_transaction
+from quorate.outbox.dialects import MYSQL, checked_name, dialect_of
+from quorate.runtime.coroutines import run_blocking
 
 TOPIC_PART: Final = re.compile(r"[A-Za-z0-9._-]*")
 _RESERVED_HEADERS: Final = ("id", "type", "outbox.headers")
@@ -39,8 +39,7 @@ def add(
     Events with the same ``aggregate_type`` and ``aggregate_id`` keep their order, provided that the earlier one was
     added in the same transaction or had been committed. So change or lock the aggregate's row before this call.
 
-    If SQLAlchemy's ``with`` block ends without a commit, a rollback or an exception, it raises
-    ``UncommittedEventError``. Any other such close logs an error, except with asyncpg, psycopg2 and sqlite3.
+    The call is one INSERT, and never commits. Like any other INSERT, it is lost unless you commit afterwards.
 
     Args:
         connection: A connection of psycopg 3 or 2, PyMySQL, sqlite3 or Django, or a session or connection of
@@ -57,19 +56,22 @@ def add(
         The event's id, which is the record's header ``id``.
 
     Raises:
-        NoTransactionError: No transaction is open, and the connection is psycopg2's or in autocommit mode.
-        TypeError: The connection is of another kind, a header is no ``str``, or the payload has no JSON encoding.
+        NoTransactionError: The connection is in autocommit mode, and no transaction is open.
+        TypeError: The connection is of another kind, a session can use several databases, a header is not a ``str``,
+            or the payload has no JSON encoding.
         ValueError: A name is empty or too long, a text has no UTF-8 encoding, ``aggregate_type`` cannot be part
             of a topic's name, or a header is named ``id``, ``type`` or ``outbox.headers``.
+
+    Examples:
+        >>> with connection:
+        ...     _ = connection.execute("update stock set units = 9 where item = 'apples'")
+        ...     event_id = outbox.add(connection, "stock", "apples", "sold", {"units": 1})
     """
-    insertion = _insertion(aggregate_type, aggregate_id, event_type, payload, headers)
-    connections.refuse_unguarded_begin(connection)
-    event_id = connections.run(connection, insertion)
-    connections.expect_commit(connection)
-    return event_id
+    columns = _text_columns(aggregate_type, aggregate_id, event_type, headers)
+    return run_blocking(_insert(connection, columns, _encode_payload(payload), is_async=False))
 
 
-def add_async(
+async def add_async(
     connection: Any,
     aggregate_type: str,
     aggregate_id: str | int | UUID,
@@ -77,10 +79,8 @@ def add_async(
     payload: object,
     *,
     headers: Mapping[str, str] | None = None,
-) -> Coroutine[Any, Any, UUID]:
+) -> UUID:
     """Add an event with psycopg 3, asyncpg, aiomysql or SQLAlchemy's asyncio API. Otherwise it is like ``add``.
-
-    If the call is not awaited, the commit raises ``UsageError``, and commits nothing.
 
     Args:
         connection: The connection or session of the transaction.
@@ -90,13 +90,23 @@ def add_async(
         payload: The record's value.
         headers: Further headers of the record.
     """
-    insertion = _insertion(aggregate_type, aggregate_id, event_type, payload, headers)
-    return connections.run_async(connection, insertion, adds_event=True)
+    columns = _text_columns(aggregate_type, aggregate_id, event_type, headers)
+    return await _insert(connection, columns, _encode_payload(payload), is_async=True)
 
 
-def _insertion(
-    aggregate_type: str, aggregate_id: object, event_type: str, payload: object, headers: object
-) -> Callable[[Dialect], Steps[UUID]]:
+async def _insert(connection: Any, columns: Sequence[str | None], payload: bytes | None, *, is_async: bool) -> UUID:
+    adapter = await join_transaction(connection, is_async=is_async)
+    event_id = uuid4()
+    if dialect_of(adapter.vendor) is MYSQL and payload is not None:
+        # aiomysql cannot send bytes. See findings/aiomysql_bytes_parameter.sh.
+        encoded = base64.b64encode(payload).decode()
+        await adapter.execute(_INSERT.format("from_base64(%s)"), str(event_id), *columns, encoded)
+    else:
+        await adapter.execute(_INSERT.format("%s"), str(event_id), *columns, payload)
+    return event_id
+
+
+def _text_columns(aggregate_type: str, aggregate_id: object, event_type: str, headers: object) -> Sequence[str | None]:
     if not TOPIC_PART.fullmatch(checked_name("aggregate_type", aggregate_type)):
         raise ValueError(f"aggregate_type is {aggregate_type!r}, expected only ASCII letters, digits, '.', '_' and '-'")
     row = (
@@ -107,18 +117,7 @@ def _insertion(
     )
     for text in row:
         (text or "").encode()  # Not every driver refuses a surrogate.
-    value = _encode_payload(payload)
-
-    def insert(dialect: Dialect) -> Steps[UUID]:
-        event_id = uuid4()
-        if dialect is MYSQL and value is not None:
-            # aiomysql cannot send bytes. See findings/aiomysql_bytes_parameter.sh.
-            yield Statement(_INSERT.format("from_base64(%s)"), (str(event_id), *row, base64.b64encode(value).decode()))
-        else:
-            yield Statement(_INSERT.format("%s"), (str(event_id), *row, value))
-        return event_id
-
-    return insert
+    return row
 
 
 def _encode_payload(payload: object) -> bytes | None:

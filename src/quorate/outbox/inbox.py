@@ -1,16 +1,15 @@
 """Lets a consumer apply each event once, by recording its id in the transaction of its effects."""
 
 import time
-from collections.abc import Coroutine
 from contextlib import suppress
 from datetime import timedelta
-from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
-from quorate.outbox import connections
-from quorate.outbox.connections import Statement, Steps
-from quorate.outbox.dialects import POSTGRESQL, SQLITE, Dialect, checked_name
+from quorate.outbox.connections import join_transaction
+from quorate.outbox.dialects import POSTGRESQL, SQLITE, checked_name, dialect_of
+from quorate.runtime.coroutines import run_blocking
+from quorate.sql.adapter import Adapter
 
 RETENTION: Final = timedelta(days=14)
 _RETENTION_MAX: Final = timedelta(days=36_500)
@@ -30,14 +29,17 @@ class Inbox:
 
     Raises:
         ValueError: The name is empty or too long, or the retention is not positive.
+
+    Examples:
+        >>> inbox = outbox.Inbox("shipping")
+        >>> with connection:
+        ...     inbox.record(connection, "order-17"), inbox.record(connection, "order-17")
+        (True, False)
     """
 
     def __init__(self, consumer: str, *, retention: timedelta = RETENTION) -> None:
-        if retention <= timedelta(0):
-            raise ValueError(f"retention is {retention}, expected a positive time")
         self._consumer = checked_name("consumer", consumer)
-        self._retention = min(retention, _RETENTION_MAX).total_seconds()
-        self._next_purge = time.monotonic()
+        self._expiry = Expiry(consumer, retention)
 
     def record(self, connection: Any, message: Any) -> bool:
         """Record a message's id in the connection's transaction, and return whether it is new.
@@ -56,37 +58,54 @@ class Inbox:
             TypeError: The connection or the message is of another kind.
             ValueError: The message is an error of confluent-kafka, or an id of the wrong length.
         """
-        return connections.run(connection, partial(self._record, id_of(message)))
+        return run_blocking(self._record(connection, id_of(message), is_async=False))
 
-    def record_async(self, connection: Any, message: Any) -> Coroutine[Any, Any, bool]:
+    async def record_async(self, connection: Any, message: Any) -> bool:
         """Record a message's id on a connection or session for asyncio. See ``Inbox.record``."""
-        return connections.run_async(connection, partial(self._record, id_of(message)))
+        return await self._record(connection, id_of(message), is_async=True)
 
-    def _record(self, message_id: str, dialect: Dialect) -> Steps[bool]:
-        sql = dialect.insert_new.format("quorate_inbox (consumer, id) values (%s, %s)")
-        inserted = yield Statement(sql, (self._consumer, message_id), returns_rows=dialect is POSTGRESQL)
-        if inserted.rows and time.monotonic() >= self._next_purge:
-            yield from self._purge(dialect)
-        return bool(inserted.rows)
+    async def _record(self, connection: Any, message_id: str, *, is_async: bool) -> bool:
+        adapter = await join_transaction(connection, is_async=is_async)
+        sql = dialect_of(adapter.vendor).insert_new.format("quorate_inbox (consumer, id) values (%s, %s)")
+        if not await adapter.execute(sql, self._consumer, message_id):
+            return False
+        await self._expiry.purge_if_due(adapter)
+        return True
 
-    def _purge(self, dialect: Dialect) -> Steps[None]:
-        """Delete old ids without waiting for a lock."""
+
+class Expiry:
+    """Deletes the old ids of one consumer, a few at a time. Raises ValueError if the retention is not positive."""
+
+    def __init__(self, consumer: str, retention: timedelta) -> None:
+        if retention <= timedelta(0):
+            raise ValueError(f"retention is {retention}, expected a positive time")
+        self._consumer = consumer
+        self._retention = min(retention, _RETENTION_MAX).total_seconds()
+        self._next_purge = time.monotonic()
+
+    async def purge_if_due(self, adapter: Adapter) -> None:
+        """Delete old ids in the adapter's transaction, without waiting for a lock."""
+        if time.monotonic() < self._next_purge:
+            return
+        dialect = dialect_of(adapter.vendor)
         old = f"from quorate_inbox where consumer = %s and received_at < {dialect.after(-self._retention)}"
         oldest = f"{old} order by received_at limit {_PURGE_ROWS}"
         if dialect is POSTGRESQL:
-            rows = f"array(select id {oldest} for update skip locked)"
-            sql = f"delete from quorate_inbox where consumer = %s and id = any({rows}) returning 1"
-            _, count = yield Statement(sql, (self._consumer, self._consumer), True)
+            ids = f"array(select id {oldest} for update skip locked)"
+            sql = f"delete from quorate_inbox where consumer = %s and id = any({ids})"
+            count = await adapter.execute(sql, self._consumer, self._consumer)
         elif dialect is SQLITE:
-            _, count = yield Statement(f"delete {old}", (self._consumer,))
+            count = await adapter.execute(f"delete {old}", self._consumer)
         else:
             # The cast avoids bytes, which some versions of aiomysql cannot send back.
-            ids, count = yield Statement(f"select cast(id as char) {oldest}", (self._consumer,), True)
+            rows = await adapter.fetch(f"select cast(id as char) as id {oldest}", self._consumer)
+            count = len(rows)
             # InnoDB would block inserts: around the rows of a statement for several keys, and after each skipped row.
-            for key in ((self._consumer, one) for one in ids):
-                if not (yield Statement(f"select 1 {old} and id = %s for update skip locked", key, True)).rows:
+            for row in rows:
+                key = (self._consumer, row["id"])
+                if not await adapter.fetch(f"select 1 {old} and id = %s for update skip locked", *key):
                     break
-                yield Statement("delete from quorate_inbox where consumer = %s and id = %s", key)
+                await adapter.execute("delete from quorate_inbox where consumer = %s and id = %s", *key)
         if count < _PURGE_ROWS:
             self._next_purge = time.monotonic() + self._retention / _PURGES_PER_RETENTION
 

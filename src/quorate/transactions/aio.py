@@ -248,8 +248,7 @@ class Transaction(BaseTransaction):
 
     def __init__(self, coordinator: Coordinator, gtid: Gtid, early: bool) -> None:
         super().__init__(coordinator, gtid, early)
-        shared = self._txn
-        self._calls = Calls(lambda: shared.state in OPEN)
+        self._calls = Calls()
         self._kv: AsyncKv | None = None
         self._enlisted: EnlistedResources | None = None
         self._znodes: AsyncZnodes | None = None
@@ -318,9 +317,7 @@ class Transaction(BaseTransaction):
 
             if self._enlisted is None:
                 self._enlisted = EnlistedResources(self)
-            handle = await in_greenlet(self._enlisted.enlist, what, resource)
-            self._cover_connections()
-            return handle
+            return await in_greenlet(self._enlisted.enlist, what, resource)
         txn = self._txn
         participant, session, part = txn.find(what, resource)
         if participant is None and session is not None:
@@ -331,13 +328,7 @@ class Transaction(BaseTransaction):
         handle = (await self.coordinator.executor.run(txn.begin(participant, session, connection, modes))).handle
         if isinstance(handle, AsyncKv):
             handle._calls = self._calls
-        self._cover_connections()
         return handle
-
-    def _cover_connections(self) -> None:
-        """Make the outbox's calls on the enlisted connections count as calls of this transaction."""
-        for session in filter(None, self._txn.sessions()):
-            self._calls.cover(session.connection)
 
     @property
     def kv(self) -> "AsyncKv":

@@ -40,7 +40,7 @@ def test_one_of_several_edits_of_a_version_succeeds(framework: str, tmp_path: Pa
                 assert sorted(threads.map(edit, [client.get("/1").headers["ETag"]] * 3)) == [200, 412, 412]
             page = client.get("/1")
             assert page.json() == {"text": "Hello"}
-            assert edit(page.headers["ETag"]) == edit("*") == 200
+            assert edit("W/" + page.headers["ETag"]) == edit("*") == 200
             assert client.put("/1", json={"text": ""}).status_code == 428
             assert client.get("/2").status_code == 404
         finally:

@@ -2,13 +2,14 @@
 
 import asyncio
 import inspect
+import json
 import sqlite3
 import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -19,16 +20,16 @@ import psycopg2
 import pymysql
 import pytest
 from sqlalchemy import JSON, Engine, NullPool, create_engine, event, text
-from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, declarative_base, mapped_column
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, declarative_base, mapped_column, sessionmaker
 from sqlalchemy.orm.exc import StaleDataError
 from tests.integration.optimistic.deadlock import swallow_a_deadlock
-from tests.support import databases
+from tests.support import databases, snippets
 from tests.support.limits import TIMEOUT_S
 
 from quorate import optimistic, outbox
 from quorate.errors import UsageError
+from quorate.runtime.coroutines import resolved
 from quorate.testing import Cluster, PostgresService
 
 pytestmark = pytest.mark.slow
@@ -111,11 +112,7 @@ class Shop:
         async_url = rival.url.set(drivername=f"{rival.name}+{ASYNC_DRIVERS[rival.name]}")
         self.async_engine = create_async_engine(async_url, poolclass=NullPool)
         self.connection = self.wait(self._connect())
-        self.row: Any = (
-            optimistic.SqlAlchemyRow(self.connection, Stock, 1)
-            if "orm" in client
-            else optimistic.Row(self.connection, "stock", {"id": 1})
-        )
+        self.row = optimistic.Row(self.connection, "stock", {"id": 1})
 
     def _connect(self) -> Any:
         url, autocommit = self.rival.url, self.client.endswith("-auto")
@@ -140,7 +137,7 @@ class Shop:
         return connection
 
     def wait(self, result: Any) -> Any:
-        return self.runner.get_loop().run_until_complete(result) if inspect.isawaitable(result) else result
+        return self.runner.run(resolved(result)) if inspect.isawaitable(result) else result
 
     def sql(self, *statements: str) -> None:
         with self.rival.connect() as connection:
@@ -161,17 +158,37 @@ class Shop:
 
         def with_event(value: Any) -> Any:
             result = change(value)
-            outbox.add(self.connection, "stock", 1, "sold", {})
+            outbox.add(value.connection, "stock", 1, "sold", {})
             return result
 
         async def with_async_event(value: Any) -> Any:
             result = change(value)
-            await outbox.add_async(self.connection, "stock", 1, "sold", {})
+            await outbox.add_async(value.connection, "stock", 1, "sold", {})
             return result
 
         if self.row.is_async:
             return self.wait(optimistic.aupdate(self.row, with_async_event, version=version))
         return optimistic.update(self.row, with_event, version=version)
+
+    def delete(self, version: str) -> Any:
+        delete: Any = optimistic.adelete if self.row.is_async else optimistic.delete
+        return self.wait(delete(self.row, version=version))
+
+    def add_event(self) -> None:
+        add: Any = outbox.add_async if self.row.is_async else outbox.add
+        self.wait(add(self.connection, "stock", 1, "counted", {}))
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        block: Any = optimistic.transaction(self.connection)
+        enter, leave = (block.__aenter__, block.__aexit__) if self.row.is_async else (block.__enter__, block.__exit__)
+        self.wait(enter())
+        try:
+            yield
+        except BaseException:
+            self.wait(leave(*sys.exc_info()))
+            raise
+        self.wait(leave(None, None, None))
 
     def sell_after_rival(self, value: Any) -> Any:
         self.sql("update stock set units = 5, version = 2 where version = 1")
@@ -179,10 +196,7 @@ class Shop:
 
 
 def sell(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {"units": value["units"] - 1}
-    value.units -= 1
-    return value
+    return {"units": value["units"] - 1}
 
 
 @pytest.fixture
@@ -212,17 +226,11 @@ def test_a_conflict_rolls_the_whole_attempt_back(shop: Shop) -> None:
 
 @clients(*ALL)
 def test_misuse_gets_a_clear_error(shop: Shop) -> None:
-    def nested(_value: Any) -> Any:
-        return update(shop.row, sell)
-
-    update: Any = optimistic.aupdate if shop.row.is_async else optimistic.update
     other: Any = optimistic.update if shop.row.is_async else optimistic.aupdate
-    with pytest.raises(UsageError, match="inside a transaction"):
-        shop.wait(update(shop.row, nested))
     with pytest.raises(UsageError, match="the client of"):
         shop.wait(other(shop.row, sell))
     with pytest.raises(UsageError, match="change returned"):
-        shop.update(lambda value: None if isinstance(value, dict) else {"units": 0})
+        shop.update(lambda _: None)
     assert shop.state() == UNCHANGED
     shop.sql("update stock set version = null")
     with pytest.raises(UsageError, match="is NULL"):
@@ -276,10 +284,7 @@ def test_cancellation_during_begin_leaves_no_transaction(shop: Shop) -> None:
         assert task.cancelled()
 
     shop.wait(cancel_at_once())
-    if shop.client == "asyncpg":
-        assert shop.connection.is_closed()
-    else:
-        assert shop.update(sell).version == "2"
+    assert shop.connection.is_closed() if shop.client == "asyncpg" else shop.connection.closed
 
 
 @clients("postgresql-psycopg")
@@ -305,16 +310,13 @@ def test_what_cannot_be_updated_safely_is_refused(shop: Shop) -> None:
         "no column revision": optimistic.Row(shop.engine, "stock", {"id": 1}, version_column="revision"),
         "not a name": optimistic.Row(shop.engine, "stock", {"`id": 1}),
         "AUTOCOMMIT": optimistic.Row(shop.rival, "stock", {"id": 1}),
-        "level AUTOCOMMIT": optimistic.SqlAlchemyRow(Session(shop.rival), Stock, 1),
+        "level AUTOCOMMIT": optimistic.Row(Session(shop.rival), "stock", {"id": 1}),
     }
     for message, row in refused.items():
         with pytest.raises(UsageError, match=message):
             optimistic.update(row, sell)
     with pytest.raises(UsageError, match="change is async"):
         optimistic.update(shop.row, lambda _: asyncio.sleep(0))
-    unversioned = type("Plain", (declarative_base(),), {"__table__": Stock.__table__})
-    with pytest.raises(UsageError, match="version_id_col"):
-        optimistic.SqlAlchemyRow(Session(), unversioned, 1)
     assert shop.state() == UNCHANGED
 
 
@@ -322,62 +324,11 @@ def test_what_cannot_be_updated_safely_is_refused(shop: Shop) -> None:
 def test_tasks_share_an_engine_or_a_sessionmaker(shop: Shop) -> None:
     rows: list[Any] = [
         optimistic.Row(shop.async_engine, "public.stock", {"id": 1}),
-        optimistic.SqlAlchemyRow(async_sessionmaker(shop.async_engine), Stock, 1),
+        optimistic.Row(async_sessionmaker(shop.async_engine), "stock", {"id": 1}),
     ]
     patient = optimistic.Retry(deadline=120)
     shop.wait(asyncio.gather(*(optimistic.aupdate(row, sell, retry=patient) for row in rows * 2)))
     assert shop.state() == (6, 5, 0)
-
-
-@clients("sqlite-orm")
-def test_a_conflict_after_the_commit_is_not_retried(shop: Shop) -> None:
-    def conflict(_session: Session) -> None:
-        raise StaleDataError
-
-    event.listen(shop.connection, "after_commit", conflict)
-    with pytest.raises(StaleDataError):
-        shop.update(sell)
-    assert shop.state() == (9, 2, 1)
-
-
-@clients("sqlite-orm")
-def test_json_that_is_modified_in_place_is_written(shop: Shop) -> None:
-    shop.sql("""insert into carts values (1, '{"items": []}', 1)""")
-    row = optimistic.SqlAlchemyRow(shop.connection, Cart, 1)
-    optimistic.update(row, lambda cart: cart.content["items"].append("tea"))
-    assert optimistic.read(row).value.content == {"items": ["tea"]}
-
-
-@clients("postgresql-orm")
-@pytest.mark.parametrize("sold_in_savepoint", [0, 1])
-def test_an_instance_that_is_loaded_again_hides_no_conflict(shop: Shop, sold_in_savepoint: int) -> None:
-    def change(stock: Stock) -> None:
-        units = stock.units
-        with suppress(DBAPIError), shop.connection.begin_nested():
-            stock.units -= sold_in_savepoint
-            shop.connection.flush()
-            shop.connection.execute(text("select 1 / 0"))
-        shop.sql("update stock set units = 5, version = 2 where version = 1")
-        stock.units = units - 1
-
-    shop.update(change)
-    assert shop.state() == (4, 3, 1)
-
-
-@clients("postgresql-orm")
-@pytest.mark.parametrize("rolls_back", [False, True])
-def test_a_swallowed_error_is_no_success(shop: Shop, rolls_back: bool) -> None:
-    def change(stock: Stock) -> None:
-        sell(stock)
-        shop.connection.flush()
-        with suppress(DBAPIError):
-            shop.connection.execute(text("select 1 / 0"))
-        if rolls_back:
-            shop.connection.rollback()
-
-    with pytest.raises(UsageError, match="ended early"):
-        optimistic.update(shop.row, change)
-    assert shop.state() == UNCHANGED
 
 
 @clients("mysql-pymysql", "mysql-pymysql-auto", "mysql-core", "mysql-orm")
@@ -398,7 +349,9 @@ def test_a_swallowed_deadlock_is_no_success(shop: Shop) -> None:
     assert shop.state() == UNCHANGED
 
 
-@clients(*(name for name in ALL if not any(part in name for part in ("aio", "asyncpg", "psycopg2-auto"))))
+@clients(
+    *(name for name in ALL if not any(part in name for part in ("aio", "asyncpg", "-psycopg"))), "postgresql-psycopg2"
+)
 @pytest.mark.parametrize("ending", ["commit", "rollback"])
 def test_a_change_that_ends_the_transaction_is_not_repeated(shop: Shop, ending: str) -> None:
     def change(value: Any) -> Any:
@@ -420,37 +373,6 @@ def test_a_savepoint_of_change_commits_nothing(shop: Shop) -> None:
         return sell(value)
 
     optimistic.update(shop.row, change)
-    assert shop.state() == (4, 3, 1)
-
-
-@clients("postgresql-orm")
-def test_an_error_that_a_listener_swallows_is_no_success(shop: Shop) -> None:
-    @event.listens_for(shop.connection, "after_flush")
-    def audit(session: Session, _context: object) -> None:
-        with suppress(DBAPIError):
-            session.execute(text("select 1 / 0"))
-
-    with pytest.raises(UsageError, match="ended early"):
-        optimistic.update(shop.row, sell)
-    assert shop.state() == UNCHANGED
-
-
-@clients("postgresql-orm")
-def test_a_session_cannot_use_a_second_database(shop: Shop, sqlite: Engine) -> None:
-    """The commits would be separate, so a conflict in the second would repeat the first."""
-    with Session(binds={Stock: shop.engine, Cart: sqlite}) as session, pytest.raises(UsageError, match="second conn"):
-        optimistic.update(optimistic.SqlAlchemyRow(session, Stock, 1), lambda _: session.add(Cart(id=9, content=[])))
-    assert shop.state() == UNCHANGED
-
-
-@clients("postgresql-core")
-def test_a_session_does_not_hide_the_transaction_of_its_connection(shop: Shop) -> None:
-    with shop.connection.begin():
-        outbox.add(shop.connection, "stock", 1, "counted", {})
-        with pytest.raises(UsageError, match="inside a transaction"):
-            optimistic.update(optimistic.SqlAlchemyRow(Session(shop.connection), Stock, 1), shop.sell_after_rival)
-        session = Session(shop.connection, join_transaction_mode="create_savepoint")
-        optimistic.update(optimistic.SqlAlchemyRow(session, Stock, 1), shop.sell_after_rival)
     assert shop.state() == (4, 3, 1)
 
 
@@ -478,17 +400,191 @@ def test_django(shop: Shop) -> None:
     url = shop.rival.url.render_as_string(hide_password=False)
     command = [sys.executable, "-m", "tests.integration.optimistic.django_rows", url]
     subprocess.run(command, cwd=Path(__file__).parents[3], check=True, timeout=TIMEOUT_S)
-    assert shop.state() == (3, 5, 2)
+    assert shop.state() == (3, 6, 2)
 
 
 @clients("postgresql-core")
 def test_the_guide_books_a_seat_once(shop: Shop) -> None:
-    page = (Path(__file__).parents[3] / "docs/guides/optimistic.md").read_text()
     names: dict[str, Any] = {"Base": declarative_base(), "engine": shop.engine, "Taken": KeyError}
-    exec(page.split("```")[1].removeprefix("python"), names)
+    exec(snippets.snippet("guides/optimistic.md", "version_id_col", "python"), names)
     names["Base"].metadata.create_all(shop.engine)
     shop.sql("insert into seats (name, version) values ('1A', 1)")
     # Bob books between Ann's read and her write.
     event.listen(names["Seat"], "before_update", lambda *_: names["book"]("1A", "Bob"), once=True)
     with pytest.raises(KeyError):
         names["book"]("1A", "Ann")
+
+
+# ---- Inside the caller's transaction
+
+
+@clients(*ALL)
+def test_an_update_shares_the_outcome_of_an_open_transaction(shop: Shop) -> None:
+    def request(fails: bool) -> None:
+        with shop.transaction():
+            shop.update(shop.sell_after_rival)
+            if fails:
+                raise KeyError
+
+    with pytest.raises(optimistic.ConflictError):
+        request(fails=False)
+    with pytest.raises(KeyError):
+        request(fails=True)
+    assert shop.state() == (5, 2, 0)
+    request(fails=False)
+    assert shop.state() == (4, 3, 1)
+
+
+@clients(*POSTGRESQL, *MYSQL)
+def test_a_failed_update_undoes_only_its_own_writes(shop: Shop) -> None:
+    with shop.transaction():
+        shop.add_event()
+        with pytest.raises(optimistic.VersionMismatchError):
+            shop.update(shop.sell_after_rival, version='W/"1"')
+    assert shop.state() == (5, 2, 1)
+
+
+@clients(*POSTGRESQL, *MYSQL)
+def test_a_retry_without_a_rollback_is_refused(shop: Shop) -> None:
+    @optimistic.retry(deadline=TIMEOUT_S)
+    def request() -> None:
+        shop.add_event()
+        shop.update(shop.sell_after_rival)
+
+    with pytest.raises(UsageError, match="without a rollback"), shop.transaction():
+        request()
+    assert shop.state() == (5, 2, 0)
+
+
+@clients("postgresql-orm")
+def test_a_session_forgets_the_instances_of_a_failed_change(shop: Shop) -> None:
+    def change(_row: Any) -> None:
+        session.add(Stock(id=4, units=4))
+        modified.units = 0
+        session.delete(deleted)
+        raise KeyError
+
+    session, commits = shop.connection, list[object]()
+    event.listen(session, "after_commit", lambda _: commits.append(1))
+    shop.read()
+    modified, deleted = Stock(id=2, units=2), Stock(id=3, units=3)
+    session.add_all([modified, deleted])
+    with pytest.raises(KeyError):
+        optimistic.update(shop.row, change)
+    with pytest.warns(UserWarning, match="retry= has no effect"):
+        optimistic.update(shop.row, sell, retry=optimistic.Retry())
+    with pytest.raises(UsageError, match="already open"), optimistic.transaction(session):
+        pass
+    assert not commits
+    session.commit()
+    assert session.scalars(text("select units from stock order by id")).all() == [9, 2, 3]
+
+
+@clients("postgresql-psycopg-aio")
+def test_a_task_cannot_join_the_attempt_of_another(shop: Shop) -> None:
+    calls = [optimistic.aupdate(shop.row, lambda row: asyncio.sleep(0, sell(row))) for _ in range(2)]
+    first, second = shop.wait(asyncio.gather(*calls, return_exceptions=True))
+    assert (first.version, type(second)) == ("2", UsageError)
+
+
+@clients("sqlite-core")
+@pytest.mark.parametrize("hook", ["before_commit", "after_commit", "after_transaction_end"])
+@pytest.mark.parametrize("api", ["Row", "version_id_col"])
+def test_an_error_of_a_hook_never_repeats_a_commit(shop: Shop, hook: str, api: str) -> None:
+    sessions = sessionmaker(shop.engine)
+
+    @event.listens_for(sessions, hook)
+    def fail(_session: Session, transaction: Any = None) -> None:
+        if transaction is None or transaction.parent is None:
+            raise KeyError if hook == "before_commit" else StaleDataError
+
+    @optimistic.retry
+    def request() -> None:
+        if api == "Row":
+            optimistic.update(optimistic.Row(sessions, "stock", {"id": 1}), sell)
+            return
+        with optimistic.transaction(sessions) as session:
+            session.get(Stock, 1).units -= 1
+
+    with pytest.raises(KeyError if hook == "before_commit" else optimistic.AfterCommitError):
+        request()
+    assert shop.state() == (UNCHANGED if hook == "before_commit" else (9, 2, 0))
+
+
+# ---- What is written
+
+
+@clients(*ALL)
+def test_only_the_current_version_is_deleted(shop: Shop) -> None:
+    with pytest.raises(optimistic.VersionMismatchError):
+        shop.delete("2")
+    assert shop.delete('"0", W/"1"').value["units"] == 10
+    with pytest.raises(optimistic.MissingValueError):
+        shop.delete("1")
+
+
+@clients("postgresql-psycopg", "mysql-pymysql")
+def test_an_unchanged_column_is_not_written_and_the_version_cannot_be_set(shop: Shop) -> None:
+    def change(row: Any) -> Any:
+        shop.sql("update stock set units = 7")
+        return row | {"version": 0}
+
+    assert shop.update(change) == ({"id": 1, "units": 7, "version": 2}, "2")
+
+
+@clients(*ALL)
+def test_json_columns(shop: Shop) -> None:
+    def append(row: Any) -> Any:
+        if isinstance(row["content"], str):
+            row["content"] = json.loads(row["content"])
+        row["content"].append({"item": "tea"})
+        return row
+
+    shop.sql("delete from carts", "insert into carts values (1, '[]', 1)")
+    shop.row = optimistic.Row(shop.connection, "carts", {"id": 1})
+    shop.update(append)
+    with Session(shop.engine) as session:
+        assert session.get_one(Cart, 1).content == [{"item": "tea"}]
+
+
+@clients("postgresql-psycopg", "postgresql-asyncpg", "postgresql-core-aio")
+def test_a_list_can_be_an_array_or_json(shop: Shop) -> None:
+    shop.sql(
+        "drop table if exists lists",
+        "create table lists as select 1 as id, 1 as version, array[0] as numbers, jsonb '[1]' as flags",
+    )
+    shop.row = optimistic.Row(shop.connection, "lists", {"id": 1})
+    written = shop.update(lambda _: {"numbers": [1], "flags": [True]}).value
+    assert (written["numbers"], str(written["flags"]).lower()) == ([1], "[true]")
+
+
+@clients("postgresql-psycopg")
+@pytest.mark.parametrize(
+    ("body", "error"),
+    [
+        ("new.version = old.version + 10; return new", None),
+        ("new.version = old.version; return new", UsageError),
+        ("return null", optimistic.NotWritableError),
+    ],
+)
+def test_triggers(shop: Shop, body: str, error: type[Exception] | None) -> None:
+    shop.sql(
+        f"create function intercept() returns trigger language plpgsql as 'begin {body}; end'",
+        "create trigger intercept before update on stock for each row execute function intercept()",
+    )
+    try:
+        if error is None:
+            assert shop.update(sell).version == "11"
+        else:
+            with pytest.raises(error, match="trigger"):
+                shop.update(sell)
+            assert shop.state() == UNCHANGED
+    finally:
+        shop.sql("drop function intercept cascade")
+
+
+@clients("postgresql-psycopg", "mysql-pymysql", "sqlite-sqlite3")
+def test_a_write_of_change_itself_is_no_conflict(shop: Shop) -> None:
+    with pytest.raises(optimistic.NotWritableError, match="change has itself"):
+        shop.update(lambda _: optimistic.update(shop.row, sell).value)
+    assert shop.state() == UNCHANGED

@@ -10,8 +10,6 @@ from typing import Any
 import consul
 import pytest
 from kazoo.client import KazooClient
-from kazoo.exceptions import BadVersionError
-from kazoo.retry import KazooRetry
 from requests.adapters import HTTPAdapter
 from tests.support.consul_agents import Consul
 from tests.support.dropping_proxy import DroppingProxy
@@ -344,17 +342,3 @@ def test_misuse_is_refused_before_the_write(store: Store) -> None:
         optimistic.read(resource) if "aio" in store.traits else store.loop.run(optimistic.aread(resource))
     with pytest.raises(UsageError, match="NoneType"):
         store.update(lambda _: None, default=b"0")
-
-
-@clients("zookeeper")
-def test_retry_does_not_take_the_first_try_of_kazoo_for_a_rival(store: Store) -> None:
-    @optimistic.retry(deadline=60)
-    def update(change: Callable[[bytes], bytes]) -> None:
-        value, stat = store.client.get(store.key)
-        KazooRetry(max_tries=-1, deadline=60)(store.client.set, store.key, change(value), stat.version)
-
-    store.rival_writes(b"0")
-    update(after(lambda: store.rival_writes(b"1")))
-    with store.server.faults.drop_response("setData"), pytest.raises(BadVersionError):
-        update(add_one)
-    assert store.stored() == b"3"

@@ -9,9 +9,9 @@ The logic is written once, as coroutines. With blocking drivers they never suspe
 ``processor``
     The database's side: the inbox, the handler and the dead letters.
 ``transactions``
-    Begins and ends a transaction with each driver.
-``outages``
-    Tells a failure of the database from a failure of the handler.
+    Opens the connections, and lends them to the handler.
+``claims``
+    Marks an event as done only if its handler has returned.
 ``event``
     The record, as a handler and the table of dead letters see it.
 """

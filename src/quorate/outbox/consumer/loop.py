@@ -1,18 +1,19 @@
 """The consumer's loop, blocking and for asyncio.
 
-The loop never sleeps for a retry. It pauses that partition and goes on polling, so it stays in its group, and serves
-the other partitions.
+The loop never sleeps after a failure. It pauses that partition and goes on polling, so it stays in its group, and
+serves the other partitions.
 """
 
 import asyncio
 import logging
 import re
 import signal
+import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, ClassVar, Final
@@ -23,7 +24,8 @@ from quorate.outbox.consumer.event import Event, from_message
 from quorate.outbox.consumer.processor import HandlerError, Processor, describe
 from quorate.outbox.consumer.subscription import Partition, Subscription, checked_settings, partition_of
 from quorate.outbox.dialects import checked_name
-from quorate.outbox.inbox import RETENTION, Inbox
+from quorate.outbox.inbox import RETENTION, Expiry
+from quorate.runtime.coroutines import run_blocking
 
 log = logging.getLogger(__name__)
 
@@ -46,6 +48,8 @@ class _Delivery:
     failures: int = 0
     retry_at: int = 0
     error: str = ""
+    final_failure: HandlerError | None = None
+    """Once this is set, the handler is not called again, even if the dead letter cannot be stored at once."""
 
 
 class _Loop:
@@ -72,7 +76,7 @@ class _Loop:
         self._group, self._topics = checked_name("group", group), list(topics)
         self._attempts, self._first_pause = attempts, round(retry_pause * SECOND)
         self._settings = checked_settings(kafka, group)
-        self._processor = Processor(database, group, Inbox(group, retention=retention), handler, self._is_async)
+        self._processor = Processor(database, group, Expiry(group, retention), handler, self._is_async)
         # A delivery outlives a rebalance, or a handler that exceeds max.poll.interval.ms would be retried for ever.
         self._deliveries: dict[Partition, _Delivery] = {}
         self._polled_at: int | None = None
@@ -135,6 +139,7 @@ class _Loop:
         delivery, earlier = _Delivery(message, self._first_pause), self._deliveries.get(partition_of(message))
         if earlier and earlier.message.offset() == message.offset():
             delivery.pause, delivery.failures = earlier.pause, earlier.failures
+            delivery.final_failure = earlier.final_failure
         return delivery
 
     async def _attempt(self, delivery: _Delivery, subscription: Subscription, call: _Call) -> None:
@@ -142,11 +147,10 @@ class _Loop:
             return
         event = from_message(delivery.message)
         try:
-            await self._processor.process(event, is_last_attempt=delivery.failures + 1 == self._attempts)
+            await self._process(event, delivery)
         except (TypeError, UsageError):
             raise
         except Exception as error:
-            delivery.failures += isinstance(error, HandlerError)
             culprit = "handler" if isinstance(error, HandlerError) else "database"
             is_first, delivery.error = not delivery.error, f"the {culprit} has failed on {event}: {describe(error)}"
             log.warning(
@@ -157,14 +161,33 @@ class _Loop:
             self._deliveries[partition_of(delivery.message)] = delivery
             await call(subscription.pause, delivery.message)
         else:
-            await call(subscription.finish, delivery.message)
+            self._deliveries.pop(partition_of(delivery.message), None)
+            subscription.finish(delivery.message)
+            if partition_of(delivery.message) in subscription.paused:
+                await call(subscription.resume, partition_of(delivery.message))
+
+    async def _process(self, event: Event, delivery: _Delivery) -> None:
+        """Apply an event, or store it as a dead letter after its last attempt."""
+        if delivery.final_failure is None:
+            try:
+                await self._processor.apply(event)
+                return
+            except HandlerError as error:
+                delivery.failures += 1
+                if delivery.failures != self._attempts and not error.is_final:
+                    raise
+                delivery.final_failure = error
+        await self._processor.store_dead_letter(event, delivery.final_failure)
 
     async def _replay(self) -> None:
         """Give one marked dead letter one attempt. In an idle consumer, this also checks the database."""
         self._replay_error = ""
         try:
             if event := await self._processor.next_replay(self._topics):
-                await self._processor.process(event, is_last_attempt=True, is_replay=True)
+                try:
+                    await self._processor.apply(event, is_replay=True)
+                except HandlerError as error:
+                    await self._processor.store_dead_letter(event, error, is_replay=True)
                 return
             self._dead_letters = await self._processor.count_dead_letters()
         except (TypeError, UsageError):
@@ -186,7 +209,7 @@ class Consumer(_Loop):
         topics: The names of the topics. They need not exist yet.
         handler: A function of the transaction's connection or session, and an ``Event``. It raises to get a retry.
         attempts: The number of the handler's failures that make an event a dead letter, or None for no limit.
-            Failures of the database do not count.
+            A failure counts only if the database then commits a write on a fresh connection.
         retry_pause: The seconds before the first retry. The pause doubles, up to 30 seconds.
         retention: How long the inbox keeps an id.
 
@@ -206,13 +229,24 @@ class Consumer(_Loop):
             UsageError: A setting is invalid, or the connection cannot begin a transaction of its own.
             confluent_kafka.KafkaException: Kafka has fenced this member, or has sent an unreadable batch.
         """
+        thread = _gevent_thread()
 
         async def call(method: Callable[..., Any], *arguments: object) -> Any:
-            return method(*arguments)
+            return method(*arguments) if thread is None else thread.submit(method, *arguments).result()
 
-        with _SIGTERM.calling(self.stop, ends_process=False), suppress(StopIteration):
-            self._consume(call).send(None)
-            raise AssertionError("the blocking consumer has suspended")
+        with thread or nullcontext(), _SIGTERM.calling(self.stop, ends_process=False):
+            run_blocking(self._consume(call))
+
+
+def _gevent_thread() -> Any:
+    """Under gevent, return an executor with a native thread, because a wait in librdkafka would block all greenlets."""
+    if "gevent" not in sys.modules:
+        return None
+    import gevent.monkey
+    import gevent.threadpool
+
+    has_greenlets = gevent.monkey.is_module_patched("socket") or isinstance(gevent.getcurrent(), gevent.Greenlet)
+    return gevent.threadpool.ThreadPoolExecutor(1) if has_greenlets else None
 
 
 class AsyncConsumer(_Loop):

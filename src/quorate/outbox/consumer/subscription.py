@@ -88,11 +88,10 @@ class Subscription:
             self.paused.add(partition)
 
     def finish(self, message: Any) -> None:
-        """Move the offset past a message, and let its partition go on."""
+        """Move the offset past a message. The call does not block."""
         self._consumer.store_offsets(message)
-        self._resume(partition_of(message))
 
-    def _resume(self, partition: Partition) -> None:
+    def resume(self, partition: Partition) -> None:
         if partition in self.paused:
             self._consumer.resume([self._partition(*partition)])
             self.paused.remove(partition)
@@ -100,7 +99,7 @@ class Subscription:
     def _on_revoke(self, _: object, partitions: Sequence[Any]) -> None:
         # librdkafka would keep a partition paused when it is assigned again.
         for one in partitions:
-            self._resume((one.topic, one.partition))
+            self.resume((one.topic, one.partition))
 
     def _on_statistics(self, text: str) -> None:
         self.is_connected = json.loads(text)["cgrp"]["state"] == "up"

@@ -1,22 +1,27 @@
-"""Begins and ends the consumer's transactions, with each driver and framework.
+"""Opens the consumer's connections, and lends them to the handler.
 
-A connection is closed after any failure: after a failover, it may lead to a server that stays read-only.
+A connection is closed after any failure but a conflict: after a failover, it may lead to a server that stays read-only.
+
+The handler must leave the end of the transaction to the consumer. psycopg and Django enforce that by themselves, and
+asyncpg has no method to commit. For SQLAlchemy, listeners do it, and the MySQL drivers get a wrapper.
 """
 
-import inspect
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Final, NamedTuple, NoReturn
 
 from quorate.common.extras import importing
 from quorate.errors import UsageError
+from quorate.optimistic.conflicts import is_conflict
 from quorate.outbox.database import parse_database
 from quorate.outbox.dialects import POSTGRESQL, Dialect
+from quorate.runtime.coroutines import enter, resolved
+from quorate.sql import drivers
+from quorate.sql.adapter import Adapter
+from quorate.sql.drivers import class_names
 
 _DJANGO: Final = {"django.BaseDatabaseWrapper", "django.ConnectionProxy"}
-_SQLALCHEMY: Final = {"sqlalchemy.Engine", "sqlalchemy.sessionmaker"}
-_ASYNC_SQLALCHEMY: Final = {"sqlalchemy.AsyncEngine", "sqlalchemy.async_sessionmaker"}
 _DRIVERS: Final = {"psycopg.Connection", "pymysql.Connection"}
 _ASYNC_DRIVERS: Final = {"aiomysql.Connection", "asyncpg.Connection", "psycopg.AsyncConnection"}
 _POOLS: Final = {"aiomysql.Pool", "psycopg_pool.BasePool"}
@@ -25,32 +30,29 @@ _POOLS: Final = {"aiomysql.Pool", "psycopg_pool.BasePool"}
 class Transaction(NamedTuple):
     """An open transaction."""
 
-    connection: Any
-    execute: Callable[[str], Any]
-    """Runs a statement, even if the handler has ended the transaction."""
-    session: Any = None
-    """SQLAlchemy's session on the connection, which the handler gets instead."""
+    adapter: Adapter
+    lend: Callable[[], AbstractAsyncContextManager[Any]]
+    """Provides the connection or session for one call of the handler."""
 
 
 class Transactions:
     """The source of one consumer's transactions. Raises TypeError or UsageError if ``database`` is unsuitable."""
 
     def __init__(self, database: Any, is_async: bool) -> None:
-        self._drivers = _ASYNC_DRIVERS if is_async else _DRIVERS
-        self._connection: Any = None
-        self._setup: Sequence[object] = ()
+        self._is_async = is_async
+        self._adapter: Adapter | None = None
+        self._setup: Sequence[Any] = ()
         self.begin: Callable[[], AbstractAsyncContextManager[Transaction]]
-        classes = _classes(database)
         if isinstance(database, str):
             parsed = parse_database(database)
             self._setup = parsed.setup
             self.begin = partial(self._on_own_connection, _for_handler(parsed.driver_call, parsed.dialect, is_async))
-        elif classes & _DJANGO and not is_async:
-            self.begin = partial(_in_django, database.alias)
-        elif classes & (_ASYNC_SQLALCHEMY if is_async else _SQLALCHEMY):
+        elif class_names(database) & _DJANGO and not is_async:
+            self.begin = partial(_in_django, database)
+        elif drivers.is_factory(database) and drivers.is_async(database) == is_async:
             sessions = database if callable(database) else None
             self.begin = partial(_in_sqlalchemy, _engine_of(sessions) if sessions else database, sessions)
-        elif callable(database) and not classes & (_SQLALCHEMY | _ASYNC_SQLALCHEMY):
+        elif callable(database) and not drivers.is_factory(database):
             self.begin = partial(self._on_own_connection, database)
         else:
             others = "AsyncEngine or async_sessionmaker" if is_async else "Engine, sessionmaker or Django's connection"
@@ -60,85 +62,64 @@ class Transactions:
             )
 
     async def close(self) -> None:
-        connection, self._connection = self._connection, None
-        if connection is not None:
+        adapter, self._adapter = self._adapter, None
+        if adapter is not None:
             with suppress(Exception):
-                await resolved(connection.close())
+                await resolved(adapter.connection.close())
 
     @asynccontextmanager
     async def _on_own_connection(self, connect: Callable[[], Any]) -> AsyncIterator[Transaction]:
         try:
-            if self._connection is None:
-                await self._open(connect)
-            connection = self._connection
-            # A close would look like an outage. aiomysql calls that method itself, and asyncpg's cannot be replaced.
-            close = () if _classes(connection) & {"aiomysql.Connection", "asyncpg.Connection"} else ("close",)
-            if hasattr(connection, "transaction"):
-                # In this block, psycopg refuses commit() and rollback(). asyncpg has neither.
-                async with AsyncExitStack() as stack:
-                    await _enter(stack, connection.transaction())
-                    stack.enter_context(_refusing(connection, *close))
-                    yield Transaction(connection, _executor(connection))
-            else:
-                await resolved(connection.begin())
-                with _refusing(connection, "begin", "commit", "rollback", *close):
-                    yield Transaction(connection, _executor(connection))
-                await resolved(connection.commit())
-        except BaseException:
-            await self.close()
+            adapter = self._adapter or await self._open(connect)
+            lent = _LentConnection(adapter.connection) if adapter.vendor == "mysql" else adapter.connection
+            async with adapter.transaction():
+                yield Transaction(adapter, lambda: nullcontext(lent))
+        except BaseException as error:
+            if not is_conflict(error):
+                await self.close()
             raise
 
-    async def _open(self, connect: Callable[[], Any]) -> None:
-        self._connection = connection = await resolved(connect()) if self._drivers is _ASYNC_DRIVERS else connect()
-        if not _classes(connection) & self._drivers:
-            expected = " or ".join(sorted(self._drivers))
-            raise TypeError(f"database() has returned {type(connection).__name__}, expected {expected}")
-        pool = getattr(connection, "_pool", None) or getattr(connect, "__self__", None)
-        if _classes(pool) & _POOLS:
-            raise UsageError("database() has returned a connection of a pool, expected one that the consumer may close")
+    async def _open(self, connect: Callable[[], Any]) -> Adapter:
+        if class_names(getattr(connect, "__self__", None)) & _POOLS:
+            raise UsageError("database() returns a connection of a pool, expected one that the consumer may close")
+        connection = await resolved(connect()) if self._is_async else connect()
+        expected = _ASYNC_DRIVERS if self._is_async else _DRIVERS
+        if not class_names(connection) & expected:
+            with suppress(Exception):
+                await resolved(connection.close())
+            names = " or ".join(sorted(expected))
+            raise TypeError(f"database() has returned {type(connection).__name__}, expected {names}")
+        self._adapter = adapter = drivers.adapt(connection)
         for statement in self._setup:
-            await resolved(_executor(connection)(statement))
-        if hasattr(connection, "get_autocommit"):
+            await adapter.execute(statement)
+        if adapter.vendor == "mysql":
             # After a deadlock, MySQL would commit each further statement of the handler.
             await resolved(connection.autocommit(False))
         # If the function has left a transaction open, each of ours would be a savepoint in it, and never commit.
         if hasattr(connection, "commit"):
             await resolved(connection.commit())
-        elif connection.is_in_transaction():
+        elif await adapter.in_transaction():
             raise UsageError("database() has returned a connection in a transaction, expected an idle one")
+        return adapter
 
 
-async def resolved(result: Any) -> Any:
-    """Return the result of a driver's call, whether the driver is blocking or for asyncio."""
-    return await result if inspect.isawaitable(result) else result
+class _LentConnection:
+    """A connection of PyMySQL or aiomysql without the methods that end its transaction. It passes ``isinstance``."""
+
+    def __init__(self, connection: Any) -> None:
+        object.__setattr__(self, "connection", connection)
+
+    def __getattribute__(self, name: str) -> Any:
+        if name in ("autocommit", "begin", "close", "commit", "rollback"):
+            return partial(_refuse, name)
+        return getattr(object.__getattribute__(self, "connection"), name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(object.__getattribute__(self, "connection"), name, value)
 
 
-async def _enter(stack: AsyncExitStack, manager: Any) -> Any:
-    return await stack.enter_async_context(manager) if hasattr(manager, "__aenter__") else stack.enter_context(manager)
-
-
-def _executor(connection: Any) -> Any:
-    return connection.execute if hasattr(connection, "execute") else connection.query
-
-
-def _classes(value: object) -> set[str]:
-    return {f"{base.__module__.partition('.')[0]}.{base.__name__}" for base in value.__class__.__mro__}
-
-
-@contextmanager
-def _refusing(connection: Any, *methods: str) -> Iterator[None]:
-    """Keep the handler from committing half of an event, as psycopg and Django do by themselves."""
-
-    def refuse(method: str) -> NoReturn:
-        raise UsageError(f"the handler has called {method}(), expected it to leave the transaction to the consumer")
-
-    for method in methods:
-        setattr(connection, method, partial(refuse, method))
-    try:
-        yield
-    finally:
-        for method in methods:
-            delattr(connection, method)
+def _refuse(method: str, *_: object) -> NoReturn:
+    raise UsageError(f"the handler has called {method}(), expected it to leave the transaction to the consumer")
 
 
 def _for_handler(connect: "partial[Any]", dialect: Dialect, is_async: bool) -> Callable[[], Any]:
@@ -164,57 +145,82 @@ def _for_handler(connect: "partial[Any]", dialect: Dialect, is_async: bool) -> C
 
 def _engine_of(sessions: Any) -> Any:
     engine = sessions.kw.get("bind")
-    if sessions.kw.get("binds") or not _classes(engine) & {"sqlalchemy.Engine", "sqlalchemy.AsyncEngine"}:
+    if sessions.kw.get("binds") or not drivers.is_factory(engine):
         raise UsageError("the sessionmaker is not bound to exactly one engine, expected sessionmaker(engine)")
+    drivers.adapt(sessions())  # This refuses a class of session that chooses its database itself.
     return engine
 
 
 @asynccontextmanager
 async def _in_sqlalchemy(engine: Any, sessions: Any) -> AsyncIterator[Transaction]:
-    def execute(sql: str) -> Any:
-        if connection.invalidated:
-            raise ConnectionError("the connection to the database is lost")
-        return connection.exec_driver_sql(sql)
-
-    async with AsyncExitStack() as checkout:
-        connection = await _enter(checkout, engine.connect())
-        blocking = getattr(connection, "sync_connection", connection)
+    async with drivers.connected(engine) as adapter:
         try:
-            async with AsyncExitStack() as stack:
-                await _enter(stack, connection.begin())
-                stack.enter_context(_refusing(blocking, "commit"))
-                session = None
-                if sessions:
-                    # In this mode, the session's commit() only flushes.
-                    session = await _enter(stack, sessions(bind=connection, join_transaction_mode="rollback_only"))
-                    if session.get_bind() is not blocking:
-                        raise UsageError("the session overrides get_bind, expected one that uses its bind")
-                    await resolved(session.connection())
-                    # These would drop the pending objects, and leave the inbox's row to commit.
-                    endings = ("close", "invalidate", "reset")
-                    stack.enter_context(_refusing(getattr(session, "sync_session", session), *endings))
-                yield Transaction(connection, execute, session)
-        except Exception:
-            if not connection.closed:
-                await resolved(connection.invalidate())
+            async with adapter.transaction():
+                yield Transaction(adapter, partial(_lend_sqlalchemy, adapter, sessions))
+        except Exception as error:
+            if not is_conflict(error) and not adapter.connection.closed:
+                await resolved(adapter.connection.invalidate())
             raise
 
 
 @asynccontextmanager
-async def _in_django(alias: str) -> AsyncIterator[Transaction]:
-    from django.db import connections, transaction
+async def _lend_sqlalchemy(adapter: Adapter, sessions: Any) -> AsyncIterator[Any]:
+    from sqlalchemy import event
 
-    connection = connections[alias]
+    def refuse_commit(_: object) -> None:
+        connection.connection.rollback()  # SQLAlchemy assumes that a failed commit has ended the transaction.
+        _refuse("commit")
 
-    def execute(sql: str) -> None:
-        with connection.cursor() as cursor:
-            cursor.execute(sql)
+    connection = adapter.connection.sync_connection if adapter.is_async else adapter.connection
+    transaction = connection.get_transaction()
+    event.listen(connection, "commit", refuse_commit)
+    try:
+        async with _lend_session(adapter, sessions) if sessions else nullcontext(adapter.connection) as lent:
+            yield lent
+    finally:
+        event.remove(connection, "commit", refuse_commit)
+    if not transaction.is_active:
+        _refuse("rollback")
 
-    if not connection.get_autocommit():
+
+@asynccontextmanager
+async def _lend_session(adapter: Adapter, sessions: Any) -> AsyncIterator[Any]:
+    from sqlalchemy import event
+
+    committed, ended = set(), set()
+    async with AsyncExitStack() as stack:
+        # In this mode, the session's commit() only flushes.
+        session = await enter(stack, sessions(bind=adapter.connection, join_transaction_mode="rollback_only"))
+        blocking = session.sync_session if adapter.is_async else session
+
+        @event.listens_for(blocking, "after_commit")
+        def note_commit(_: object) -> None:
+            committed.add(blocking.get_nested_transaction() or blocking.get_transaction())
+
+        @event.listens_for(blocking, "after_transaction_end")
+        def note_end(_: object, transaction: Any) -> None:
+            if transaction.parent is None:
+                ended.add(transaction)
+
+        await resolved(session.connection())
+        yield session
+        # Closing a session drops its pending objects, but would leave the inbox's row to commit.
+        if ended - committed:
+            _refuse("close() or rollback")
+        await resolved(session.commit())
+
+
+@asynccontextmanager
+async def _in_django(connection: Any) -> AsyncIterator[Transaction]:
+    from django.db import connections
+
+    adapter = drivers.adapt(connection)
+    if await adapter.in_transaction():
         raise UsageError("Django's connection is in a transaction, expected AUTOCOMMIT and no atomic() around run()")
     try:
-        with transaction.atomic(alias), _refusing(connection, "close"):
-            yield Transaction(connection, execute)
-    except Exception:
-        connections.close_all()  # The handler may also read from other databases.
+        async with adapter.transaction():
+            yield Transaction(adapter, lambda: nullcontext(adapter.connection))
+    except Exception as error:
+        if not is_conflict(error):
+            connections.close_all()  # The handler may also read from other databases.
         raise

@@ -20,6 +20,7 @@ from sqlalchemy.engine import Connection
 from sqlalchemy.util import await_only
 
 from quorate.errors import UsageError
+from quorate.sql.sqlalchemy import ENLISTED
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Session
 from quorate.transactions.engine import ABORTED, COMMITTED, COMMITTING, OPEN, PREPARED
@@ -36,7 +37,7 @@ from quorate.transactions.framework_api import CoordinatorApi, TransactionApi
 from quorate.transactions.protocol.commit import EnlistedBranch, abort
 from quorate.transactions.savepoints import EventSavepoint
 
-KEY = "quorate"
+KEY = ENLISTED
 """The key of an enlistment in a pool entry's ``info``, and of a joined scope in a Session's ``info``."""
 _NO_CONNECTION = (exc.OperationalError, exc.InterfaceError, exc.TimeoutError, OSError)
 _UNAVAILABLE = ("08", "53", "57")

@@ -2,8 +2,10 @@
 
 from collections.abc import Sequence
 from unittest.mock import patch
+from uuid import uuid4
 
-from quorate.outbox import Inbox
+from quorate.outbox.consumer import processor
+from quorate.outbox.consumer.claims import claim_of
 from quorate.outbox.core.messages import Page, Read, Row, Series
 from quorate.outbox.publisher import Publisher
 from quorate.outbox.table import Table
@@ -43,7 +45,9 @@ def newest_first() -> None:
 
 
 def no_inbox() -> None:
-    patch.object(Inbox, "record", return_value=True).start()
+    patch.object(
+        processor, "claim_of", lambda adapter, group, *_: claim_of(adapter, group, str(uuid4()), False)
+    ).start()
 
 
 BUGS = {bug.__name__: bug for bug in (cursor, early_delete, newest_first, no_inbox)}

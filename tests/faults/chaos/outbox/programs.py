@@ -111,8 +111,8 @@ def consumer(task: Task) -> None:
         "session.timeout.ms": SESSION_TIMEOUT_MS,
         "reconnect.backoff.max.ms": 500,
     }
-    # With one attempt, an outage that is mistaken for the handler's failure shows as a lost event.
-    outbox.Consumer(task.url, settings, group=GROUP, topics=[TOPIC], handler=apply, attempts=1, retry_pause=0.1).run()
+    # A connection that is cut counts as a failure. A whole outage must not, or it shows as a lost event.
+    outbox.Consumer(task.url, settings, group=GROUP, topics=[TOPIC], handler=apply, attempts=3, retry_pause=0.1).run()
 
 
 def set_traps(folder: Path) -> None:

@@ -6,33 +6,31 @@ import json
 import sqlite3
 import subprocess
 import sys
-import weakref
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple
+from typing import Any, NamedTuple
 from uuid import UUID
 
 import aiomysql  # type: ignore[import-untyped]
 import asyncpg
-import fastapi
+import flask
+import flask_sqlalchemy
 import psycopg
 import psycopg2.extras
 import pymysql
 import pytest
 import sqlalchemy
-from fastapi.testclient import TestClient
 from opentelemetry import trace
 from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as sqlalchemy_asyncio
 from tests.support.limits import TIMEOUT_S
 from tests.support.outboxes import Database
 
-from quorate import outbox, transactions
-from quorate.errors import UsageError
+from quorate import optimistic, outbox, transactions
 
 pytestmark = pytest.mark.slow
 
@@ -207,238 +205,15 @@ def test_binary_payloads_and_headers(kind: str, database: Database) -> None:
             if kind in ASYNCPG:
                 await client.execute("begin")
             await done(client.execute(CHANGE))
+            own_class = type(client.connection)
             for payload in payloads:
                 await client.add(payload, headers=headers)
+            assert type(client.connection) is own_class
             await done(client.execute("commit") if kind in ASYNCPG else client.connection.commit())
 
     asyncio.run(main())
     assert database.run("select payload from quorate_outbox order by sequence_number") == payloads
     assert [json.loads(text) for text in database.run("select distinct headers from quorate_outbox")] == [headers]
-
-
-@pytest.mark.parametrize("kind", [kind for kind in [*DRIVERS, *SQLALCHEMY] if kind != "psycopg2"])
-def test_event_behind_the_last_commit_is_logged(
-    kind: str, database: Database, caplog: pytest.LogCaptureFixture
-) -> None:
-    async def request(end: str) -> None:
-        async with client_of(kind, database, autocommit=False) as client:
-            await done(client.connection.commit())
-            await done(client.execute("select 1"))
-            await client.add(end)
-            if end == "exception":
-                raise KeyError
-            if end != "nothing":
-                await done(getattr(client.connection, end)())
-                await done(client.execute("delete from quorate_inbox"))  # This transaction has no event.
-
-    with pytest.raises(KeyError):
-        asyncio.run(request("exception"))
-    asyncio.run(request("rollback"))
-    asyncio.run(request("commit"))
-    assert "closed without a commit" not in caplog.text
-    asyncio.run(request("nothing"))
-    assert "closed without a commit" in caplog.text
-    assert database.payloads() == ["commit"]
-
-
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-@pytest.mark.parametrize("kind", ASYNC)
-def test_forgotten_await_commits_nothing(kind: str, database: Database) -> None:
-    @asynccontextmanager
-    async def transaction(connection: Any) -> AsyncIterator[None]:
-        if kind == "aiomysql":
-            try:
-                yield
-            except UsageError:
-                await connection.rollback()
-                raise
-            await connection.commit()
-        else:
-            async with connection.begin() if kind in SQLALCHEMY else connection.transaction():
-                yield
-
-    async def main() -> None:
-        async with client_of(kind, database, autocommit=False) as client:
-            add = partial(outbox.add_async, client.connection, "order", 1, "created")
-            record = partial(outbox.Inbox("billing").record_async, client.connection, "forgotten")
-            kept = []
-
-            async def request(mistake: Callable[[], object]) -> None:
-                async with transaction(client.connection):
-                    await client.execute(CHANGE)
-                    mistake()
-
-            for mistake in partial(add, "dropped"), lambda: kept.append(add("kept")), record, lambda: bool(record()):
-                with pytest.raises(UsageError, match=r"_async\(\) at .*test_connections.py:\d+ was not awaited"):
-                    await request(mistake)
-            async with transaction(client.connection):
-                with pytest.raises(UsageError, match="before the end of its transaction"):
-                    await kept[0]
-                call = add("awaited in a task")
-                with pytest.raises(UsageError, match="was not awaited"):
-                    bool(call)
-                await asyncio.create_task(call)
-
-    asyncio.run(main())
-    assert (database.payloads(), database.received()) == (["awaited in a task"], [])
-
-
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-def test_async_session_block_reports_mistakes_but_keeps_an_exception(postgres: Database) -> None:
-    """SQLAlchemy closes the session in another task."""
-
-    async def request(expected: type[Exception]) -> None:
-        engine = sqlalchemy_asyncio.create_async_engine(postgres.url, poolclass=sqlalchemy.NullPool)
-        async with sqlalchemy_asyncio.AsyncSession(engine) as session:
-            call = outbox.add_async(session, "order", 1, "created", None)
-            if expected is not UsageError:
-                await call
-            if expected is KeyError:
-                await session.run_sync(outbox.add, *EVENT)
-                raise KeyError
-
-    for error in UsageError, outbox.UncommittedEventError, KeyError:
-        with pytest.raises(error):
-            asyncio.run(request(error))
-
-
-@pytest.mark.parametrize("api", ["Session", "Connection"])
-def test_event_in_a_savepoint_behind_the_last_commit_is_reported(postgres: Database, api: str) -> None:
-    engine = sqlalchemy.create_engine(postgres.url, poolclass=sqlalchemy.NullPool)
-    connect: Any = orm.sessionmaker(engine) if api == "Session" else engine.connect
-    with connect() as connection, connection.begin_nested() as savepoint:
-        outbox.add(connection, *EVENT)
-        savepoint.rollback()
-    with pytest.raises(outbox.UncommittedEventError), connect() as connection, connection.begin_nested():
-        outbox.add(connection, *EVENT)
-
-
-def test_psycopg2_refuses_an_event_behind_a_commit(postgres: Database) -> None:
-    with closing(psycopg2.connect(postgres.url.replace("+psycopg", ""))) as connection:
-        connection.cursor().execute(CHANGE)
-        connection.commit()
-        with pytest.raises(outbox.NoTransactionError, match="after your change, and before its commit"):
-            outbox.add(connection, *EVENT)
-
-
-def test_aiomysql_pool_reports_an_uncommitted_event(mysql: Database, caplog: pytest.LogCaptureFixture) -> None:
-    async def main() -> None:
-        options = {"host": "127.0.0.1", "port": mysql.server.port, "user": "tester", "db": "test"}
-        async with aiomysql.create_pool(**options) as pool, pool.acquire() as connection:
-            await outbox.add_async(connection, *EVENT)
-
-    asyncio.run(main())
-    assert "closed without a commit" in caplog.text
-
-
-def test_correct_programs_are_not_reported(postgres: Database, caplog: pytest.LogCaptureFixture) -> None:
-    engine = sqlalchemy.create_engine(postgres.url, poolclass=sqlalchemy.NullPool)
-    with engine.begin() as outer, orm.Session(outer) as session:
-        outbox.add(session, *EVENT)
-    with postgres.connect() as connection:
-        connection.tpc_begin("outbox")
-        outbox.add(connection, *EVENT)
-        connection.tpc_prepare()
-        connection.tpc_commit()
-        connection.execute("select 1")
-    assert postgres.payloads() == ["event"] * 2
-    assert "closed without a commit" not in caplog.text
-
-
-@pytest.mark.parametrize(("scope", "status"), [(None, 200), ("function", 500)])
-def test_fastapi_response_to_an_uncommitted_event(postgres: Database, scope: Any, status: int) -> None:
-    app = fastapi.FastAPI()
-
-    def get_session() -> Iterator[orm.Session]:
-        with orm.Session(sqlalchemy.create_engine(postgres.url, poolclass=sqlalchemy.NullPool)) as session:
-            yield session
-
-    @app.post("/{name}")
-    def create(name: str, session: Annotated[orm.Session, fastapi.Depends(get_session, scope=scope)]) -> None:
-        outbox.add(session, *EVENT)
-        if name == "conflict":
-            raise fastapi.HTTPException(409)
-
-    client = TestClient(app, raise_server_exceptions=False)
-    assert [client.post(path).status_code for path in ("/conflict", "/mistake")] == [409, status]
-    with pytest.raises(outbox.UncommittedEventError):
-        TestClient(app).post("/mistake")
-
-
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-@pytest.mark.parametrize(
-    "kind", ["psycopg async", *ASYNCPG, "sqlalchemy asyncpg AsyncConnection", "sqlalchemy asyncpg AsyncSession"]
-)
-def test_two_phase_commit_needs_the_await(kind: str, database: Database, tmp_path: Path) -> None:
-    async def request(coordinator: transactions.Coordinator, client: Client, awaits: bool) -> None:
-        async with coordinator.transaction() as transaction:
-            await transaction.enlist(client.connection)
-            await client.execute(CHANGE)
-            call = outbox.add_async(client.connection, *EVENT)
-            if awaits:
-                await call
-
-    async def main() -> None:
-        participant = transactions.Postgres("shop", database.url.replace("+psycopg", ""))
-        async with (
-            transactions.Coordinator(tmp_path / "log", [participant]) as coordinator,
-            client_of(kind, database, autocommit=False) as client,
-        ):
-            with pytest.raises(UsageError, match="was not awaited"):
-                await request(coordinator, client, awaits=False)
-            await request(coordinator, client, awaits=True)
-
-    asyncio.run(main())
-    assert (database.payloads(), database.received()) == (["event"], ["change"])
-
-
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-def test_psycopg_does_not_prepare_without_the_await(postgres: Database) -> None:
-    async def main() -> None:
-        async with client_of("psycopg async", postgres, autocommit=False) as client:
-            await client.connection.tpc_begin("outbox")
-            _ = outbox.add_async(client.connection, *EVENT)
-            try:
-                with pytest.raises(UsageError, match="was not awaited"):
-                    await client.connection.tpc_prepare()
-            finally:
-                await client.connection.tpc_rollback()
-
-    asyncio.run(main())
-
-
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-@pytest.mark.parametrize("kind", ["psycopg async", "aiomysql"])
-def test_forgotten_await_on_an_idle_connection_spares_the_next_borrower(kind: str, database: Database) -> None:
-    async def forget(connection: Any) -> None:
-        _ = outbox.add_async(connection, *EVENT)
-
-    async def main() -> None:
-        async with client_of(kind, database, autocommit=False) as client:
-            await forget(client.connection)
-            with pytest.raises(UsageError, match="was not awaited"):
-                await client.connection.commit()
-            await forget(client.connection)
-            await client.connection.rollback()
-            await asyncio.create_task(forget(client.connection))
-            await client.execute(CHANGE)
-            await client.connection.commit()
-
-    asyncio.run(main())
-    assert database.received() == ["change"]
-
-
-def test_blocking_connection_is_refused_without_an_await() -> None:
-    with pytest.raises(TypeError, match="is blocking; call add"):
-        _ = outbox.add_async(orm.Session(), "order", 1, "created", None)
-
-
-def test_guard_does_not_keep_a_connection_open(mysql: Database) -> None:
-    connection = mysql.connect().thing
-    outbox.add(connection, "order", 1, "created", None)
-    reference = weakref.ref(connection)
-    del connection
-    assert reference() is None
 
 
 @pytest.mark.parametrize("api", ["sqlite3", "Session", "AsyncSession", "Connection with BEGIN"])
@@ -584,7 +359,6 @@ def test_django_with_its_migration(postgres: Database, mysql: Database, tmp_path
         for database in postgres, mysql:
             database.run("drop table if exists django_migrations")
     assert result.returncode == 0, result.stderr
-    assert "closed without a commit" in result.stderr
     for database in postgres, mysql:
         assert database.payloads() == ["committed 100%", "later"]
         assert database.received() == ["committed 100%", "later"]
@@ -602,3 +376,78 @@ def test_text_must_have_a_utf8_encoding(arguments: tuple[Any, str, Any]) -> None
     """aiomysql would store it, and the relay could not publish it unchanged."""
     with pytest.raises(UnicodeEncodeError):
         outbox.add(None, "order", *arguments)
+
+
+def test_session_that_chooses_its_database_is_refused() -> None:
+    class Routing(orm.Session):
+        def get_bind(self, *_: Any, **__: Any) -> Any:
+            return sqlalchemy.create_engine("sqlite://")
+
+    with pytest.raises(TypeError, match="several databases"):
+        outbox.add(Routing(), *EVENT)
+
+
+@pytest.mark.parametrize("has_binds", [False, True])
+def test_flask_sqlalchemy(postgres: Database, has_binds: bool) -> None:
+    app = flask.Flask(__name__)
+    app.config["SQLALCHEMY_DATABASE_URI"] = "sqlite://" if has_binds else postgres.url
+    app.config["SQLALCHEMY_BINDS"] = {"billing": postgres.url} if has_binds else {}
+    db = flask_sqlalchemy.SQLAlchemy(app)
+    with app.app_context():
+        if has_binds:
+            members = {"__bind_key__": "billing", "id": db.Column(db.Integer, primary_key=True)}
+            invoice = type("Invoice", (db.Model,), members)
+            with pytest.raises(TypeError, match="several databases"):
+                outbox.add(db.session, *EVENT)
+            outbox.add(db.session.connection(bind_arguments={"mapper": invoice}), *EVENT)
+        else:
+            outbox.add(db.session, *EVENT)
+        db.session.commit()
+        for engine in db.engines.values():
+            engine.dispose()
+    assert postgres.payloads() == ["event"]
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        "psycopg async",
+        "asyncpg pool",
+        "aiomysql",
+        "sqlalchemy asyncpg AsyncConnection",
+        "sqlalchemy asyncpg AsyncSession",
+        "sqlalchemy aiomysql AsyncSession",
+    ],
+)
+def test_an_update_and_its_event_join_two_phase_commit(kind: str, database: Database, tmp_path: Path) -> None:
+    async def sell(row: optimistic.RowValues) -> dict[str, int]:
+        database.run("update joined set units = 5, version = 2 where version = 1")
+        await outbox.add_async(row.connection, *EVENT)
+        return {"units": row["units"] - 1}
+
+    @optimistic.retry(deadline=TIMEOUT_S)
+    async def request(coordinator: transactions.Coordinator, client: Client, fails: bool) -> None:
+        async with coordinator.transaction() as transaction:
+            await transaction.enlist(client.connection)
+            await optimistic.aupdate(optimistic.Row(client.connection, "joined", {"id": 1}), sell)
+            if fails:
+                raise KeyError
+
+    async def main() -> None:
+        create: Any = transactions.MariaDB if "mysql" in kind else transactions.Postgres
+        async with (
+            transactions.Coordinator(tmp_path / "log", [create("shop", database.url)]) as coordinator,
+            client_of(kind, database, autocommit=False) as client,
+        ):
+            await request(coordinator, client, fails=False)
+            with pytest.raises(KeyError):
+                await request(coordinator, client, fails=True)
+
+    database.run(
+        "create table joined (id int primary key, units int, version int)", "insert into joined values (1, 9, 1)"
+    )
+    try:
+        asyncio.run(main())
+        assert (database.payloads(), database.run("select units from joined")) == (["event"], [4])
+    finally:
+        database.run("drop table joined")

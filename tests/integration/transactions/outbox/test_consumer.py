@@ -7,7 +7,8 @@ import sys
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -29,12 +30,12 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.outboxes import Database
 from tests.support.processes import wait_until
 
-from quorate import outbox
+from quorate import optimistic, outbox
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import UsageError
 from quorate.outbox.consumer import loop
-from quorate.outbox.consumer.transactions import Transactions, resolved
-from quorate.outbox.dialects import dialect_of
+from quorate.outbox.consumer.transactions import Transactions
+from quorate.runtime.coroutines import resolved
 
 pytestmark = pytest.mark.filterwarnings("ignore:Duplicate entry")  # aiomysql reports each id that the inbox skips.
 
@@ -176,11 +177,14 @@ def test_a_handler_cannot_lose_an_event_by_misusing_the_transaction(shop: Shop) 
     shop.send("commit() fail", "rollback()", "rollback", "commit", "commit fail", "fail", "swallow", "good")
     with shop.consuming(handle, attempts=2):
         until(lambda: "good" in shop.effects())
-    # In MySQL, a failed statement leaves its transaction intact.
-    swallowed = ["swallow"] if "mysql" in shop.kind else []
-    assert shop.effects() == ["commit", "commit fail", *swallowed, "good"]
-    assert len(errors := shop.dead_letters()) == 7 - len(swallowed)
-    assert ["may have committed" in error for error in errors[:6]] == [False, False, True, True, True, False]
+    errors = shop.dead_letters()
+    if "mysql" in shop.kind:
+        # MySQL cannot refuse a COMMIT, and a failed statement leaves its transaction intact.
+        assert shop.effects() == ["commit", "commit fail", "swallow", "good"]
+        assert ["may have committed" in error for error in errors] == [False, False, True, True, False]
+    else:
+        assert shop.effects() == ["good"]
+        assert ["must not commit" in error for error in errors] == [False, False, False, True, True, False, False]
 
 
 @pytest.mark.slow
@@ -220,19 +224,16 @@ def test_a_handler_cannot_close_its_session_or_connection(shop: Shop) -> None:
     shop.send(*methods)
     with shop.consuming(handle, attempts=1):
         until(lambda: len(shop.database.received()) == len(methods))
-    assert all(f"has called {one}()" in error for one, error in zip(methods, shop.dead_letters(), strict=True))
+    assert ["close" in error for error in shop.dead_letters()] == [True] * len(methods)
 
 
 @pytest.mark.slow
-@kinds("url", "url mysql")
+@kinds("url mysql", among=MYSQL_KINDS)
 @pytest.mark.parametrize("is_replay", [False, True])
 def test_a_commit_of_the_handler_does_not_mark_the_event_as_done(shop: Shop, is_replay: bool) -> None:
-    """Afterwards the connection is lost, so the consumer cannot notice the commit."""
-    steps = ["select nothing"] if is_replay else []
-    if "mysql" in shop.kind:
-        steps += "truncate effects", "kill connection_id()"
-    else:
-        steps += "commit", "select pg_terminate_backend(pg_backend_pid())"
+    """Afterwards the connection is lost, so only the next attempt can notice the commit."""
+    steps = ["select nothing"] * 2 if is_replay else []
+    steps += "truncate effects", "kill connection_id()"
 
     async def handle(connection: Any, event: outbox.Event) -> None:
         while steps:
@@ -240,11 +241,31 @@ def test_a_commit_of_the_handler_does_not_mark_the_event_as_done(shop: Shop, is_
         await apply(connection, event)
 
     shop.send("a")
-    with shop.consuming(handle, attempts=1):
-        until(shop.database.received)
-        shop.database.run("update quorate_dead_letters set replay = true")
+    with shop.consuming(handle, attempts=2):
+        for _ in range(1 + is_replay):
+            until(lambda: shop.database.run("select replay from quorate_dead_letters") == [False])
+            assert ["may have committed" in error for error in shop.dead_letters()] == [not steps]
+            shop.database.run("update quorate_dead_letters set replay = true")
         until(lambda: not shop.dead_letters())
     assert shop.effects() == ["a"]
+
+
+@kinds("url", slow=("pymysql", "async sessions asyncpg"))
+def test_a_conflict_repeats_the_whole_transaction_and_is_no_failure(shop: Shop) -> None:
+    def rename(row: optimistic.RowValues) -> dict[str, str]:
+        shop.database.run("update effects set version = version + 1 where id = 1 and version < 2")
+        return {"name": row["name"] + "!"}
+
+    async def handle(connection: Any, event: outbox.Event) -> None:
+        await apply(connection, event)
+        update: Any = optimistic.aupdate if "async" in shop.kind else optimistic.update
+        await resolved(update(optimistic.Row(connection, "effects", {"id": 1}), rename))
+
+    shop.database.run("alter table effects add version int default 1", "insert into effects (name) values ('row')")
+    shop.send("a")
+    with shop.consuming(handle, attempts=1):
+        until(shop.database.received)
+    assert (shop.effects(), shop.dead_letters()) == (["row!", "a"], [])
 
 
 @kinds("url", among=["url", "async url"])
@@ -297,7 +318,9 @@ def test_a_second_copy_of_an_event_waits_for_the_handler_of_the_first(shop: Shop
     with shop.consuming(handle), shop.database.connect() as second:
         assert is_running.wait(TIMEOUT_S)
         try:
-            second.cursor().execute(dialect_of(shop.database.dialect).limit_lock_wait)
+            second.cursor().execute(
+                "set innodb_lock_wait_timeout = 1" if "mysql" in shop.kind else "set lock_timeout = 1"
+            )
             with pytest.raises(second.OperationalError, match="timeout"):
                 outbox.Inbox(shop.topic).record(second, held)
         finally:
@@ -314,7 +337,7 @@ def test_a_mysql_connection_leaves_autocommit_mode(mysql: Database) -> None:
         assert isinstance(server, XaServer)
         transactions = Transactions(lambda: server.connect(autocommit=True), is_async=False)
         async with transactions.begin() as transaction:
-            found: bool = transaction.connection.get_autocommit()
+            found: bool = transaction.adapter.connection.get_autocommit()
         await transactions.close()
         return found
 
@@ -352,10 +375,9 @@ def test_the_handler_gets_the_headers_and_continues_the_trace(shop: Shop) -> Non
 @kinds("url mysql", "asyncpg", "sessions psycopg")
 def test_an_outage_makes_no_dead_letters(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loop, "_REPLAY_INTERVAL", 10**15)  # Its commits would meet the proxy first.
-    if "mysql" in shop.kind:
-        disk_full, read_only = "signal sqlstate 'HY000' set mysql_errno = 1114", "set session transaction read only"
-    else:
-        disk_full, read_only = "do $$ begin raise disk_full; end $$", "set default_transaction_read_only = on"
+    read_only = (
+        "set session transaction read only" if "mysql" in shop.kind else "set default_transaction_read_only = on"
+    )
     calls: Counter[str] = Counter()
 
     async def handle(connection: Any, event: outbox.Event) -> None:
@@ -364,24 +386,23 @@ def test_an_outage_makes_no_dead_letters(shop: Shop, monkeypatch: pytest.MonkeyP
         if calls[name] > 1:
             return
         if name.startswith("cut"):
-            with proxy.down(), suppress(Exception):
-                if name != "cut":
+            outage.enter_context(proxy.down())
+            if name != "cut":
+                with suppress(Exception):
                     await apply(connection, event)
             if name == "cut and hide":
                 raise KeyError
-        elif name == "wrap":
-            try:
-                await execute(connection, disk_full)
-            except Exception:
-                raise KeyError from None
         elif name == "demote":
             await execute(connection, read_only)
 
-    names = ["cut", "cut and swallow", "cut and hide", "wrap", "demote", "after"]
+    names = ["cut", "cut and swallow", "cut and hide", "demote", "after"]
     shop.send(*names)
-    with DroppingProxy(("127.0.0.1", shop.database.server.port)) as proxy:
+    with DroppingProxy(("127.0.0.1", shop.database.server.port)) as proxy, ExitStack() as outage:
         shop.url = shop.url.replace(str(shop.database.server.port), str(proxy.port))
         with shop.consuming(handle, attempts=1) as consumer:
+            for offset in range(3):
+                until(partial(lambda text: text in consumer.error, f"offset {offset})"))
+                outage.pop_all().close()
             until(lambda: shop.offset() == len(names))
             with proxy.down():
                 shop.send("down")
@@ -438,21 +459,19 @@ def test_a_frozen_instance_holds_up_only_its_partition(shop: Shop) -> None:
             until(lambda: shop.effects() == [f"other {usual}", f"held {usual}"])
 
 
-@pytest.mark.slow
-@kinds("asyncpg", among=["asyncpg"])
-def test_only_a_timeout_of_the_driver_is_an_outage(shop: Shop) -> None:
+@kinds("url", slow=("url mysql", "sessions psycopg"))
+def test_an_event_that_always_breaks_its_connection_becomes_a_dead_letter(shop: Shop) -> None:
+    kill = "kill connection_id()" if "mysql" in shop.kind else "select pg_terminate_backend(pg_backend_pid())"
     calls = []
 
     async def handle(connection: Any, event: outbox.Event) -> None:
-        calls.append(event)
-        if len(calls) == 1:
-            await connection.execute("select pg_sleep(5)", timeout=0.1)
-        raise TimeoutError("another service")
+        calls.append(name_of(event))
+        await (execute(connection, kill) if name_of(event) == "bad" else apply(connection, event))
 
-    shop.send("a")
-    with shop.consuming(handle, attempts=1):
-        until(shop.dead_letters)
-    assert shop.dead_letters() == ["TimeoutError: another service"]
+    shop.send("bad", "good")
+    with shop.consuming(handle, attempts=2):
+        until(shop.effects)
+    assert (calls, len(shop.dead_letters())) == (["bad", "bad", "good"], 1)
 
 
 def test_the_offset_waits_for_the_dead_letter(shop: Shop) -> None:
@@ -589,7 +608,34 @@ def test_django_until_sigterm(shop: Shop) -> None:
     shop.send("a", "swallow", "commit", "close", "disconnect", "sigterm", "later")
     program = Path(__file__).with_name("django_consumer.py")
     subprocess.run([sys.executable, program, shop.url, shop.hosts, shop.topic], timeout=TIMEOUT_S, check=True)
-    assert (shop.effects(), len(shop.dead_letters()), shop.offset()) == (["a", "disconnect", "sigterm"], 3, 6)
+    assert (shop.effects(), len(shop.dead_letters()), shop.offset()) == (["a", "sigterm"], 4, 6)
+
+
+GEVENT = """
+from gevent import monkey
+monkey.patch_all()
+import gevent, sys
+from quorate import outbox
+from quorate.outbox.consumer import loop
+
+loop._REPLAY_INTERVAL = 10**15  # Only the wait for Kafka is left to give way to the other greenlets.
+seen = []
+consumer = outbox.Consumer(*sys.argv[1:3], group=sys.argv[3], topics=[sys.argv[3]], handler=lambda *_: seen.append(1))
+running = gevent.spawn(consumer.run)
+while not seen:
+    gevent.sleep(0.01)
+for _ in range(50):
+    gevent.sleep(0.01)
+consumer.stop()
+running.get()
+"""
+
+
+@pytest.mark.slow
+def test_other_greenlets_run_beside_an_idle_consumer(shop: Shop) -> None:
+    shop.send("a")
+    subprocess.run([sys.executable, "-c", GEVENT, shop.url, shop.hosts, shop.topic], timeout=TIMEOUT_S, check=True)
+    assert shop.offset() == 1
 
 
 # ---- Mistakes in the setup
@@ -618,7 +664,7 @@ def test_a_mistake_that_shows_only_at_run_time_ends_the_consumer(shop: Shop) -> 
         (outbox.Consumer, shop.url, lambda *_: generator(), "wrong kind"),
         (outbox.AsyncConsumer, shop.url, lambda *_: None, "wrong kind"),
         (outbox.AsyncConsumer, lambda: psycopg.connect(shop.url.replace("+psycopg", "")), apply, "has returned"),
-        (outbox.Consumer, autocommit, lambda *_: None, "autocommit"),
+        (outbox.Consumer, autocommit, lambda *_: None, "AUTOCOMMIT"),
     ]
     for create, database, handler, message in cases:
         consumer = create(database, FAST | shop.settings, group=shop.topic, topics=[shop.topic], handler=handler)

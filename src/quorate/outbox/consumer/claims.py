@@ -1,0 +1,127 @@
+"""Claims an event in the inbox before its handler runs, and confirms the claim afterwards.
+
+The claim is the event's row in the inbox, so another instance waits for this transaction. It waits for one second at
+most, because a frozen instance would otherwise stop all its partitions.
+
+An event must count as done only if its handler has returned, in the transaction that has claimed it. But a handler can
+send COMMIT itself, and in MySQL any DDL does so. Each class explains how it keeps the rule.
+"""
+
+from abc import ABC, abstractmethod
+from typing import Final
+
+from quorate.optimistic.conflicts import causes, sqlstate
+from quorate.outbox.dialects import MYSQL, POSTGRESQL, SQLITE, dialect_of
+from quorate.sql.adapter import Adapter
+
+_NO_SUCH_CURSOR: Final = "34000"
+_INSERT_WITH_TIMEOUT: Final = """
+with saved as materialized (select current_setting('lock_timeout') as timeout)
+insert into quorate_inbox (consumer, id) select %s, %s from saved where set_config('lock_timeout', '1s', true) <> ''
+on conflict do nothing returning set_config('lock_timeout', (select timeout from saved), true)"""
+"""Limits the wait, inserts, and restores the limit for the handler, all in one round trip."""
+_DEAD_LETTER: Final = "from quorate_dead_letters where consumer = %s and id = %s"
+_UNCONFIRMED: Final = "'9999-01-01'"
+_UNCONFIRMED_ROW: Final = f"consumer = %s and id = %s and received_at = {_UNCONFIRMED}"
+
+
+class EndedTransactionError(Exception):
+    """The handler's SQL has ended the transaction. Another attempt could repeat what it has committed."""
+
+    __optimistic_conflict__ = False
+
+    def __init__(self) -> None:
+        super().__init__("the handler has ended the transaction, and may have committed")
+
+
+class Claim(ABC):
+    """The claim of one consumer on one event, in an open transaction."""
+
+    def __init__(self, adapter: Adapter, group: str, event_id: str, is_replay: bool) -> None:
+        self._adapter = adapter
+        self._dialect = dialect_of(adapter.vendor)
+        self._key = (group, event_id)
+        self._is_replay = is_replay
+
+    async def acquire(self) -> bool:
+        """Return whether the event is still to be handled. Raises EndedTransactionError for an earlier attempt."""
+        if self._is_replay:
+            lock = "" if self._dialect is SQLITE else "for update nowait"
+            if not await self._adapter.fetch(f"select 1 {_DEAD_LETTER} and replay = true {lock}", *self._key):
+                return False
+            sql = f"delete from quorate_inbox where consumer = %s and id = %s and received_at <> {_UNCONFIRMED}"
+            await self._adapter.execute(sql, *self._key)
+        return await self._insert()
+
+    async def delete_dead_letter(self) -> None:
+        await self._adapter.execute(f"delete {_DEAD_LETTER}", *self._key)
+
+    @abstractmethod
+    async def confirm(self) -> None:
+        """Let the commit mark the event as done, and delete a replayed dead letter. Raises EndedTransactionError."""
+
+    @abstractmethod
+    async def _insert(self) -> bool: ...
+
+
+class _PostgresClaim(Claim):
+    """Makes the server refuse a COMMIT of the handler.
+
+    A commit runs the query of each cursor that is declared ``WITH HOLD``, and the query of this one fails. Closing the
+    cursor allows the commit, and proves that the transaction is the same one. That needs no privilege and no table, so
+    the handler may change its role and its ``search_path``.
+
+    Source: "DECLARE" in PostgreSQL's reference.
+    """
+
+    async def _insert(self) -> bool:
+        if not await self._adapter.execute(_INSERT_WITH_TIMEOUT, *self._key):
+            return False
+        if self._is_replay:
+            await self.delete_dead_letter()
+        await self._adapter.execute(
+            "declare quorate_claim cursor with hold for select current_setting('the handler must not commit')"
+        )
+        return True
+
+    async def confirm(self) -> None:
+        try:
+            await self._adapter.execute("close quorate_claim")
+        except Exception as error:
+            if _NO_SUCH_CURSOR in map(sqlstate, causes(error)):
+                raise EndedTransactionError from error
+            raise
+
+
+class _DatedClaim(Claim):
+    """Gives the row an impossible date until it is confirmed, because MySQL and SQLite cannot refuse a commit.
+
+    If another transaction can see such a row, a handler has committed a part of its work, and has not returned.
+    """
+
+    async def _insert(self) -> bool:
+        row = f"quorate_inbox (consumer, id, received_at) values (%s, %s, {_UNCONFIRMED})"
+        if self._dialect is MYSQL:
+            await self._adapter.execute("set @quorate_wait = @@innodb_lock_wait_timeout, innodb_lock_wait_timeout = 1")
+        is_new = await self._adapter.execute(self._dialect.insert_new.format(row), *self._key)
+        if self._dialect is MYSQL:  # After an error, the connection is closed instead.
+            await self._adapter.execute("set innodb_lock_wait_timeout = @quorate_wait")
+        if is_new:
+            return True
+        if await self._adapter.fetch(f"select 1 from quorate_inbox where {_UNCONFIRMED_ROW}", *self._key):
+            raise EndedTransactionError
+        return False
+
+    async def confirm(self) -> None:
+        sql = f"update quorate_inbox set received_at = {self._dialect.now} where {_UNCONFIRMED_ROW}"
+        if not await self._adapter.execute(sql, *self._key):
+            raise EndedTransactionError
+        if self._is_replay:
+            await self.delete_dead_letter()
+
+
+def claim_of(adapter: Adapter, group: str, event_id: str, is_replay: bool) -> Claim:
+    """Return the kind of claim that suits the database. Raises UsageError if that is not supported."""
+    if dialect_of(adapter.vendor) is POSTGRESQL:
+        return _PostgresClaim(adapter, group, event_id, is_replay)
+    return _DatedClaim(adapter, group, event_id, is_replay)

@@ -1,0 +1,58 @@
+"""The adapter for psycopg 3, blocking and for asyncio."""
+
+from asyncio import CancelledError
+from contextlib import AsyncExitStack
+from functools import cached_property
+from typing import Any
+
+import psycopg
+from psycopg.pq import TransactionStatus
+from psycopg.rows import dict_row
+
+from quorate.runtime.coroutines import enter, resolved
+from quorate.sql.adapter import BlockAdapter, Columns
+
+
+class Psycopg(BlockAdapter):
+    """A ``Connection`` or ``AsyncConnection``."""
+
+    vendor = "postgresql"
+
+    async def in_transaction(self) -> bool:
+        await self._synchronize()
+        return self.connection.info.transaction_status is not TransactionStatus.IDLE
+
+    async def autocommits(self) -> bool:
+        return self.connection.autocommit and not await self.in_transaction()
+
+    async def execute(self, sql: str, *parameters: object) -> int:
+        await resolved(self._cursor.execute(sql, parameters or None))
+        await self._synchronize()
+        return int(self._cursor.rowcount)
+
+    async def fetch(self, sql: str, *parameters: object) -> list[Columns]:
+        await self.execute(sql, *parameters)
+        return list(await resolved(self._cursor.fetchall()))
+
+    @cached_property
+    def _cursor(self) -> Any:
+        """The cursor for all statements, because a new one is expensive. The application's kind may not take ``%s``."""
+        factory: Any = psycopg.AsyncCursor if self.is_async else psycopg.Cursor
+        return factory(self.connection, row_factory=dict_row)
+
+    async def _synchronize(self) -> None:
+        """In pipeline mode, wait for the results of the statements so far."""
+        if self.connection.pgconn.pipeline_status:
+            async with AsyncExitStack() as stack:
+                await enter(stack, self.connection.pipeline())
+
+    def _block(self) -> Any:
+        return self.connection.transaction()
+
+    async def _begin(self) -> None:
+        try:
+            await super()._begin()
+        except CancelledError:
+            # psycopg refuses to roll this transaction back, and the caller's later statements would be lost in it.
+            await self.connection.close()
+            raise

@@ -1,0 +1,26 @@
+"""The adapter for PyMySQL."""
+
+from typing import Any
+
+from pymysql.constants.SERVER_STATUS import SERVER_STATUS_IN_TRANS
+from pymysql.cursors import Cursor
+
+from quorate.runtime.coroutines import resolved
+from quorate.sql.adapter import CursorAdapter
+
+
+class PyMySql(CursorAdapter):
+    """A connection to MySQL or MariaDB."""
+
+    vendor = "mysql"
+
+    async def in_transaction(self) -> bool:
+        # A query can begin a transaction and an error can end one, but neither updates the driver's status.
+        await resolved(self.connection.ping(False))
+        return bool(self.connection.server_status & SERVER_STATUS_IN_TRANS)
+
+    async def autocommits(self) -> bool:
+        return self.connection.get_autocommit() and not await self.in_transaction()
+
+    def _cursor(self) -> Any:
+        return self.connection.cursor(Cursor)

@@ -1,0 +1,209 @@
+"""The adapters for the connections and sessions of SQLAlchemy 2, blocking and for asyncio."""
+
+from abc import abstractmethod
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from typing import Any
+
+from sqlalchemy import Connection, exc, text
+from sqlalchemy.orm import Session
+from sqlalchemy.orm.exc import UnmappedClassError
+
+from quorate.errors import UsageError
+from quorate.runtime.coroutines import resolved
+from quorate.sql.adapter import Adapter, Columns, Stage, numbered
+from quorate.sql.sqlite3 import Sqlite
+
+ENLISTED = "quorate"
+"""The key in ``Session.info`` of a session that takes part in two-phase commit, even before its first statement."""
+
+
+class _SqlAlchemy(Adapter):
+    @abstractmethod
+    async def _core_connection(self) -> Any:
+        """Return the ``Connection`` or ``AsyncConnection`` for the next statement."""
+
+    async def in_transaction(self) -> bool:
+        return bool(self.connection.in_transaction())
+
+    async def autocommits(self) -> bool:
+        pooled = await self._pooled_connection()
+        if self.vendor == "sqlite":
+            return await Sqlite(pooled.driver_connection, self.is_async).autocommits()
+        # With asyncpg, two-phase commit begins the transaction itself, and sets SQLAlchemy's wrapper to autocommit.
+        if hasattr(pooled.driver_connection, "is_in_transaction") and pooled.driver_connection.is_in_transaction():
+            return False
+        if hasattr(pooled.driver_connection, "get_autocommit"):
+            return bool(pooled.driver_connection.get_autocommit())
+        return bool(pooled.dbapi_connection.autocommit)
+
+    async def execute(self, sql: str, *parameters: object) -> int:
+        result = await self._result(sql, parameters)
+        count = int(result.rowcount)
+        result.close()
+        return count
+
+    async def fetch(self, sql: str, *parameters: object) -> list[Columns]:
+        result = await self._result(sql, parameters)
+        return [dict(row) for row in result.mappings()]
+
+    @asynccontextmanager
+    async def reading(self) -> AsyncIterator[None]:
+        try:
+            yield
+        finally:
+            # A commit would run the application's listeners, and a rollback would expire a session's instances.
+            if self.is_async:
+                await self.connection.run_sync(_close_transaction)
+            else:
+                _close_transaction(self.connection)
+
+    @asynccontextmanager
+    async def savepoint(self) -> AsyncIterator[None]:
+        await self._require_rollback_support()
+        async with super().savepoint():
+            yield
+
+    async def _result(self, sql: str, parameters: Sequence[object]) -> Any:
+        connection = await self._core_connection()
+        if not parameters:
+            return await resolved(connection.exec_driver_sql(sql))
+        named = {f"p{number}": value for number, value in enumerate(parameters, 1)}
+        return await resolved(connection.execute(text(numbered(sql, ":p")), named))
+
+    async def _pooled_connection(self) -> Any:
+        connection = await self._core_connection()
+        if not connection.in_transaction():
+            # On SQLite, the application's listener may send BEGIN, as SQLAlchemy's manual suggests.
+            await resolved(connection.begin())
+        return await connection.get_raw_connection() if self.is_async else connection.connection
+
+    async def _require_rollback_support(self) -> None:
+        if await self.autocommits():
+            raise UsageError("the connection has the isolation level AUTOCOMMIT, expected one that can roll back")
+        if self.vendor == "sqlite" and not (await self._pooled_connection()).driver_connection.in_transaction:
+            # sqlite3 begins only before a write, so the release of an earlier savepoint would commit.
+            await self.execute("begin")
+
+    async def _begin(self) -> None:
+        await resolved(self.connection.begin())
+        await self._require_rollback_support()
+
+    async def _commit(self) -> None:
+        await resolved(self.connection.commit())
+
+    async def _rollback(self, error: BaseException) -> None:
+        await resolved(self.connection.rollback())
+
+
+class SqlAlchemyConnection(_SqlAlchemy):
+    """A ``Connection`` or ``AsyncConnection``."""
+
+    def __init__(self, connection: Any, is_async: bool) -> None:
+        super().__init__(connection, is_async)
+        self.vendor = connection.dialect.name
+
+    async def _core_connection(self) -> Any:
+        return self.connection
+
+    async def _commit(self) -> None:
+        try:
+            await super()._commit()
+        except Exception:
+            # SQLAlchemy sends no ROLLBACK after a failed commit, but a busy SQLite keeps its transaction open.
+            if self.vendor == "sqlite":
+                await resolved(self.connection.rollback())
+                await resolved(self.connection.begin())
+            raise
+
+
+class SqlAlchemySession(_SqlAlchemy):
+    """A ``Session`` or ``AsyncSession``, which may be scoped. Raises TypeError if it can reach several databases."""
+
+    def __init__(self, connection: Any, is_async: bool) -> None:
+        super().__init__(connection() if callable(connection) else connection, is_async)
+        self._session: Session = self.connection.sync_session if is_async else self.connection
+        if _chooses_database_by_model(self._session):
+            raise TypeError(
+                "the session can use several databases, expected the connection of the one that you change: "
+                "call session.flush(), and pass session.connection(bind_arguments={'mapper': YourModel})"
+            )
+        self._bind = self._session.get_bind()
+        self.vendor = self._bind.dialect.name
+
+    async def in_transaction(self) -> bool:
+        if self._session.in_transaction() or ENLISTED in self._session.info:
+            return True
+        has_outer_transaction = isinstance(self._bind, Connection) and self._bind.in_transaction()
+        # In this mode, which test suites use, the session's commit and rollback leave the outer transaction alone.
+        is_independent = self._session.join_transaction_mode == "create_savepoint"
+        return has_outer_transaction and not is_independent
+
+    @asynccontextmanager
+    async def savepoint(self) -> AsyncIterator[None]:
+        # ``begin_nested`` would run the application's ``after_commit`` listeners before anything is committed.
+        async with super().savepoint():
+            try:
+                yield
+            except BaseException:
+                self._discard_changes()
+                raise
+
+    def _discard_changes(self) -> None:
+        """Forget the changes to instances. Those from before the savepoint have been flushed."""
+        for instance in self._session.new:
+            if instance in self._session:  # A cascade may have removed it.
+                self._session.expunge(instance)
+        self._session.expire_all()
+        self._session.add_all(self._session.deleted)
+
+    async def _core_connection(self) -> Any:
+        # The pending changes take their row locks first, which decide the order of the outbox's events.
+        await resolved(self.connection.flush())
+        return await resolved(self.connection.connection())
+
+    async def _commit(self) -> None:
+        self.stage = Stage.OPEN
+        await resolved(self.connection.flush())
+        transaction = self._session.get_transaction()
+        try:
+            await super()._commit()
+        except Exception as error:
+            if await self._has_committed(transaction):
+                self.stage = Stage.COMMITTED
+            elif isinstance(error, exc.DBAPIError | OSError):
+                self.stage = Stage.COMMITTING
+            raise
+
+    async def _has_committed(self, transaction: object) -> bool:
+        """Tell an error of a listener after the commit from all others, after which the session can roll back."""
+        if self._session.get_transaction() is not transaction:
+            return True
+        try:
+            await resolved(self.connection.rollback())
+        except Exception as error:
+            return isinstance(error, exc.InvalidRequestError)
+        return False
+
+
+def _close_transaction(connection: Connection | Session) -> None:
+    transaction = connection.get_transaction()
+    if transaction is not None:
+        transaction.close()
+
+
+def _chooses_database_by_model(session: Session) -> bool:
+    """Return whether a model could be stored in another database than the session's default one."""
+    get_bind = getattr(session.get_bind, "__func__", None)
+    if getattr(get_bind, "__module__", None) == "flask_sqlalchemy.session":
+        from flask import current_app
+
+        return len(current_app.extensions["sqlalchemy"].engines) > 1
+    if get_bind is not Session.get_bind:
+        return True
+    try:
+        # SQLAlchemy 2.0 does not expose ``binds``. It examines the model only if the session has some.
+        session.get_bind(object)
+    except UnmappedClassError:
+        return True
+    return False
