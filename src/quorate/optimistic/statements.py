@@ -5,10 +5,12 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from quorate.errors import UsageError
-from quorate.optimistic.errors import MissingValueError
+from quorate.optimistic.conflicts import causes, sqlstate
+from quorate.optimistic.errors import ConflictError, MissingValueError
 from quorate.optimistic.transactions import ended_early
 from quorate.sql.adapter import Adapter, Columns
 
+_FEATURE_NOT_SUPPORTED: Final = "0A000"
 _BEGAN: Final = "cast(date_part('epoch', transaction_timestamp()) * 1000000 as bigint)"
 """Identifies a transaction on a connection to PostgreSQL."""
 _JSON_COLUMNS: Final = """
@@ -48,7 +50,13 @@ class Statements:
         sql = f"select {columns} from {self._table} where {self._equal(key)} limit 2"
         if latest and self.adapter.vendor in ("mysql", "mariadb"):
             sql += " for update"  # A plain read would use the transaction's snapshot.
-        rows = await self.adapter.fetch(sql, *key.values())
+        try:
+            rows = await self.adapter.fetch(sql, *key.values())
+        except Exception as error:
+            # The driver has prepared the statement before a migration, and prepares it again after the rollback.
+            if _FEATURE_NOT_SUPPORTED in map(sqlstate, causes(error)) and "cached" in str(error):
+                raise ConflictError(f"the columns of {table} have changed") from error
+            raise
         if not rows:
             raise MissingValueError(f"{self._address} does not exist")
         self._refuse_several(len(rows))

@@ -9,7 +9,7 @@ A conflict may be retried only if nothing of the attempt remains. Two things can
 """
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 
@@ -25,7 +25,7 @@ _CONSTRAINT_ERRORS: Final = ("22", "23", "P0")
 
 
 class _Conflict(NamedTuple):
-    row: str
+    connection_id: int
     mark: str
 
 
@@ -70,7 +70,8 @@ def transaction(connection: Any) -> Transaction:
     Raises:
         AfterCommitError: The transaction has committed, but a hook such as ``on_commit`` has failed.
         OutcomeUnknownError: The commit was sent, but not confirmed.
-        UsageError: A transaction is already open, and the connection is not Django's.
+        UsageError: A transaction is already open, and the connection is not Django's. Or the block has committed
+            or rolled back by itself.
 
     Examples:
         >>> @optimistic.retry
@@ -86,17 +87,34 @@ def transaction(connection: Any) -> Transaction:
 
 @asynccontextmanager
 async def _transaction(source: Any) -> AsyncIterator[Any]:
-    async with drivers.connected(source) as adapter, AsyncExitStack() as stack:
+    async with drivers.connected(source) as adapter:
         if not await adapter.in_transaction():
-            await stack.enter_async_context(committing(adapter, "the transaction"))
+            async with committing(adapter, "the block"), unbroken(adapter, "the block"):
+                yield adapter.connection
         elif "django.BaseDatabaseWrapper" in drivers.class_names(adapter.connection):
-            await stack.enter_async_context(adapter.savepoint())
+            async with _nested_in_django(adapter):
+                yield adapter.connection
         else:
             raise UsageError(
-                "a transaction is already open, and a retry would not repeat its earlier writes; "
-                "call commit() or rollback() first, also if it has only read"
+                "a transaction is already open, and a retry would not repeat its earlier writes; call commit() "
+                "directly before the block, because even reading an expired attribute begins one. A test's session "
+                "that is bound to a connection needs join_transaction_mode='create_savepoint'"
             )
-        yield adapter.connection
+
+
+@asynccontextmanager
+async def _nested_in_django(adapter: Adapter) -> AsyncIterator[None]:
+    try:
+        async with adapter.savepoint():
+            yield
+            await adapter.fetch("select 1")  # This raises if Django would silently roll the block back.
+    except Exception as error:
+        if is_conflict(error) and adapter.connection.in_atomic_block and adapter.connection.get_rollback():
+            raise UsageError(
+                f"the conflict {error!r} has rolled back the outer atomic block too, so only that can be retried; "
+                "with ATOMIC_REQUESTS, mark the view with non_atomic_requests"
+            ) from None
+        raise
 
 
 @asynccontextmanager
@@ -109,6 +127,8 @@ async def committing(adapter: Adapter, name: object) -> AsyncIterator[None]:
     except Exception as error:
         if adapter.stage is Stage.COMMITTED:
             raise AfterCommitError(f"{name} was committed, but a hook has failed afterwards: {error!r}") from error
+        if adapter.stage is Stage.ENDED_EARLY and is_conflict(error):
+            raise ended_early(name) from None
         if adapter.stage is Stage.COMMITTING and not _is_refused_commit(error):
             raise OutcomeUnknownError(f"the commit of {name} was not confirmed, and may have succeeded") from error
         raise
@@ -118,12 +138,12 @@ async def committing(adapter: Adapter, name: object) -> AsyncIterator[None]:
 async def joining(adapter: Adapter, row: str) -> AsyncIterator[None]:
     """Make one attempt in the caller's transaction, unless an earlier one has conflicted in the same transaction."""
     conflict = _last_conflict.get()
-    if conflict is not None and conflict.row == row:
+    if conflict is not None and conflict.connection_id == id(adapter.connection):
         _last_conflict.set(None)
-        if await _has_mark(adapter, conflict.mark):
+        if await _has_mark(adapter, "conflict", conflict.mark):
             raise UsageError(
-                f"the update of {row} is repeated after a conflict without a rollback, so the transaction's other "
-                "writes would be doubled; put optimistic.transaction(connection) inside the function that is retried"
+                f"the update of {row} follows a conflict without a rollback, so a retry would double the transaction's "
+                "other writes; put optimistic.transaction(connection) inside the function that is retried"
             )
     try:
         with _sqlite_conflicts(row):
@@ -131,41 +151,41 @@ async def joining(adapter: Adapter, row: str) -> AsyncIterator[None]:
     except Exception as error:
         if is_conflict(error):
             with suppress(Exception):  # A transaction that cannot take the mark cannot commit either.
-                _last_conflict.set(_Conflict(row, await _set_mark(adapter)))
+                _last_conflict.set(_Conflict(id(adapter.connection), await _set_mark(adapter, "conflict")))
         raise
 
 
 @asynccontextmanager
 async def unbroken(adapter: Adapter, row: object) -> AsyncIterator[None]:
     """Raise UsageError if the block ends the transaction. After a deadlock, MySQL silently goes on in a new one."""
-    mark = await _set_mark(adapter)
+    mark = await _set_mark(adapter, "attempt")
     yield
-    if not await _has_mark(adapter, mark):
+    if not await _has_mark(adapter, "attempt", mark):
         raise ended_early(row)
 
 
 def ended_early(row: object) -> UsageError:
     """Return the error for a broken attempt. It is not retried, because a part may have been committed."""
     return UsageError(
-        f"the transaction of {row} ended early, expected change not to commit, roll back, "
+        f"the transaction of {row} ended early, expected the code inside it not to commit, roll back, "
         "or catch an error that aborts the transaction, such as a deadlock"
     )
 
 
-async def _set_mark(adapter: Adapter) -> str:
+async def _set_mark(adapter: Adapter, purpose: str) -> str:
     """Set a mark that lasts until the transaction ends, or is rolled back to an earlier savepoint."""
     mark = savepoint_name()
     if adapter.vendor == "postgresql":
         # The test for a missing savepoint would abort the transaction.
-        await adapter.execute("select set_config('quorate.mark', %s, true)", mark)
+        await adapter.execute(f"set local quorate.{purpose} = {mark}")
     else:
         await adapter.execute(f"savepoint {mark}")
     return mark
 
 
-async def _has_mark(adapter: Adapter, mark: str) -> bool:
+async def _has_mark(adapter: Adapter, purpose: str, mark: str) -> bool:
     if adapter.vendor == "postgresql":
-        return bool(await adapter.fetch("select 1 where current_setting('quorate.mark', true) = %s", mark))
+        return bool(await adapter.fetch(f"select 1 where current_setting('quorate.{purpose}', true) = %s", mark))
     try:
         await adapter.execute(f"release savepoint {mark}")
     except Exception as error:

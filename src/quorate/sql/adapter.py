@@ -23,6 +23,8 @@ class Stage(Enum):
 
     OPEN = auto()
     """No COMMIT was sent, so the transaction has had no effect."""
+    ENDED_EARLY = auto()
+    """The application has ended the transaction itself, and may have committed it."""
     COMMITTING = auto()
     """The COMMIT has failed, or its response was lost."""
     COMMITTED = auto()

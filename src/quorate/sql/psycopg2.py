@@ -22,8 +22,8 @@ class Psycopg2(CursorAdapter):
         return self.connection.cursor(cursor_factory=cursor)
 
     async def _begin(self) -> None:
-        # Without autocommit, the driver sends BEGIN before the first statement.
-        await self.execute("begin" if self.connection.autocommit else "select 1")
+        # Without autocommit, the driver sends BEGIN before the first statement. This one takes no snapshot.
+        await self.execute("begin" if self.connection.autocommit else "show transaction_isolation")
 
     async def _commit(self) -> None:
         if self.connection.autocommit:

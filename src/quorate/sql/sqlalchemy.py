@@ -1,12 +1,12 @@
 """The adapters for the connections and sessions of SQLAlchemy 2, blocking and for asyncio."""
 
 from abc import abstractmethod
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
-from sqlalchemy import Connection, exc, text
-from sqlalchemy.orm import Session
+from sqlalchemy import Connection, event, exc, inspect, text
+from sqlalchemy.orm import Session, make_transient, make_transient_to_detached
 from sqlalchemy.orm.exc import UnmappedClassError
 
 from quorate.errors import UsageError
@@ -19,6 +19,9 @@ ENLISTED = "quorate"
 
 
 class _SqlAlchemy(Adapter):
+    _blocking: Connection | Session
+    """The application's object, or the one that it wraps for asyncio."""
+
     @abstractmethod
     async def _core_connection(self) -> Any:
         """Return the ``Connection`` or ``AsyncConnection`` for the next statement."""
@@ -87,13 +90,22 @@ class _SqlAlchemy(Adapter):
 
     async def _begin(self) -> None:
         await resolved(self.connection.begin())
+        self._transaction = self._blocking.get_transaction()
         await self._require_rollback_support()
 
     async def _commit(self) -> None:
         await resolved(self.connection.commit())
 
     async def _rollback(self, error: BaseException) -> None:
-        await resolved(self.connection.rollback())
+        has_ended = self._blocking.get_transaction() is not self._transaction
+        try:
+            await resolved(self.connection.rollback())
+        except exc.InvalidRequestError:  # A session refuses a rollback after an error in ``after_commit``.
+            has_ended = True
+        if has_ended:
+            self.stage = Stage.COMMITTED if self.stage is Stage.COMMITTING else Stage.ENDED_EARLY
+        elif not isinstance(error, exc.DBAPIError | OSError):
+            self.stage = Stage.OPEN  # A flush or a listener has failed before the COMMIT.
 
 
 class SqlAlchemyConnection(_SqlAlchemy):
@@ -101,20 +113,18 @@ class SqlAlchemyConnection(_SqlAlchemy):
 
     def __init__(self, connection: Any, is_async: bool) -> None:
         super().__init__(connection, is_async)
+        self._blocking = connection.sync_connection if is_async else connection
         self.vendor = connection.dialect.name
 
     async def _core_connection(self) -> Any:
         return self.connection
 
-    async def _commit(self) -> None:
-        try:
-            await super()._commit()
-        except Exception:
-            # SQLAlchemy sends no ROLLBACK after a failed commit, but a busy SQLite keeps its transaction open.
-            if self.vendor == "sqlite":
-                await resolved(self.connection.rollback())
-                await resolved(self.connection.begin())
-            raise
+    async def _rollback(self, error: BaseException) -> None:
+        await super()._rollback(error)
+        # SQLAlchemy sends no ROLLBACK after a failed commit, but a busy SQLite keeps its transaction open.
+        if self.vendor == "sqlite" and self.stage is Stage.COMMITTING:
+            await resolved(self.connection.begin())
+            await resolved(self.connection.rollback())
 
 
 class SqlAlchemySession(_SqlAlchemy):
@@ -122,68 +132,69 @@ class SqlAlchemySession(_SqlAlchemy):
 
     def __init__(self, connection: Any, is_async: bool) -> None:
         super().__init__(connection() if callable(connection) else connection, is_async)
-        self._session: Session = self.connection.sync_session if is_async else self.connection
-        if _chooses_database_by_model(self._session):
+        self._blocking: Session = self.connection.sync_session if is_async else self.connection
+        if _chooses_database_by_model(self._blocking):
             raise TypeError(
                 "the session can use several databases, expected the connection of the one that you change: "
                 "call session.flush(), and pass session.connection(bind_arguments={'mapper': YourModel})"
             )
-        self._bind = self._session.get_bind()
+        self._bind = self._blocking.get_bind()
         self.vendor = self._bind.dialect.name
 
     async def in_transaction(self) -> bool:
-        if self._session.in_transaction() or ENLISTED in self._session.info:
+        if self._blocking.in_transaction() or ENLISTED in self._blocking.info:
             return True
         has_outer_transaction = isinstance(self._bind, Connection) and self._bind.in_transaction()
         # In this mode, which test suites use, the session's commit and rollback leave the outer transaction alone.
-        is_independent = self._session.join_transaction_mode == "create_savepoint"
+        is_independent = self._blocking.join_transaction_mode == "create_savepoint"
         return has_outer_transaction and not is_independent
 
     @asynccontextmanager
     async def savepoint(self) -> AsyncIterator[None]:
         # ``begin_nested`` would run the application's ``after_commit`` listeners before anything is committed.
         async with super().savepoint():
-            try:
+            with _undoing_changes(self._blocking):
                 yield
-            except BaseException:
-                self._discard_changes()
-                raise
-
-    def _discard_changes(self) -> None:
-        """Forget the changes to instances. Those from before the savepoint have been flushed."""
-        for instance in self._session.new:
-            if instance in self._session:  # A cascade may have removed it.
-                self._session.expunge(instance)
-        self._session.expire_all()
-        self._session.add_all(self._session.deleted)
 
     async def _core_connection(self) -> Any:
         # The pending changes take their row locks first, which decide the order of the outbox's events.
         await resolved(self.connection.flush())
         return await resolved(self.connection.connection())
 
-    async def _commit(self) -> None:
-        self.stage = Stage.OPEN
-        await resolved(self.connection.flush())
-        transaction = self._session.get_transaction()
-        try:
-            await super()._commit()
-        except Exception as error:
-            if await self._has_committed(transaction):
-                self.stage = Stage.COMMITTED
-            elif isinstance(error, exc.DBAPIError | OSError):
-                self.stage = Stage.COMMITTING
-            raise
 
-    async def _has_committed(self, transaction: object) -> bool:
-        """Tell an error of a listener after the commit from all others, after which the session can roll back."""
-        if self._session.get_transaction() is not transaction:
-            return True
-        try:
-            await resolved(self.connection.rollback())
-        except Exception as error:
-            return isinstance(error, exc.InvalidRequestError)
-        return False
+@contextmanager
+def _undoing_changes(session: Session) -> Iterator[None]:
+    """After an exception, make a flushed session forget what the block has done to its instances."""
+    added: list[object] = []
+    changed: list[object] = []
+
+    def note_changes(*_: object) -> None:
+        added.extend(session.new)
+        changed.extend([*session.dirty, *session.deleted])
+
+    event.listen(session, "after_flush", note_changes)
+    try:
+        yield
+    except BaseException:
+        if session.is_active:  # Otherwise a flush has failed, and the session has undone everything.
+            note_changes()
+            for instance in added:
+                make_transient(instance)
+            for instance in changed:
+                _reload_later(session, instance)
+        raise
+    finally:
+        event.remove(session, "after_flush", note_changes)
+
+
+def _reload_later(session: Session, instance: Any) -> None:
+    if inspect(instance).deleted:
+        make_transient(instance)
+        make_transient_to_detached(instance)
+        session.add(instance)
+    if inspect(instance).persistent:
+        session.expire(instance)
+        session.add(instance)  # This cancels a deletion that has not been flushed.
 
 
 def _close_transaction(connection: Connection | Session) -> None:

@@ -9,7 +9,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -457,17 +457,20 @@ def test_a_retry_without_a_rollback_is_refused(shop: Shop) -> None:
 
 
 @clients("postgresql-orm")
-def test_a_session_forgets_the_instances_of_a_failed_change(shop: Shop) -> None:
+@pytest.mark.parametrize("flushes", [False, True])
+def test_a_session_forgets_the_instances_of_a_failed_change(shop: Shop, flushes: bool) -> None:
     def change(_row: Any) -> None:
-        session.add(Stock(id=4, units=4))
+        session.add_all([added_again, Stock(id=5, units=5)])
         modified.units = 0
         session.delete(deleted)
+        if flushes:
+            session.flush()
         raise KeyError
 
     session, commits = shop.connection, list[object]()
     event.listen(session, "after_commit", lambda _: commits.append(1))
     shop.read()
-    modified, deleted = Stock(id=2, units=2), Stock(id=3, units=3)
+    modified, deleted, added_again = (Stock(id=number, units=number) for number in (2, 3, 4))
     session.add_all([modified, deleted])
     with pytest.raises(KeyError):
         optimistic.update(shop.row, change)
@@ -476,8 +479,10 @@ def test_a_session_forgets_the_instances_of_a_failed_change(shop: Shop) -> None:
     with pytest.raises(UsageError, match="already open"), optimistic.transaction(session):
         pass
     assert not commits
+    session.add(added_again)
+    deleted.units += 10
     session.commit()
-    assert session.scalars(text("select units from stock order by id")).all() == [9, 2, 3]
+    assert session.scalars(text("select units from stock order by id")).all() == [9, 2, 13, 4]
 
 
 @clients("postgresql-psycopg-aio")
@@ -509,6 +514,40 @@ def test_an_error_of_a_hook_never_repeats_a_commit(shop: Shop, hook: str, api: s
     with pytest.raises(KeyError if hook == "before_commit" else optimistic.AfterCommitError):
         request()
     assert shop.state() == (UNCHANGED if hook == "before_commit" else (9, 2, 0))
+
+
+@clients("postgresql-orm", "postgresql-core", "mysql-orm-aio")
+@pytest.mark.parametrize("ending", ["commit", "rollback"])
+def test_a_block_that_ends_its_transaction_is_neither_repeated_nor_committed(shop: Shop, ending: str) -> None:
+    @optimistic.retry
+    def request() -> None:
+        with shop.transaction():
+            shop.add_event()
+            shop.wait(getattr(shop.connection, ending)())
+            shop.add_event()
+            if ending == "commit":
+                raise StaleDataError
+
+    with pytest.raises(UsageError, match="ended early"):
+        request()
+    assert shop.state() == (10, 1, int(ending == "commit"))
+
+
+@clients("postgresql-psycopg")
+def test_a_block_that_hides_an_error_does_not_report_success(shop: Shop) -> None:
+    with pytest.raises(psycopg.errors.InFailedSqlTransaction), shop.transaction(), suppress(psycopg.DataError):
+        shop.connection.execute("select 1 / 0")
+
+
+@clients("postgresql-psycopg", "postgresql-asyncpg", "postgresql-core-aio")
+def test_an_update_survives_a_new_column(shop: Shop) -> None:
+    for _ in range(5):
+        shop.update(sell)
+    shop.sql("alter table stock add color text")
+    try:
+        assert shop.update(sell).value["color"] is None
+    finally:
+        shop.sql("alter table stock drop color")
 
 
 # ---- What is written

@@ -7,6 +7,7 @@ just as it does in a failover. So after each failure, the processor tries a writ
 the failure counts against the event.
 """
 
+import asyncio
 import inspect
 import logging
 import traceback
@@ -19,6 +20,7 @@ from quorate.outbox.consumer.claims import EndedTransactionError, claim_of
 from quorate.outbox.consumer.event import Event, from_json, span, to_json
 from quorate.outbox.consumer.transactions import Transaction, Transactions
 from quorate.outbox.inbox import Expiry
+from quorate.sql.drivers import class_names
 
 log = logging.getLogger(__name__)
 
@@ -124,16 +126,28 @@ class Processor:
 
     async def _handle(self, transaction: Transaction, event: Event) -> None:
         async with transaction.lend() as connection:
-            result = self._handler(connection, event)
-            if self._is_async:
-                if not inspect.isawaitable(result):
-                    raise _HandlerKindError
-                result = await result
+            try:
+                result = self._handler(connection, event)
+                if self._is_async:
+                    if not inspect.isawaitable(result):
+                        raise _HandlerKindError
+                    # In a task of its own, the handler's cancellations cannot be mistaken for that of the consumer.
+                    result = await asyncio.ensure_future(result)
+            except BaseException as error:
+                if isinstance(error, Exception) or self._is_shutdown(error):
+                    raise
+                raise RuntimeError(f"the handler was interrupted by {describe(error)}") from error
             # A decorator or a lambda can hide a function whose body has not run.
             if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
                 if inspect.iscoroutine(result):
                     result.close()
                 raise _HandlerKindError
+
+    def _is_shutdown(self, error: BaseException) -> bool:
+        """Tell the end of the consumer from an interruption of one handler, such as ``gevent.Timeout``."""
+        task = asyncio.current_task() if self._is_async else None
+        is_exit = isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit)
+        return is_exit or "greenlet.GreenletExit" in class_names(error) or bool(task and task.cancelling())
 
     async def _check_database(self) -> None:
         """Raise the database's error unless it commits a write. A read would also work on a demoted server."""

@@ -1,6 +1,7 @@
 """Opens the consumer's connections, and lends them to the handler.
 
-A connection is closed after any failure but a conflict: after a failover, it may lead to a server that stays read-only.
+A connection is closed after any failure. After a failover, it may lead to a server that stays read-only, and a task of
+the failed handler may still be using it.
 
 The handler must leave the end of the transaction to the consumer. psycopg and Django enforce that by themselves, and
 asyncpg has no method to commit. For SQLAlchemy, listeners do it, and the MySQL drivers get a wrapper.
@@ -13,7 +14,6 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from quorate.common.extras import importing
 from quorate.errors import UsageError
-from quorate.optimistic.conflicts import is_conflict
 from quorate.outbox.database import parse_database
 from quorate.outbox.dialects import POSTGRESQL, Dialect
 from quorate.runtime.coroutines import enter, resolved
@@ -71,12 +71,14 @@ class Transactions:
     async def _on_own_connection(self, connect: Callable[[], Any]) -> AsyncIterator[Transaction]:
         try:
             adapter = self._adapter or await self._open(connect)
+            if adapter.vendor == "postgresql" and await adapter.in_transaction():
+                # Our transaction would be a savepoint in that one, and would never commit.
+                raise ConnectionError("the connection is lost, or a task has used it after the end of its handler")
             lent = _LentConnection(adapter.connection) if adapter.vendor == "mysql" else adapter.connection
             async with adapter.transaction():
                 yield Transaction(adapter, lambda: nullcontext(lent))
-        except BaseException as error:
-            if not is_conflict(error):
-                await self.close()
+        except BaseException:
+            await self.close()
             raise
 
     async def _open(self, connect: Callable[[], Any]) -> Adapter:
@@ -157,8 +159,8 @@ async def _in_sqlalchemy(engine: Any, sessions: Any) -> AsyncIterator[Transactio
         try:
             async with adapter.transaction():
                 yield Transaction(adapter, partial(_lend_sqlalchemy, adapter, sessions))
-        except Exception as error:
-            if not is_conflict(error) and not adapter.connection.closed:
+        except Exception:
+            if not adapter.connection.closed:
                 await resolved(adapter.connection.invalidate())
             raise
 
@@ -189,8 +191,9 @@ async def _lend_session(adapter: Adapter, sessions: Any) -> AsyncIterator[Any]:
 
     committed, ended = set(), set()
     async with AsyncExitStack() as stack:
-        # In this mode, the session's commit() only flushes.
-        session = await enter(stack, sessions(bind=adapter.connection, join_transaction_mode="rollback_only"))
+        # The session's commit() must only flush. An expired instance would load a newer version than was read.
+        session = sessions(bind=adapter.connection, join_transaction_mode="rollback_only", expire_on_commit=False)
+        await enter(stack, session)
         blocking = session.sync_session if adapter.is_async else session
 
         @event.listens_for(blocking, "after_commit")
@@ -202,7 +205,6 @@ async def _lend_session(adapter: Adapter, sessions: Any) -> AsyncIterator[Any]:
             if transaction.parent is None:
                 ended.add(transaction)
 
-        await resolved(session.connection())
         yield session
         # Closing a session drops its pending objects, but would leave the inbox's row to commit.
         if ended - committed:
@@ -220,7 +222,6 @@ async def _in_django(connection: Any) -> AsyncIterator[Transaction]:
     try:
         async with adapter.transaction():
             yield Transaction(adapter, lambda: nullcontext(adapter.connection))
-    except Exception as error:
-        if not is_conflict(error):
-            connections.close_all()  # The handler may also read from other databases.
+    except Exception:
+        connections.close_all()  # The handler may also read from other databases.
         raise

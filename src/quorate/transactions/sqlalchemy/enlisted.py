@@ -22,6 +22,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from quorate.errors import UsageError
+from quorate.optimistic import AfterCommitError, is_conflict
 from quorate.transactions.engine import COMMITTED
 from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, NotYetAppliedError
 from quorate.transactions.framework_api import TransactionApi
@@ -147,8 +148,10 @@ class EnlistedResources:
             for connection, _ in self._connections:
                 # A connection that was lost in the meantime has nothing to commit.
                 connection.rollback() if connection.invalidated else connection.commit()
-        except BaseException:
+        except BaseException as error:
             self._roll_back()
+            if scope.state == COMMITTED and is_conflict(error):  # A retry would apply the transaction again.
+                raise AfterCommitError(f"{scope.transaction.gtid} was committed, but a hook has failed") from error
             raise
         self._part()
         if scope.deferred_error is not None:

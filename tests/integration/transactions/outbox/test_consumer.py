@@ -218,6 +218,7 @@ def test_a_session_is_flushed_and_can_add_the_next_event(shop: Shop) -> None:
 @kinds("sessions psycopg", among=["url", "async url", "pymysql", "sessions psycopg", "async sessions asyncpg"])
 def test_a_handler_cannot_close_its_session_or_connection(shop: Shop) -> None:
     async def handle(connection: Any, event: outbox.Event) -> None:
+        await apply(connection, event)
         await resolved(getattr(connection, name_of(event))())
 
     methods = ["close", "reset", "invalidate"] if "sessions" in shop.kind else ["close"]
@@ -342,6 +343,30 @@ def test_a_mysql_connection_leaves_autocommit_mode(mysql: Database) -> None:
         return found
 
     assert not asyncio.run(autocommits())
+
+
+@kinds("async url", among=["async url"])
+def test_the_tasks_of_a_handler_neither_end_the_consumer_nor_hide_a_commit(shop: Shop) -> None:
+    stragglers: list[asyncio.Task[None]] = []
+
+    async def read_late(connection: Any) -> None:
+        while connection.info.transaction_status.name != "IDLE":  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        await connection.execute("select 1")
+
+    async def handle(connection: Any, event: outbox.Event) -> None:
+        await apply(connection, event)
+        if name_of(event) == "canceled":
+            raise asyncio.CancelledError
+        if name_of(event) == "straggler":
+            stragglers.append(asyncio.create_task(read_late(connection)))
+
+    shop.send("canceled", "straggler")
+    with shop.consuming(handle, attempts=1):
+        until(lambda: stragglers and stragglers[0].done())
+        shop.send("last")
+        until(lambda: shop.offset() == 3)
+    assert (shop.effects(), len(shop.dead_letters())) == (["straggler", "last"], 1)
 
 
 def test_a_constraint_that_fails_at_the_commit_makes_a_dead_letter(shop: Shop) -> None:
@@ -560,8 +585,9 @@ def test_an_outage_of_kafka_is_reported_and_ends(shop: Shop) -> None:
 def test_a_cancellation_rolls_back_and_commits_the_earlier_offsets(shop: Shop, is_wrapped: bool) -> None:
     async def handle(connection: Any, event: outbox.Event) -> None:
         await apply(connection, event)
-        if event.offset and (task := asyncio.current_task()):
-            task.cancel()
+        if event.offset:
+            (consuming_task,) = asyncio.all_tasks() - {asyncio.current_task()}
+            consuming_task.cancel()
             try:
                 await asyncio.Event().wait()
             finally:
