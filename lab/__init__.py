@@ -7,3 +7,5 @@
     simulation  the production code on virtual machines, with fault injection
     checkers    histories of operations and their consistency models; the conformance kit for participants
 """
+
+from quorate import builds as builds  # This selects the compiled code, so it precedes the imports of the servers.

@@ -33,7 +33,4 @@ A package imports only the packages listed below it (see docs/internals/architec
     builds                  the choice between compiled code and the sources
 """
 
-# Importing it installs the finder of compiled modules, which must precede all other imports of the package.
-from quorate import builds as builds
-
 __version__ = "0.1.0"

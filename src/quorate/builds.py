@@ -3,6 +3,9 @@
 ``scripts/compile.py`` puts compiled modules into ``_compiled``, where Python itself never looks. A build's manifest
 lists these modules, and the hash of every source file that they depend on. A process uses the fastest build whose
 hashes all match. It compares them once, when it first imports a module that has compiled code.
+
+Importing this module installs an import hook. Each package that has the entry point of a server process imports it
+first, in its ``__init__``. The libraries never import it, so an application gets no hook and runs the sources.
 """
 
 import marshal
@@ -11,7 +14,7 @@ import sys
 from collections.abc import Sequence
 from importlib import import_module
 from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec
-from importlib.util import source_hash, spec_from_file_location
+from importlib.util import find_spec, source_hash, spec_from_file_location
 
 BUILDS = ("full", "default", "interpreted")
 """The builds, the fastest first. ``default`` compiles only Kafka's record loops, and ``full`` all hot modules."""
@@ -20,6 +23,8 @@ VARIABLE = "QUORATE_BUILD"
 PACKAGE = os.path.dirname(__file__)
 FOLDER = os.path.join("_compiled", EXTENSION_SUFFIXES[0].split(".")[1])
 """The folder in the package that has the compiled code for this Python and platform."""
+_NEEDED_PACKAGES = ("fastcrc", "librt", "mypy_extensions", "xxhash")
+"""The packages that compiled code imports. An installation without extras has the code, but not these packages."""
 
 Manifest = tuple[dict[str, str], dict[str, bytes]]
 """The path in ``FOLDER`` of each compiled module, and the hash of each source file by its path in the package."""
@@ -58,7 +63,12 @@ class _Finder:
             fastest = BUILDS[0]
         self._folder = os.path.join(PACKAGE, FOLDER)
         allowed = BUILDS[BUILDS.index(fastest) : -1]
-        self._manifests = {build: found for build in allowed if (found := read_manifest(self._folder, build))}
+        self._manifests: dict[str, Manifest] = {}
+        for build in allowed:
+            manifest = read_manifest(self._folder, build)
+            # A library may have imported some of the modules from source. Compiled code would reject their objects.
+            if manifest and sys.modules.keys().isdisjoint(manifest[0]):
+                self._manifests[build] = manifest
         self._build = ""
         self.interpreted_prefixes: tuple[str, ...] = ()
 
@@ -68,6 +78,8 @@ class _Finder:
         return self._build
 
     def _choose(self) -> str:
+        if not all(map(find_spec, _NEEDED_PACKAGES)):
+            return BUILDS[-1]
         chosen, stale = BUILDS[-1], ""
         for build, (_, sources) in self._manifests.items():
             changed = next((path for path, expected in sources.items() if hash_source(path) != expected), None)

@@ -4,14 +4,14 @@
 """
 
 import os
+from importlib import import_module
 
 import pytest
 
 os.environ.setdefault("QUORATE_BUILD", "default")
+builds = import_module("quorate.builds")
 
 
 def pytest_sessionstart() -> None:
-    from quorate import builds
-
     if os.environ[builds.VARIABLE] == "full" and builds.running() != "full":
         raise pytest.UsageError(f"the {builds.running()} build runs, expected the full one: run `make compile`")

@@ -11,7 +11,6 @@ the precompiled structs or librt's functions directly (decision 34); everything 
 from struct import Struct
 from typing import Final
 
-from quorate.common.fast_bytes import BytesWriter, write_i32_be
 from quorate.errors import RemoteProtocolError
 
 INT: Final = Struct(">i")
@@ -103,11 +102,3 @@ def pack_string(text: str | None) -> bytes:
         return NULL
     raw = text.encode()
     return _pack_int(len(raw)) + raw
-
-
-def write_buffer(out: BytesWriter, data: bytes | None) -> None:
-    if data is None:
-        write_i32_be(out, -1)
-    else:
-        write_i32_be(out, len(data))
-        out.write(data)

@@ -9,6 +9,8 @@ Chinese texts.
 
 from typing import Final, NamedTuple
 
+from quorate import builds as builds  # This selects the compiled code, so it precedes the imports of the servers.
+
 TABLE_MARKER: Final = "postgres"
 """A file in the run's temporary directory. If it exists, the run may have created tables in the user's database."""
 

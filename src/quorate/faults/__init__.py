@@ -8,6 +8,8 @@ A member imports these modules only in a cluster that was started with ``--fault
 
 from typing import Final
 
+from quorate import builds as builds  # This selects the compiled code, so it precedes the imports of the servers.
+
 SERVICES: Final = ("kafka", "zookeeper", "consul", "kv", "redis", "postgres", "http")
 """The services that rules can name."""
 ACTIONS: Final = ("drop_response", "drop_request", "error", "delay", "delay_response", "crash", "kill_client", "expire")

@@ -65,6 +65,22 @@ def test_pip_compiles_the_record_loops(installed: Path) -> None:
     assert "none-any" not in wheel.read_text()
 
 
+@pytest.mark.parametrize("entry", ["cli", "cluster", "demos", "faults", "node"])
+def test_each_package_with_an_entry_point_selects_the_compiled_code(installed: Path, entry: str) -> None:
+    code = f"import quorate.{entry}, quorate.kafka.protocol.record_loops{REPORT}"
+    assert python("-c", code, PYTHONPATH=str(installed.parent)) == ("default so\n", "")
+
+
+def test_a_build_is_not_mixed_with_sources_that_a_library_has_imported(installed: Path) -> None:
+    code = f"import quorate.transactions.kafka{REPORT}"
+    assert python("-c", code, PYTHONPATH=str(installed.parent)) == ("interpreted py\n", "")
+
+
+def test_compiled_code_is_not_used_without_its_packages(installed: Path) -> None:
+    version, _ = python("-S", "-m", "quorate", "--version", PYTHONPATH=str(installed.parent))
+    assert version.endswith("(interpreted build)\n")
+
+
 def test_the_variable_limits_the_build(installed: Path) -> None:
     assert report(installed, QUORATE_BUILD="interpreted") == ("interpreted py\n", "")
     assert report(installed, QUORATE_BUILD="full") == ("default so\n", "")

@@ -144,4 +144,4 @@ def test_documented_examples_with_xdist(tmp_path: Path) -> None:
 def test_the_plugin_imports_nothing_else() -> None:
     code = "import sys, quorate.fixtures; print(*sorted(name for name in sys.modules if name.startswith('quorate')))"
     imported = subprocess.check_output([sys.executable, "-c", code], text=True).split()
-    assert imported == ["quorate", "quorate.builds", "quorate.fixtures"]
+    assert imported == ["quorate", "quorate.fixtures"]

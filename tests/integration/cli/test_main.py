@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from tests.support.limits import TIMEOUT_S
 
-import quorate
+import quorate.builds
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ from struct import Struct
 from typing import Final, Protocol
 
 from quorate.common.fast_bytes import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
-from quorate.common.jute import INT, LONG, Reader, pack_buffer, pack_string, write_buffer
+from quorate.common.jute import INT, LONG, Reader, pack_buffer, pack_string
 from quorate.consensus.zab.configuration import Address, parse_address, parse_port
 from quorate.consensus.zab.messages import (
     LAST_COUNTER,
@@ -264,7 +264,12 @@ def _encode_service(message: Service) -> bytes:
     out = BytesWriter()
     write_i32_be(out, message.type)
     write_i64_be(out, message.zxid)
-    write_buffer(out, message.data)
+    data = message.data
+    if data is None:
+        out.write(_NULL)
+    else:
+        write_i32_be(out, len(data))
+        out.write(data)
     ids = message.authinfo
     out.write(_NULL if ids is None else _pack_ids(ids))
     return out.getvalue()

@@ -8,7 +8,7 @@ from struct import Struct
 from typing import Final
 
 from quorate.common.fast_bytes import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
-from quorate.common.jute import Reader, write_buffer
+from quorate.common.jute import Reader
 from quorate.common.mypyc import mypyc_attr
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.protocol.acl import OPEN_ACL, PACKED_OPEN_ACL, Acl, pack_acl, read_acl
@@ -357,3 +357,12 @@ def _read_part(reader: Reader) -> Record:
     if op == Op.MULTI:
         raise RemoteProtocolError("a multi inside a multi")
     return _read_record(op, body)
+
+
+def write_buffer(out: BytesWriter, data: bytes | None) -> None:
+    """Append a Jute buffer. This is not in ``common.jute``, because the client imports that module without librt."""
+    if data is None:
+        write_i32_be(out, -1)
+    else:
+        write_i32_be(out, len(data))
+        out.write(data)
