@@ -58,7 +58,7 @@ jobs:
       - name: Use every service of an installed package
         run: |
           python -m venv "$RUNNER_TEMP/installed"
-          "$RUNNER_TEMP/installed/bin/pip" install --constraint requirements/test.txt '.[demo]' \
+          "$RUNNER_TEMP/installed/bin/pip" install --constraint requirements/test.txt '.[standard]' \
             py-consul py-eureka-client
           "$RUNNER_TEMP/installed/bin/python" tests/compat/packaging/smoke.py
       # Without CI, a test that needs root is skipped instead of failed.

@@ -9,6 +9,7 @@ which ``runtime`` implements for production and the repository's ``lab`` for det
 A package imports only the packages listed below it (see docs/internals/architecture.md)::
 
     cli                     argument parsing and output
+    pytest_plugin           the entry point that loads the fixtures
     demos, fixtures         ``quorate demo``; pytest fixtures
     explore                 ``quorate explore``: the search for consistency bugs in applications
     testing                 real clusters for the tests of applications

@@ -88,7 +88,19 @@ def _spec(node: pytest.Item | pytest.Collector, service: str) -> "Spec":
     return spec_of(service, int(nodes))
 
 
+def _require_servers(request: pytest.FixtureRequest) -> None:
+    """Fail the test with the install command, and without a traceback, if the servers' packages are missing."""
+    from quorate.common.extras import require_servers
+    from quorate.errors import MissingExtraError
+
+    try:
+        require_servers(f"Quorate's fixture {request.fixturename}")
+    except MissingExtraError as error:
+        raise pytest.fail.Exception(str(error), pytrace=False) from None
+
+
 def _clusters(request: pytest.FixtureRequest) -> "FixtureClusters":
+    _require_servers(request)
     from quorate.testing.fixture_clusters import FixtureClusters
 
     return request.config.stash.setdefault(_CLUSTERS, FixtureClusters())
@@ -215,8 +227,9 @@ def postgres(request: pytest.FixtureRequest) -> Iterator["PostgresService"]:
 
 
 @pytest.fixture
-def http_service() -> Iterator["RecordedHttpService"]:
+def http_service(request: pytest.FixtureRequest) -> Iterator["RecordedHttpService"]:
     """Return an HTTP service at ``http_service.url``, which records its calls and has fault rules."""
+    _require_servers(request)
     from quorate.ensembles.producer import Ensembles
     from quorate.faults.http_recorder import HttpRecorder
     from quorate.testing import Cluster

@@ -1,4 +1,4 @@
-"""Generates the certificates of a local cluster that uses TLS. This module needs the extra ``tls``."""
+"""Generates the certificates of a local cluster that uses TLS. This module needs the package cryptography."""
 
 import datetime
 import ipaddress

@@ -22,7 +22,7 @@ class Mechanism(NamedTuple):
     demo: str
     source: str
     client: str = ""
-    """The package of the extra ``demo`` that the demo imports, if any."""
+    """The client library that the demo imports, if any."""
 
 
 MECHANISMS: Final = {

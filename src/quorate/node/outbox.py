@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from quorate.common import metrics
+from quorate.common.extras import importing
 from quorate.net.http.message import Pending, Request, Response, json_response, method_not_allowed, not_found
 from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
@@ -19,6 +20,9 @@ log = logging.getLogger(__name__)
 
 def run(relay: Relay, backlog: Backlog, max_age: float, http: tuple[str, int] | None) -> int:
     """Run until SIGTERM or SIGINT, and return the exit status. Raises UsageError."""
+    if http is not None:
+        with importing("http", "--http"):
+            import h11  # noqa: F401
 
     def start(env: AsyncioEnvironment) -> loop.Stopper:
         if http is not None:

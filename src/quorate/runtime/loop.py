@@ -8,13 +8,18 @@ import signal
 from collections.abc import Callable
 from typing import Any
 
-import uvloop
-
 from quorate.common import internal_errors
 from quorate.common.time_units import SECOND
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process import syscalls
 from quorate.runtime.process.sd_notify import FAULTS, ServiceManager
+
+_new_event_loop: Callable[[], asyncio.AbstractEventLoop]
+try:
+    from uvloop import new_event_loop as _new_event_loop
+except ImportError:
+    # Only the outbox's relay and the recovery daemon start without the servers' packages.
+    _new_event_loop = asyncio.new_event_loop
 
 _log = logging.getLogger(__name__)
 
@@ -46,7 +51,7 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
     if missing := syscalls.missing():
         _log.info("this Python or this system lacks %s; fallbacks are in use", ", ".join(missing))
     gc.set_threshold(*_GC_THRESHOLDS)
-    loop = uvloop.new_event_loop()
+    loop = _new_event_loop()
     loop.set_exception_handler(_log_failure)
     asyncio.set_event_loop(loop)
     environment = _environment(loop)

@@ -10,6 +10,10 @@ pytest discovers the fixtures in ``quorate.fixtures`` automatically: a test with
 empty, healthy ensemble.
 """
 
+from quorate.common.extras import require_servers
+
+require_servers("quorate.testing")
+
 from quorate.cluster.control_client import ClusterError
 from quorate.faults.request_log import LoggedRequest
 from quorate.inspection.kafka import Partition, Record

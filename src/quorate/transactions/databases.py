@@ -132,8 +132,6 @@ class Postgres(PostgresParticipant):
 class XaDatabase(XaParticipant):
     """The connection settings of ``MariaDB`` and ``MySQL``."""
 
-    _extra: str
-
     def __init__(
         self,
         name: str,
@@ -160,7 +158,7 @@ class XaDatabase(XaParticipant):
         Raises:
             UsageError: An argument is invalid.
         """
-        with importing(self._extra, f"the participant {name!r}"):
+        with importing("mysql", f"the participant {name!r}"):
             from quorate.transactions.drivers.pymysql import connect
 
         self.max_open = _at_least_one(name, max_open)
@@ -193,7 +191,7 @@ class XaDatabase(XaParticipant):
         Raises:
             ConnectionBrokenError: The connection could not be opened.
         """
-        with importing(self._extra, f"the participant {self.name!r}"):
+        with importing("mysql", f"the participant {self.name!r}"):
             from quorate.transactions.drivers.aiomysql import connect
 
             return await connect(self.parameters, CONNECT_TIMEOUT / SECOND)
@@ -205,8 +203,6 @@ class MariaDB(XaDatabase, MariaDBParticipant):
     The table ``quorate_txn`` is created in the database, to record the outcomes of branches.
     """
 
-    _extra = "mariadb"
-
 
 class MySQL(XaDatabase, MySQLParticipant):
     """A MySQL database (version 8.4 or later) as a participant, through XA. Its user needs ``XA_RECOVER_ADMIN``.
@@ -214,15 +210,13 @@ class MySQL(XaDatabase, MySQLParticipant):
     The table ``quorate_txn`` is created in the database, to record the outcomes of branches.
     """
 
-    _extra = "mysql"
-
     def open(self, asynchronous: bool) -> None:
         """Check for the package ``cryptography``. Raises MissingExtraError.
 
         Without TLS, the drivers need it only for a user's first login after the server's restart. That is when recovery
         must work, so its absence is reported now.
         """
-        with importing(self._extra, f"the participant {self.name!r}"):
+        with importing("mysql", f"the participant {self.name!r}"):
             import cryptography  # noqa: F401
 
 

@@ -19,6 +19,7 @@ from inspect import iscoroutinefunction
 from typing import Any, Final
 
 from quorate.common.address import is_host_port, join_host_port, split_host_port
+from quorate.common.extras import importing
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.kafka.network.sasl_client import client_exchange
@@ -29,14 +30,16 @@ from quorate.runtime.tls.context import client_context
 from quorate.transactions.drivers.kafka import KafkaConnection, Sasl, bearer_exchange, connect
 from quorate.transactions.errors import ConnectionBrokenError, StepTimeoutError
 from quorate.transactions.executors.semaphore import wait_for
-from quorate.transactions.participants.kafka.participant import (
-    MAX_OPEN,
-    RETAIN_BYTES,
-    TRANSACTION_TIMEOUT,
-    KafkaParticipant,
-)
 from quorate.transactions.participants.pool import RECOVERY_MAX, Pool
 from quorate.transactions.protocol.flow import Flow, call
+
+with importing("kafka-transactions", "a Kafka participant"):
+    from quorate.transactions.participants.kafka.participant import (
+        MAX_OPEN,
+        RETAIN_BYTES,
+        TRANSACTION_TIMEOUT,
+        KafkaParticipant,
+    )
 
 PROTOCOLS: Final = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 MECHANISMS: Final = ("PLAIN", *SCRAM_HASHES, "OAUTHBEARER")

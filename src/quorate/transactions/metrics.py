@@ -14,6 +14,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
+from quorate.common.extras import importing
 from quorate.transactions.protocol.recovery import SweepReport
 
 if TYPE_CHECKING:
@@ -129,7 +130,8 @@ class Metrics:
 
     def exposition(self) -> bytes:
         """Return these metrics and those of the process, in Prometheus' text format."""
-        from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
+        with importing("metrics", "the exposition of metrics"):
+            from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 
         registry: CollectorRegistry = CollectorRegistry(auto_describe=False)
         registry.register(self)

@@ -1,4 +1,4 @@
-"""The package as ``pip install .`` installs it on the newest Python, without extras, for a user who is not root."""
+"""The package as pip installs it on the newest Python, with the extra ``test``, for a user who is not root."""
 
 import os
 import re
@@ -6,7 +6,6 @@ import shlex
 import shutil
 import subprocess
 import tempfile
-import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -20,11 +19,10 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, free_ports, wait_until
 from tests.support.project import copy_project
 
-from quorate.common.extras import REQUIREMENTS
+from quorate.common.extras import GROUPS
 from quorate.demos import MECHANISMS
 
 PREFIX = ROOT / ".deps/newest-python"
-PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 NOBODY = 65534
 UNPRIVILEGED: dict[str, Any] = {"user": NOBODY, "group": NOBODY, "extra_groups": []} if os.geteuid() == 0 else {}
 
@@ -65,7 +63,7 @@ class Installation:
             "PIP_COMPILE": "0",
         }
         self.run(str(self.conda / "bin/python"), "-m", "venv", "venv")
-        self.run("pip", "install", "./clone")
+        self.run("pip", "install", "./clone[test]")
 
     def run(self, *command: str, **variables: str) -> str:
         """Run a command that must succeed, and return its standard output."""
@@ -100,6 +98,11 @@ def test_every_service_works(installed: Installation) -> None:
     )
     worked = installed.run("python", "smoke.py", PYTHONPATH=str(installed.home / "clients"))
     assert sorted(worked.split()) == ["consul", "eureka", "kafka", "kv", "sentinel", "zookeeper"]
+
+
+def test_only_the_extras_require_packages(installed: Installation) -> None:
+    code = "from importlib.metadata import requires; print(*requires('quorate-server'), sep='\\n')"
+    assert all("extra ==" in line for line in installed.run("python", "-c", code).splitlines())
 
 
 def test_without_a_compiler_the_sources_run(installed: Installation) -> None:
@@ -180,7 +183,6 @@ USES = {
     "demo": "from quorate.cli.commands import dispatch; dispatch(['demo', 'zab'])",
     "django": "import quorate.transactions.django",
     "fastapi": "import quorate.transactions.fastapi",
-    "mariadb": "from quorate.transactions.databases import MariaDB; MariaDB('stock', database='shop')",
     "mysql": "from quorate.transactions import MySQL; MySQL('stock', database='shop').open(False)",
     "oauth": "from quorate.kafka.security.oauthbearer import JwksValidator; JwksValidator(None, None)",
     "outbox": "from quorate.outbox.publisher import Publisher; Publisher({}, '')",
@@ -189,7 +191,7 @@ USES = {
     "tls": "from quorate.runtime.tls.keystore import _read_pkcs12; _read_pkcs12(b'', '', 'keys.p12')",
     "valkey": "from quorate.cluster.services.redis import find; find('/nowhere')",
 }
-"""For each extra, code that reaches the place that needs it."""
+"""For each group that the extra ``test`` lacks, code that reaches the place that needs it."""
 REPORT = "try:\n    {}\nexcept Exception as error:\n    print(type(error).__name__, error)"
 
 
@@ -200,13 +202,13 @@ def suggested_command(installed: Installation, extra: str) -> list[str]:
     return shlex.split(found[0])
 
 
-@pytest.mark.parametrize("extra", REQUIREMENTS)
+@pytest.mark.parametrize("extra", USES)
 def test_a_missing_extra_names_the_command_that_installs_it(installed: Installation, extra: str) -> None:
-    assert set(REQUIREMENTS[extra]) <= set(suggested_command(installed, extra))
+    assert set(GROUPS[extra]) <= set(suggested_command(installed, extra))
 
 
 @pytest.mark.parametrize(
-    "extra", [pytest.param(extra, marks=() if extra == "mysql" else pytest.mark.soak) for extra in REQUIREMENTS]
+    "extra", [pytest.param(extra, marks=() if extra == "mysql" else pytest.mark.soak) for extra in USES]
 )
 def test_the_suggested_command_installs_a_missing_extra(installed: Installation, extra: str) -> None:
     use = ("python", "-c", REPORT.format(USES[extra]))
@@ -214,14 +216,6 @@ def test_the_suggested_command_installs_a_missing_extra(installed: Installation,
     installed.run(*suggested_command(installed, extra), PIP_TARGET=folder)
     # Some of the uses then fail on their empty arguments.
     assert not re.search("pip install|ImportError|ModuleNotFoundError", installed.run(*use, PYTHONPATH=folder))
-
-
-def test_the_commands_install_what_the_extras_do() -> None:
-    extras = {name: tuple(requirements) for name, requirements in PROJECT["optional-dependencies"].items()}
-    # The program itself imports the packages of these, and passes their objects.
-    for name in ("asyncpg", "test", "tracing"):
-        del extras[name]
-    assert extras == REQUIREMENTS
 
 
 IMPORT_ALL = """
@@ -240,13 +234,12 @@ for path in root.rglob("[!_]*.py"):
 
 
 def test_no_other_module_needs_an_extra(installed: Installation) -> None:
-    """The listed modules are imported under the helper, by pytest or Alembic, or for their driver's connections."""
+    """The listed modules are imported under the helper, by Alembic, or for their driver's connections."""
     drivers = [f"transactions.drivers.{name}" for name in ("aiomysql", "asyncpg", "mysqlclient", "psycopg", "pymysql")]
     failed = installed.run("python", "-W", "error", "-c", IMPORT_ALL).replace("quorate.", "").split()
-    plugins = ("alembic_plugin", "fixtures")
     demos = [f"demos.{mechanism.demo}" for mechanism in MECHANISMS.values() if mechanism.client]
     pipelines = [f"sentinel.client.{name}" for name in ("aio", "batch", "sync")]
-    assert set(failed) <= {"cluster.certificates", *plugins, *drivers, *demos, *pipelines}
+    assert set(failed) <= {"cluster.certificates", "alembic_plugin", *drivers, *demos, *pipelines}
 
 
 def test_actionlint_accepts_the_workflows() -> None:

@@ -14,6 +14,7 @@ from tests.support import snippets
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, free_ports
 
+from quorate.common.extras import EXTRAS
 from quorate.demos import MECHANISMS
 from quorate.testing import Cluster
 
@@ -191,9 +192,8 @@ def test_no_example_injects_a_fault_by_member_number() -> None:
 
 
 def test_the_docs_name_every_extra() -> None:
-    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     rows = GETTING_STARTED.read_text().partition("| brings |\n")[2].partition("\n\n")[0].splitlines()
-    assert {name for row in rows for name in re.findall(r"`(.+?)`", row.split("|")[1])} == set(extras)
+    assert {name for row in rows for name in re.findall(r"`(.+?)`", row.split("|")[1])} == set(EXTRAS)
 
 
 def code_of(path: Path) -> list[str]:

@@ -13,6 +13,7 @@ from importlib import import_module
 from typing import Any, NoReturn, Protocol
 
 from quorate import __version__, builds
+from quorate.common.extras import require_servers
 from quorate.errors import UsageError
 
 _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
@@ -172,6 +173,8 @@ _FIRST_EXAMPLES = (
     "topic consume orders",
     "down",
 )
+_WITHOUT_SERVERS = ("completion", "outbox", "txn")
+"""The commands that run without the servers' packages, because applications use them with the libraries."""
 _WORD = r"\w+"
 
 
@@ -366,5 +369,7 @@ def dispatch(words: Sequence[str]) -> int:
 
 
 def _load(name: str) -> Command:
+    if name not in _WITHOUT_SERVERS:
+        require_servers(f"the command {name}")
     module: Command = import_module(f"{__name__}.{name}")
     return module

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorate.common.environment import BaseHandler, Connection, Environment, Timer
+from quorate.common.extras import importing
 from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
 from quorate.net.http.server_state import IDLE_TIMEOUT
@@ -33,7 +34,8 @@ class ClientProtocol:
 
     def __init__(self) -> None:
         # h11 is imported with the first request, because the import takes a tenth of a server's start-up time.
-        import h11
+        with importing("http", "the HTTP client"):
+            import h11
 
         self._h11 = h11.Connection(h11.CLIENT)
         self.status = 0

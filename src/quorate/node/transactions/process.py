@@ -14,6 +14,7 @@ from contextlib import suppress
 
 from quorate.common import internal_errors
 from quorate.common.environment import Listener
+from quorate.common.extras import importing
 from quorate.common.metrics import CONTENT_TYPE
 from quorate.errors import QuorateError
 from quorate.net.http.message import Request, Response, json_response, method_not_allowed, not_found
@@ -33,6 +34,10 @@ LATE_ROUNDS = 3
 
 def run(config: Config, http: tuple[str, int] | None) -> int:
     """Run until SIGTERM or SIGINT, and return the exit status. Raises UsageError or StorageError."""
+    if http is not None:
+        with importing("metrics", "the HTTP port of the recovery daemon"):
+            import h11  # noqa: F401
+            import prometheus_client  # noqa: F401
     return loop.run(lambda env: RecoveryDaemon(env, config, http).stop)
 
 

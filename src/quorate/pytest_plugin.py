@@ -1,0 +1,8 @@
+"""The entry point that pytest loads in every project that has installed Quorate, even only for its libraries.
+
+Such a project can have any version of pytest. The fixtures need pytest 7, so an older one runs without them.
+"""
+
+import pytest
+
+pytest_plugins = ["quorate.fixtures"] if hasattr(pytest, "StashKey") else []
