@@ -5,11 +5,14 @@ it by default because the entry point's name begins with ``alembic.autogenerate`
 Alembic, while it is incomplete, so this module imports almost nothing.
 """
 
+import logging
 from collections.abc import Iterator
 from types import ModuleType
 from typing import Any
 
 from alembic.util import DispatchPriority, PriorityDispatchResult
+
+_log = logging.getLogger("alembic.autogenerate.quorate")
 
 TABLES = (
     "quorate_dead_letters", "quorate_decisions", "quorate_inbox", "quorate_outbox", "quorate_outbox_lease",
@@ -17,11 +20,19 @@ TABLES = (
 )  # fmt: skip
 
 
-def _hide_tables(context: Any, upgrade: Any) -> PriorityDispatchResult:
-    included = context.run_name_filters
-    context.run_name_filters = lambda name, kind, parents: (
-        not (kind == "table" and name in TABLES) and included(name, kind, parents)
-    )
+def _keep_tables(context: Any, upgrade: Any) -> PriorityDispatchResult:
+    """Remove the operations that drop Quorate's tables and their indexes. Alembic derives the downgrade afterwards."""
+    from alembic.operations.ops import DropTableOp, ModifyTableOps
+
+    kept = [(op.schema, op.table_name) for op in upgrade.ops if isinstance(op, DropTableOp) and op.table_name in TABLES]
+    upgrade.ops[:] = [
+        op
+        for op in upgrade.ops
+        if not (isinstance(op, DropTableOp | ModifyTableOps) and (op.schema, op.table_name) in kept)
+    ]
+    for _, name in kept:
+        # Alembic has already logged that the table was removed.
+        _log.info("Keeping table %r and its indexes, because it belongs to Quorate", name)
     return PriorityDispatchResult.CONTINUE
 
 
@@ -32,7 +43,7 @@ class _PluginModule(ModuleType):
         yield self
 
     def setup(self, plugin: Any) -> None:
-        plugin.add_autogenerate_comparator(_hide_tables, "autogenerate", priority=DispatchPriority.FIRST)
+        plugin.add_autogenerate_comparator(_keep_tables, "autogenerate", priority=DispatchPriority.LAST)
 
 
 PLUGIN = _PluginModule(__name__)

@@ -5,8 +5,11 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+import sqlalchemy
 from alembic import command
+from alembic.autogenerate import compare_metadata
 from alembic.config import Config
+from alembic.migration import MigrationContext
 from psycopg.conninfo import make_conninfo
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.support.decisions import drop_database_logs
@@ -61,6 +64,16 @@ def test_autogenerate_leaves_the_tables_alone(
     (migration,) = [file.read_text() for file in Path("alembic/versions").glob("*.py")]
     assert "op.drop_table('accounts')" in migration
     assert "quorate_" not in migration
+
+
+@pytest.mark.parametrize("has_model", [False, True])
+def test_autogenerate_finds_no_change_in_a_table_with_an_index(has_model: bool) -> None:
+    metadata = sqlalchemy.MetaData()
+    sqlalchemy.Table("quorate_inbox", metadata, sqlalchemy.Column("at", sqlalchemy.Integer, index=True))
+    with sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool).connect() as connection:
+        metadata.create_all(connection)
+        models = metadata if has_model else sqlalchemy.MetaData()
+        assert compare_metadata(MigrationContext.configure(connection), models) == []
 
 
 @pytest.mark.parametrize("holds_the_log", [True, False])
