@@ -73,6 +73,9 @@ def models_of(servers: tuple[Any, Any]) -> tuple[Any, Any]:
                 "CONN_MAX_AGE": None,
             },
         },
+        # Django's connections get another time zone than recovery's.
+        USE_TZ=False,
+        TIME_ZONE="Asia/Tokyo",
         ROOT_URLCONF=__name__,
         ALLOWED_HOSTS=["*"],
         DEFAULT_AUTO_FIELD="django.db.models.BigAutoField",

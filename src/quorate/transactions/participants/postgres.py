@@ -50,7 +50,7 @@ from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participants.database import LOCK_TIMEOUT, OVERTAKEN, DatabaseParticipant
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres_history import POSITION, STATE, History, WalPosition
-from quorate.transactions.participants.postgres_setup import INCARNATION, PostgresSetup
+from quorate.transactions.participants.postgres_setup import INCARNATION, SERVER, PostgresSetup
 from quorate.transactions.participants.postgres_witnesses import PostgresWitnesses
 from quorate.transactions.protocol.flow import Flow, now, sleep, with_timeout
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
@@ -202,7 +202,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     """The two-phase commit protocol for PostgreSQL."""
 
     kind = sessions.POSTGRES
-    identifies = "select pg_postmaster_start_time()::text, current_database()::text"
+    identifies = f"select {SERVER}, current_database()::text"
     tells_time = "select extract(epoch from clock_timestamp())"
     has_direct_address = False
     """True if the pooled sessions bypass a pooler that the branches' own sessions go through."""

@@ -26,11 +26,13 @@ INCARNATION = "pg_stat_get_bgwriter_stat_reset_time()::text"
 A clean restart keeps it. ``pg_postmaster_start_time`` would not do: it stays the same when a backend dies and
 PostgreSQL runs crash recovery.
 """
+SERVER = "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint::text"
+"""Identifies a running server. It is a number, because the text of a timestamp depends on the session's time zone."""
 _SERVER_INFO = (
     "select current_setting('max_prepared_transactions')::int, pg_is_in_recovery(), "
     "current_setting('server_version_num')::int, "
     "current_database()::text, current_user::text, (select rolsuper from pg_roles where rolname = current_user), "
-    f"pg_postmaster_start_time()::text, {INCARNATION}, pg_backend_pid(), {SYSTEM}"
+    f"{SERVER}, {INCARNATION}, pg_backend_pid(), {SYSTEM}"
 )
 _YES = (True, "t")
 
