@@ -22,6 +22,7 @@ from typing import Any
 from quorate.common.extras import importing
 from quorate.errors import UsageError
 from quorate.transactions.databases import Database, MariaDB, MySQL, Postgres
+from quorate.transactions.drivers import private_apis
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Session
 from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
@@ -78,6 +79,7 @@ class AtomicBlock:
     """
 
     def __init__(self, tx: BlockingTransactionApi, wrapper: Any, resource: Any) -> None:
+        private_apis.DJANGO.check(wrapper)
         self.wrapper = wrapper
         self._atomic = transaction.Atomic(wrapper.alias, True, False)
         self._session: Session | None = None

@@ -8,7 +8,7 @@ from typing import Any
 import pymysql
 from pymysql.constants import CLIENT, CR
 
-from quorate.transactions.drivers import descriptor_of
+from quorate.transactions.drivers import descriptor_of, private_apis
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.pymysql import BaseMySQLSession, packet, resetting, translated, unopened
 from quorate.transactions.drivers.session import StatementResult
@@ -27,6 +27,10 @@ class AiomysqlSession(BaseMySQLSession):
     blocks = False
 
     def __init__(self, connection: Any) -> None:
+        if any(kind.__module__.startswith("asyncmy.") for kind in type(connection).__mro__):
+            private_apis.ASYNCMY.check(connection)
+        else:
+            private_apis.AIOMYSQL.check(connection)
         super().__init__(connection)
         self._in_flight = False
         """True while a response is pending or was never read."""
@@ -113,6 +117,7 @@ async def connect(parameters: Mapping[str, Any], seconds: float) -> AiomysqlSess
             chosen |= resolved
         chosen["db"] = chosen.pop("database")
         connection = aiomysql.Connection(**{"autocommit": True, "connect_timeout": seconds, **chosen})
+        private_apis.AIOMYSQL_LOGIN.check(connection)
         if chosen.get("ssl"):
             connection._request_authentication = partial(_log_in_with_tls, connection, is_optional)
         await connection._connect()

@@ -8,7 +8,7 @@ from typing import Any
 import asyncpg
 
 from quorate.errors import UsageError
-from quorate.transactions.drivers import descriptor_of, shut_down
+from quorate.transactions.drivers import descriptor_of, private_apis, shut_down
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.guard import ending, guard_error
 from quorate.transactions.drivers.session import SqlError, StatementResult
@@ -50,6 +50,7 @@ class AsyncpgSession:
     blocks = False
 
     def __init__(self, connection: Any) -> None:
+        private_apis.ASYNCPG.check(connection)
         self.connection = connection
         self._disconnected = False
         self._unconfirmed = False

@@ -15,8 +15,8 @@ from psycopg import pq, sql
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from quorate.errors import UsageError
+from quorate.transactions.drivers import private_apis, shut_down
 from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers import shut_down
 from quorate.transactions.drivers.guard import GuardedMethod, allow, ending, guard_error, is_plain, refuse
 from quorate.transactions.drivers.session import SqlError, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
@@ -64,6 +64,7 @@ class PsycopgSession:
     """True because ``execute`` accepts several statements in one message, and returns the rows of all."""
 
     def __init__(self, connection: Connection) -> None:
+        private_apis.PSYCOPG.check(connection)
         self.connection = connection
         self._pgconn = connection.pgconn
         self._disconnected = False

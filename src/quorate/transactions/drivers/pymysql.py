@@ -11,7 +11,7 @@ from typing import Any
 import pymysql
 from pymysql.constants import CLIENT, COMMAND, SERVER_STATUS
 
-from quorate.transactions.drivers import mysql_tls, shut_down
+from quorate.transactions.drivers import mysql_tls, private_apis, shut_down
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.guard import MYSQL_ENDINGS, allow, refuse
 from quorate.transactions.drivers.session import Script, SqlError, StatementResult
@@ -66,6 +66,8 @@ class PyMySQLSession(BaseMySQLSession):
     blocks = False
 
     def __init__(self, connection: Any) -> None:
+        if connection.open:  # Connecting creates some of the attributes.
+            private_apis.PYMYSQL.check(connection)
         super().__init__(connection)
         self.is_own = False
         self._is_used = False
@@ -321,6 +323,7 @@ def _discard_unread(connection: Any) -> None:
     """Read the rest of the application's last response, as PyMySQL does before each of its own commands."""
     while (result := connection._result) is not None:
         if result.unbuffered_active:
+            private_apis.PYMYSQL_RESULT.check(result)
             result._finish_unbuffered_query()
         if result.has_next:
             connection.next_result()

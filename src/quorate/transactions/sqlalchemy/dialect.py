@@ -20,6 +20,7 @@ from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.engine.default import DefaultDialect
 
 from quorate.errors import UsageError
+from quorate.transactions.drivers import private_apis
 from quorate.transactions.drivers.session import MYSQL, POSTGRES
 from quorate.transactions.framework_api import CoordinatorApi, TransactionApi
 from quorate.transactions.gtid import Gtid, parse
@@ -252,6 +253,7 @@ def install(engine: Engine) -> Coordinated:
     """
     dialect = engine.dialect
     if not isinstance(dialect, Coordinated):
+        private_apis.SQLALCHEMY_POOL.check(engine.pool)
         own = type(dialect)
         if own not in _classes:
             _classes[own] = type(

@@ -21,6 +21,7 @@ from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session, SessionTransaction
 
 from quorate.errors import UsageError
+from quorate.transactions.drivers import private_apis
 from quorate.transactions.framework_api import CoordinatorApi
 from quorate.transactions.savepoints import EventSavepoint
 from quorate.transactions.sqlalchemy.dialect import install
@@ -114,6 +115,7 @@ def _after_transaction_create(session: Session, transaction: SessionTransaction)
 
 def watch_connects(root: SessionTransaction, scope: JoinedScope) -> None:
     """Make an enlisted Session get its connections through the scope. SQLAlchemy has no event for a failure there."""
+    private_apis.SQLALCHEMY_TRANSACTION.check(root)
     vars(root)["_connection_for_bind"] = partial(scope.connect, root._connection_for_bind)
 
 

@@ -15,6 +15,7 @@ from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session, SessionTransactionOrigin
 
 from quorate.errors import UsageError
+from quorate.transactions.drivers import private_apis
 from quorate.transactions.drivers.guard import is_plain
 from quorate.transactions.sqlalchemy.scope import enlistment_of
 
@@ -51,6 +52,7 @@ def end_reads(session: Session) -> list[Connection]:
     if root.origin is not SessionTransactionOrigin.AUTOBEGIN or session.in_nested_transaction() or not root.is_active:
         raise _error("that was begun explicitly, or has failed")
     for connection in connections:
+        private_apis.SQLALCHEMY_TRANSACTION.check(root)
         *_, is_own = root._connections[connection]
         if session.twophase or not is_own or enlistment_of(connection) is not None:
             raise _error("that has two phases, or belongs to a Connection")
