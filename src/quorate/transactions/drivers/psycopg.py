@@ -288,8 +288,12 @@ def _check_statement(cursor: Any, query: Any) -> None:
         return
     if isinstance(query, bytes):
         text = query.decode("utf-8", "replace")
+    elif isinstance(query, str):
+        text = query
+    elif isinstance(query, sql.Composable):
+        text = query.as_string(cursor.connection)  # psycopg 3.2 lacks sql.as_string, which only templates need.
     else:
-        text = query if isinstance(query, str) else sql.as_string(query, cursor.connection)
+        text = sql.as_string(query, cursor.connection)
     if guard.plain and not is_plain(text):
         guard.plain = False
     found = ending(text)
