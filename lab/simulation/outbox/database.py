@@ -50,6 +50,9 @@ class Database:
                     break
         return Page(events, len(events) == read.limit, str(self._timeline) if events else None)
 
+    def has_event(self, after: int) -> bool:
+        return any(number > after for number in self.rows)
+
     def survey(self, survey: Survey) -> SurveyResult:
         writers = self.transactions if survey.until > survey.after else ()
         return SurveyResult(frozenset(writers), max(self.rows, default=0), str(self._timeline))

@@ -27,6 +27,7 @@ def draw(seed: int) -> dict[str, Any]:
         "query_time": stream.choice((1, 5)) * MILLISECOND,
         "batch_events": stream.choice((10, 50)),
         "children": stream.choice((5, 2000)),
+        "long_polls": stream.chance(0.5),
     }
 
 

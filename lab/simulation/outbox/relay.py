@@ -11,6 +11,7 @@ from quorate.outbox.core.lanes import Limits
 from quorate.outbox.core.messages import (
     Command,
     Delete,
+    LongPoll,
     Page,
     Read,
     RecordError,
@@ -21,6 +22,7 @@ from quorate.outbox.core.messages import (
 )
 
 _ROW_TIME: Final = 1 * MICROSECOND
+_CHECK_INTERVAL: Final = 5 * MILLISECOND
 
 
 class Relay:
@@ -75,6 +77,14 @@ class Relay:
             self.disconnected = False
             self._scheduler.after(SECOND, self._resume, lambda _: self.core.on_database_error())
             return
+        self._respond(command)
+
+    def _respond(self, command: Command) -> None:
+        world = self._world
+        if isinstance(command, LongPoll) and command.timeout > 0 and not world.database.has_event(command.after):
+            remainder = command._replace(timeout=command.timeout - _CHECK_INTERVAL)
+            self._scheduler.after(_CHECK_INTERVAL, self._respond, remainder)
+            return
         scanned = world.database.scanned
         report = self._apply(command)
         delay = self._latency() + (world.database.scanned - scanned) * _ROW_TIME
@@ -84,7 +94,9 @@ class Relay:
         database, core = self._world.database, self.core
         match command:
             case Read():
-                return partial(self._on_page, command, database.read(command))
+                page = database.read(command)
+                can_long_poll = self._world.options["long_polls"] and not page.events
+                return partial(self._on_page, command, page._replace(can_long_poll=can_long_poll))
             case Survey():
                 return partial(core.on_survey, database.survey(command))
             case TakeLease(duration):

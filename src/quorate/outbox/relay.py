@@ -15,7 +15,7 @@ from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.outbox.core.dispatcher import Dispatcher
 from quorate.outbox.core.lanes import Limits
-from quorate.outbox.core.messages import Delete, Read, RecordError, SeriesOutcome, Survey, TakeLease, Wait
+from quorate.outbox.core.messages import Delete, LongPoll, Read, RecordError, SeriesOutcome, Survey, TakeLease, Wait
 from quorate.outbox.database import DatabaseAddress, parse_database
 from quorate.outbox.events import TOPIC_PART
 from quorate.outbox.publisher import Publisher
@@ -143,6 +143,8 @@ class Relay:
         match command := core.next_command(now()):
             case Read():
                 publisher.send(core.on_page(command, table.read(command), now()))
+            case LongPoll():
+                table.long_poll(command)
             case Survey():
                 core.on_survey(table.survey(command), now())
             case TakeLease(duration):

@@ -8,13 +8,14 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
+from functools import cached_property
 from itertools import accumulate
 from math import inf
 from typing import Any, ClassVar, Final
 
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import QuorateError
-from quorate.outbox.core.messages import Page, Read, Row, Survey, SurveyResult
+from quorate.outbox.core.messages import LongPoll, Page, Read, Row, Survey, SurveyResult
 from quorate.outbox.database import TIMEOUT, Database
 from quorate.outbox.dialects import POSTGRESQL
 
@@ -27,6 +28,24 @@ _SERVER_TIMEOUT: Final = 25 * SECOND
 """It is shorter than the client's, so that a server that works names the cause."""
 _KEY_COLUMNS: Final = ("aggregatetype", "aggregateid")
 _SIZE: Final = "coalesce(octet_length(payload), 0) + coalesce(octet_length(headers), 0)"
+_LONG_POLL: Final = """do $$
+declare
+    timeout interval := current_setting('quorate.timeout');
+    began timestamptz;
+begin
+    loop
+        began := clock_timestamp();
+        exit when began not between statement_timestamp() and statement_timestamp() + timeout;
+        perform from quorate_outbox where sequence_number > cast(current_setting('quorate.after') as bigint)
+            order by sequence_number limit 1;
+        exit when found;
+        perform pg_sleep_for(least(greatest('2 ms', 4 * (clock_timestamp() - began)), timeout));
+    end loop;
+end $$"""
+"""A check inside PostgreSQL takes about a tenth of a query's CPU time. After a slow check, the pause is longer.
+
+The arguments are settings of the transaction, because pg_stat_statements keeps an entry for each text of a block.
+"""
 
 
 class DatabaseError(QuorateError):
@@ -86,6 +105,12 @@ class Table(ABC):
     def _writers(self, after: int, until: int) -> frozenset[str]:
         """Return names for the transactions that may still commit one of these numbers."""
 
+    @cached_property
+    def _can_long_poll(self) -> bool:
+        """True if the relay may use PL/pgSQL. MySQL runs loops only in stored programs."""
+        sql = "select 1 from pg_language where lanname = 'plpgsql' and has_language_privilege(oid, 'usage')"
+        return self.dialect is POSTGRESQL and bool(self.query(sql))
+
     # ---- The commands of the relay's core
 
     def read(self, read: Read) -> Page:
@@ -127,11 +152,17 @@ class Table(ABC):
             f"from quorate_outbox where {' and '.join(conditions)} order by sequence_number limit {read.limit}",
             *parameters,
         )
+        if not rows:
+            return Page([], False, None, self._can_long_poll)
         events = [
             Row(number, text(event_id), (text(topic), text(key)), size, text(kind), payload, *map(text, rest))
             for _, number, event_id, topic, key, size, kind, payload, *rest in rows
         ]
-        return Page(events, len(events) == read.limit, text(rows[0][0]) if rows else None)
+        return Page(events, len(events) == read.limit, text(rows[0][0]))
+
+    def long_poll(self, poll: LongPoll) -> None:
+        arguments = "select set_config('quorate.after', %s, true), set_config('quorate.timeout', %s, true)"
+        self.execute(f"{arguments}; {_LONG_POLL}", str(poll.after), f"{poll.timeout // MILLISECOND} ms")
 
     def survey(self, survey: Survey) -> SurveyResult:
         writers = self._writers(survey.after, survey.until) if survey.until > survey.after else frozenset()

@@ -15,7 +15,7 @@ KEY, NEIGHBOR, OTHER = ("order", "1"), ("order", "2"), ("payment", "1")
 
 class Scenario(Run[World]):
     def __init__(self, relays: int = 1, **limits: int) -> None:
-        super().__init__(World(1, {"query_time": MILLISECOND}, False), {})
+        super().__init__(World(1, {"query_time": MILLISECOND, "long_polls": True}, False), {})
         self.relays = []
         for number in range(relays):
             self.relays.append(Relay(self.world, f"relay{number}", Limits(**limits)))
@@ -109,6 +109,32 @@ def test_open_transaction_makes_the_polls_rarer_instead_of_endless() -> None:
     scenario.world.add([KEY] * 20_000, commit=False)
     scenario.trickle(OTHER, 2)
     assert scenario.world.probes["Read"] < 35
+
+
+def test_long_polls_find_rare_events_and_end_when_the_outbox_is_idle() -> None:
+    scenario = Scenario()
+    for _ in range(5):
+        scenario.world.add([KEY])
+        scenario.advance(0.93)
+    assert 0 < scenario.world.longest_wait[KEY] < 25 * MILLISECOND
+    scenario.advance(10)
+    scenario.world.probes.clear()
+    scenario.advance(1)
+    assert not scenario.world.probes["LongPoll"]
+    assert scenario.world.probes["Read"] <= 10
+
+
+@pytest.mark.parametrize("obstacle", ["failing key", "slow query", "no support"])
+def test_relay_pauses_if_a_long_poll_is_unsuitable(obstacle: str) -> None:
+    scenario = Scenario()
+    scenario.world.faults["refused-key", KEY] = obstacle == "failing key"
+    scenario.world.options["query_time"] *= 50 if obstacle == "slow query" else 1
+    scenario.world.options["long_polls"] = obstacle != "no support"
+    scenario.world.add([KEY])
+    scenario.advance(0.2)
+    scenario.world.probes.clear()
+    scenario.advance(1)
+    assert not scenario.world.probes["LongPoll"]
 
 
 def test_numbers_that_are_reused_without_notice_are_found() -> None:

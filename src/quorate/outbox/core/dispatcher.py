@@ -22,6 +22,7 @@ from quorate.outbox.core.lease import Lease
 from quorate.outbox.core.messages import (
     Command,
     Delete,
+    LongPoll,
     Page,
     Read,
     RecordError,
@@ -58,6 +59,7 @@ class Dispatcher:
         """The lanes that were due after the last wait. Each reads once before the next wait."""
         self._lease_due, self._survey_due = True, False
         self._read_began = 0
+        self._long_poll: LongPoll | None = None
         self._stopping = False
 
     @property
@@ -80,7 +82,7 @@ class Dispatcher:
         return found
 
     def next_command(self, now: int) -> Command:
-        """Return the next command. One that has failed comes again, unless it only informs the operator.
+        """Return the next command. One that has failed comes again, unless it only waits or informs the operator.
 
         So a relay that cannot read or delete neither repeats its events, nor keeps the lease.
         """
@@ -103,7 +105,8 @@ class Dispatcher:
             self._round.popleft()
         if self._survey_due:
             return self._horizon.survey()
-        return Wait(self._wake_at())
+        long_poll, self._long_poll = self._long_poll, None
+        return long_poll or Wait(self._wake_at())
 
     def _is_due(self, lane: Lane, now: int) -> bool:
         due_at = self._lanes.due_at(lane)
@@ -148,7 +151,10 @@ class Dispatcher:
                     return []
                 read = read._replace(horizon=0)
             self._horizon.saw(page.events[-1].number)
-        return self._lanes.on_page(read, page, now - self._read_began, now)
+        duration = now - self._read_began
+        batch = self._lanes.on_page(read, page, duration, now)
+        self._long_poll = self._lanes.replace_pause(duration, now) if page.can_long_poll else None
+        return batch
 
     def on_survey(self, result: SurveyResult, now: int) -> None:
         self._survey_due = False

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from quorate.outbox.core import timings
-from quorate.outbox.core.messages import Failure, Key, Page, Read, Route, Row, Series, SeriesOutcome
+from quorate.outbox.core.messages import Failure, Key, LongPoll, Page, Read, Route, Row, Series, SeriesOutcome
 
 _EVENT_OVERHEAD: Final = 1000
 """About the bytes that an event in flight takes, besides its payload."""
@@ -181,6 +181,19 @@ class Lanes:
         longest = max(self._poll_interval, min(duration * _IDLE_REST_FACTOR, timings.LONGEST_REST))
         longest += len(lane.children) * timings.POLL_PER_EXCLUSION
         return max(shortest, min((now - lane.sent_at) // 10, longest))
+
+    def replace_pause(self, duration: int, now: int) -> LongPoll | None:
+        """Return a long poll that replaces the pause after an empty page, or None if the pause remains.
+
+        A long poll blocks the relay and ends at any event, so the main lane must be the only one. It repeats the query
+        that has taken ``duration``, so that query must be cheap.
+        """
+        lane = self._main
+        is_idle = now >= lane.sent_at + timings.IDLE_AFTER
+        if lane.children or lane.in_flight or is_idle or duration > timings.SHORTEST_POLL:
+            return None
+        lane.read_at = now
+        return LongPoll(lane.floor, timings.LONG_POLL)
 
     def _separate_busiest(self, lane: Lane, page: Page) -> None:
         if not lane.is_key:

@@ -48,6 +48,18 @@ class Page(NamedTuple):
     """True if a limit may have cut the page short."""
     source: str | None
     """Identifies the server and the table that have assigned the numbers. None if there are no events."""
+    can_long_poll: bool = False
+    """True if the page is empty, and the database supports ``LongPoll``."""
+
+
+class LongPoll(NamedTuple):
+    """Wait in the database until it has a committed event with a number above ``after``, or until the timeout.
+
+    It only replaces the pause before a ``Read``, so it has no result, and no guarantee depends on it.
+    """
+
+    after: int
+    timeout: int
 
 
 class Survey(NamedTuple):
@@ -128,4 +140,4 @@ class Wait(NamedTuple):
     until: int
 
 
-Command = Read | Survey | TakeLease | Delete | RecordError | Wait
+Command = Read | LongPoll | Survey | TakeLease | Delete | RecordError | Wait

@@ -14,6 +14,9 @@ POLL_PER_EXCLUSION: Final = 500 * MICROSECOND  # Each name that a query excludes
 LONGEST_RESCAN_PAUSE: Final = 60 * SECOND  # An event with a reused sequence number waits at most this long.
 SURVEY: Final = 500 * MILLISECOND  # Polls read about this much history again.
 
+LONG_POLL: Final = 80 * MILLISECOND  # A migration of the outbox waits this long. Slow query logs often start at 100 ms.
+IDLE_AFTER: Final = 10 * SECOND  # Long polls end this long after the last event, because they cost more than pauses.
+
 SLOW: Final = 500 * MILLISECOND  # Keys wait this long for the slowest one in their batch.
 QUARANTINE: Final = 30 * SECOND  # A topic that was slow or failed stays off the shared connections for this long.
 FIRST_RETRY: Final = 100 * MILLISECOND  # retry.backoff.ms of Kafka's clients

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from unittest.mock import patch
 
@@ -11,8 +12,8 @@ from tests.support.bank import until
 from tests.support.outboxes import Database
 
 from quorate import outbox
-from quorate.common.time_units import MILLISECOND
-from quorate.outbox.core.messages import Read, Survey
+from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.outbox.core.messages import LongPoll, Read, Survey
 from quorate.outbox.database import parse_database
 from quorate.outbox.table import Table, open_table
 
@@ -51,6 +52,25 @@ def test_batch_has_a_limited_size_and_takes_two_queries(database: Database) -> N
     with table_of(database) as table, patch.object(table, "query", wraps=table.query) as query:
         assert [event.payload for event in table.read(ALL).events] == payloads[:5]
     assert query.call_count == 2
+
+
+def test_long_poll_ends_at_its_timeout_or_at_a_commit(postgres: Database) -> None:
+    """If it missed either one, the server's statement timeout would raise an error."""
+    with table_of(postgres) as table, postgres.connect() as connection, ThreadPoolExecutor() as threads:
+        assert table.read(ALL).can_long_poll
+        table.long_poll(LongPoll(0, MILLISECOND))
+        poll = threads.submit(table.long_poll, LongPoll(0, 3600 * SECOND))
+        outbox.add(connection, "order", 1, "created", None)
+        until(lambda: postgres.run("select 1 from pg_stat_activity where wait_event = 'PgSleep'"), "the poll waits")
+        assert not poll.done()
+        connection.commit()
+        poll.result()
+
+
+def test_long_poll_needs_the_privilege_for_plpgsql(postgres: Database) -> None:
+    with table_of(postgres) as table, table._connection.transaction(force_rollback=True):
+        table.execute("revoke usage on language plpgsql from public; set local role pg_read_all_data")
+        assert not table.read(ALL).can_long_poll
 
 
 def test_update_counts_a_row_that_it_leaves_unchanged(mysql: Database) -> None:
