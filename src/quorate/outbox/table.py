@@ -22,8 +22,6 @@ from quorate.outbox.dialects import POSTGRESQL
 _PAGE_BYTES: Final = 4 << 20
 _SCAN_MAX: Final = 1_000_000
 """The sequence numbers that one statement skips. A scan of a huge backlog would time out again and again."""
-_LIST_MAX: Final = 500
-"""MariaDB turns a list of 1,000 values into a subquery, and then scans the table."""
 _SERVER_TIMEOUT: Final = 25 * SECOND
 """It is shorter than the client's, so that a server that works names the cause."""
 _KEY_COLUMNS: Final = ("aggregatetype", "aggregateid")
@@ -60,6 +58,8 @@ class Table(ABC):
     _SOURCE: ClassVar[str]
     """An expression that changes if the server or the table is another one."""
     _DELETE: ClassVar[str]
+    _LIST_MAX: ClassVar[int]
+    """The number of events that one statement changes."""
 
     def __init__(self, database: Database) -> None:
         self.dialect, self._error = database.dialect, database.error
@@ -178,8 +178,8 @@ class Table(ABC):
         self._change(events, "update quorate_outbox set error = %s", error)
 
     def _change(self, events: Sequence[Row], statement: str, *values: object) -> None:
-        for start in range(0, len(events), _LIST_MAX):
-            condition, *parameters = self._among(events[start : start + _LIST_MAX])
+        for start in range(0, len(events), self._LIST_MAX):
+            condition, *parameters = self._among(events[start : start + self._LIST_MAX])
             self.execute(f"{statement} where {condition}", *values, *parameters)
 
     def take_lease(self, holder: str, seconds: float) -> bool:
@@ -198,6 +198,7 @@ class _PostgresTable(Table):
     INSERT_TIME = 0
     _SOURCE = "concat(extract(epoch from pg_postmaster_start_time()), '/', pg_relation_filenode('quorate_outbox'))"
     _DELETE = "delete from quorate_outbox"
+    _LIST_MAX = 5000
 
     def __init__(self, database: Database) -> None:
         super().__init__(database)
@@ -254,6 +255,8 @@ class _MysqlTable(Table):
     _SOURCE = "concat_ws('/', @@hostname, @@port, @@server_id)"
     # A scan of the table would wait for the rows of open transactions.
     _DELETE = "delete quorate_outbox from quorate_outbox force index (primary)"
+    # MariaDB turns a list of 1,000 values into a subquery, and then scans the table.
+    _LIST_MAX = 500
 
     def __init__(self, database: Database) -> None:
         super().__init__(database)

@@ -52,6 +52,35 @@ def test_busy_key_holds_up_neither_its_topic_nor_another() -> None:
     assert scenario.waiting() == {KEY}
 
 
+def drain(lanes: Lanes, key: Key, now: int = 0, size: int = 0) -> int:
+    """Publish three full pages of a key, and return the length of the last."""
+    for _ in range(3):
+        read = lanes.read(lanes.find(key), 0, now)
+        events = [Row(number + 1, "", key, size) for number in range(read.limit)]
+        lanes.on_page(read, Page(events, True, ""), 0, now)
+        lanes.on_outcome(SeriesOutcome(events, len(events), None), now)
+    return len(events)
+
+
+@pytest.mark.parametrize("other", [NEIGHBOR, OTHER])
+def test_busy_key_gets_large_batches_only_while_it_is_alone(other: Key) -> None:
+    lanes = Lanes(Limits(batch_events=20), SECOND)
+    assert [drain(lanes, key) for key in (KEY, other, KEY)] == [200, 20, 20]
+    assert drain(lanes, KEY, now=3 * SECOND) == 200
+
+
+def test_large_events_get_no_large_batches() -> None:
+    assert drain(Lanes(Limits(batch_events=20), SECOND), KEY, size=100_000) == 20
+
+
+def test_large_batches_end_after_kafka_has_refused_one() -> None:
+    lanes = Lanes(Limits(batch_events=20), SECOND)
+    events = [Row(number + 1, "", KEY, 0) for number in range(drain(lanes, KEY))]
+    lanes.on_page(lanes.read(lanes.find(KEY), 0, 0), Page(events, True, ""), 0, 0)
+    lanes.on_outcome(SeriesOutcome(events, 2, Failure("too large", batch_refused=True)), 0)
+    assert drain(lanes, KEY) == 11
+
+
 @pytest.mark.parametrize("fault", ["refused-key", "unavailable-key"])
 @pytest.mark.slow
 def test_stuck_key_holds_up_no_other_and_recovers(fault: str) -> None:

@@ -20,6 +20,9 @@ _EVENT_OVERHEAD: Final = 1000
 """About the bytes that an event in flight takes, besides its payload."""
 _BUSY_PART: Final = 10
 """A topic or key is busy if it has a tenth of the events in a backlog."""
+_BATCH_FACTOR_MAX: Final = 10
+_LARGE_BATCH_BYTES: Final = 2 << 20
+"""These two bound the batch of a busy key, and so the time for which it keeps the relay from other keys."""
 _REST_FACTOR: Final = 4
 _IDLE_REST_FACTOR: Final = 20
 _RESCAN_FACTOR: Final = 400
@@ -50,6 +53,7 @@ class Lane:
         """The size of the next batch. It halves if Kafka refuses a batch, and grows by one. A key uses its topic's."""
         self.in_flight: set[Key] = set()
         self.batch_size = 0
+        self.batch_keys: set[Key] = set()
         self.sent_at = self.read_at = self.rescan_at = 0
 
         # Only for a topic:
@@ -62,6 +66,8 @@ class Lane:
         self.until: int | None = None
         """The end of the next read. A search for a rare key would otherwise go through the whole backlog."""
         self.busy = False
+        self.batch_factor = 1
+        """The size of the next batch, as a multiple of the topic's limit."""
         self.stuck_since: int | None = None
         self.failure: Failure | None = None
         self.failures = 0
@@ -133,7 +139,7 @@ class Lanes:
     def read(self, lane: Lane, horizon: int, now: int) -> Read:
         """Return the lane's next query. As often as that is cheap, it ignores the floor, and so checks it."""
         after = 0 if not lane.is_key and now >= lane.rescan_at else lane.floor
-        limit = 1 if lane.failure else self._topic(lane).limit
+        limit = 1 if lane.failure else self._topic(lane).limit * lane.batch_factor
         return Read(lane.path, tuple(lane.children), after, lane.until, limit, horizon)
 
     def on_page(self, read: Read, page: Page, duration: int, now: int) -> list[Series]:
@@ -150,7 +156,7 @@ class Lanes:
         by_key: dict[Key, list[Row]] = {}
         for event in page.events:
             by_key.setdefault(event.key, []).append(event)
-        lane.in_flight = set(by_key)
+        lane.in_flight, lane.batch_keys = set(by_key), set(by_key)
         for key, events in by_key.items():
             self._count_bytes(key, _memory(events))
 
@@ -203,7 +209,17 @@ class Lanes:
             lane = lane.child(name)
         if lane.is_key:
             lane.busy = True
-            lane.until = page.events[-1].number + _BUSY_PART * self._limits.batch_events
+            lane.batch_factor = self._batch_factor(lane, page)
+            lane.until = page.events[-1].number + _BUSY_PART * self._limits.batch_events * lane.batch_factor
+
+    def _batch_factor(self, lane: Lane, page: Page) -> int:
+        """Give a busy key larger batches while they delay no other key, because each takes three round trips."""
+        was_refused = self._topic(lane).limit < self._limits.batch_events
+        active = (other for other in self if not other.failure and lane.sent_at < other.sent_at + timings.ACTIVE)
+        if was_refused or any(key != lane.path for other in active for key in other.batch_keys):
+            return 1
+        batch_bytes = self._limits.batch_events * max(1, *(event.size for event in page.events))
+        return max(1, min(_LARGE_BATCH_BYTES // batch_bytes, _BATCH_FACTOR_MAX))
 
     # ---- Kafka's responses
 
@@ -230,7 +246,8 @@ class Lanes:
         if failure:
             if failure.batch_refused and not lane.failure:
                 topic = self._topic(lane)
-                topic.limit = max(min(topic.limit, lane.batch_size // 2), 1)
+                refused_size = min(lane.batch_size, self._limits.batch_events)
+                topic.limit = max(min(topic.limit, refused_size // 2), 1)
             lane.until = outcome.events[outcome.acknowledged].number
             lane.read_at = now + min(timings.FIRST_RETRY << lane.failures, timings.LONGEST_RETRY)
             lane.failure, lane.failures = failure, min(lane.failures + 1, _FAILURES_MAX)

@@ -17,6 +17,7 @@ SURVEY: Final = 500 * MILLISECOND  # Polls read about this much history again.
 LONG_POLL: Final = 80 * MILLISECOND  # A migration of the outbox waits this long. Slow query logs often start at 100 ms.
 IDLE_AFTER: Final = 10 * SECOND  # Long polls end this long after the last event, because they cost more than pauses.
 
+ACTIVE: Final = 2 * SECOND  # After an event of another key, the batches of a busy key stay small for this long.
 SLOW: Final = 500 * MILLISECOND  # Keys wait this long for the slowest one in their batch.
 QUARANTINE: Final = 30 * SECOND  # A topic that was slow or failed stays off the shared connections for this long.
 FIRST_RETRY: Final = 100 * MILLISECOND  # retry.backoff.ms of Kafka's clients
