@@ -143,6 +143,7 @@ nav:
           - internals/verification/mutation-testing.md
           - internals/verification/bugs-found.md
           - internals/verification/public-projects.md
+          - internals/verification/libraries-in-public-projects.md
       - Benchmarks:
           - Overview: internals/benchmarks.md
           - internals/benchmarks/zookeeper.md

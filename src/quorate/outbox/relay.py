@@ -164,6 +164,7 @@ class Relay:
             if publisher.idle:
                 self._stopping.wait(remaining / SECOND)
                 break
+            time.sleep(0)  # Under gevent, this thread is a greenlet, and librdkafka does not yield to the others.
         return outcomes
 
     def _reconnect(self) -> None:

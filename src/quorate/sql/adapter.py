@@ -19,7 +19,7 @@ _savepoint_numbers: Final = itertools.count(1)
 
 
 class Stage(Enum):
-    """How far a transaction has come. It says what an exception from ``Adapter.transaction`` means."""
+    """The progress of a transaction. It says what an exception from ``Adapter.transaction`` means."""
 
     OPEN = auto()
     """No COMMIT was sent, so the transaction has had no effect."""
