@@ -10,7 +10,7 @@ still has the same version, no other writer is to blame, and another attempt wou
 import copy
 import warnings
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, TypeAlias
@@ -100,23 +100,22 @@ class Row(Resource[Any]):
             with _exclusive(adapter.connection):
                 attempt = partial(self._attempt, adapter, write, version)
                 if not await adapter.in_transaction():
-                    return await self._repeat(lambda: attempt(committing(adapter, self)), retry)
+                    return await self._repeat(partial(attempt, joins=False), retry)
                 if retry is not None:
                     warnings.warn(
                         "retry= has no effect in an open transaction; retry the whole transaction", stacklevel=5
                     )
                 async with joining(adapter, str(self)):
-                    return await attempt(adapter.savepoint())
+                    return await attempt(joins=True)
 
-    async def _attempt(
-        self, adapter: Adapter, write: _Write, version: str | None, block: AbstractAsyncContextManager[None]
-    ) -> Versioned[Any]:
+    async def _attempt(self, adapter: Adapter, write: _Write, version: str | None, *, joins: bool) -> Versioned[Any]:
         statements = Statements(adapter, self._address)
         try:
-            async with block:
+            async with nullcontext() if joins else committing(adapter, self):
                 row = await statements.select()
                 check_version(statements.version, version, name=self)
-                row = await write(statements, row)
+                async with adapter.savepoint() if joins else nullcontext():
+                    row = await write(statements, row)
             return Versioned(row, str(statements.version))
         except _NoMatchError:
             pass

@@ -8,10 +8,10 @@ A conflict may be retried only if nothing of the attempt remains. Two things can
   and refuses another attempt while the mark exists.
 """
 
+from collections import OrderedDict
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
-from contextvars import ContextVar
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from quorate.errors import QuorateError, UsageError
 from quorate.optimistic.conflicts import causes, is_conflict, is_missing_savepoint, sqlstate
@@ -23,13 +23,9 @@ from quorate.sql.adapter import Adapter, Stage, savepoint_name
 _CONSTRAINT_ERRORS: Final = ("22", "23", "P0")
 """The classes of SQLSTATE with which a deferred constraint or trigger refuses a commit."""
 
-
-class _Conflict(NamedTuple):
-    connection_id: int
-    mark: str
-
-
-_last_conflict: Final[ContextVar[_Conflict | None]] = ContextVar("last_conflict", default=None)
+_MARKS_MAX: Final = 10_000
+_conflict_marks: Final[OrderedDict[int, str]] = OrderedDict()
+"""The marks by the ``id`` of their connections. An outdated entry is harmless, because its mark no longer exists."""
 
 
 class Transaction:
@@ -137,21 +133,21 @@ async def committing(adapter: Adapter, name: object) -> AsyncIterator[None]:
 @asynccontextmanager
 async def joining(adapter: Adapter, row: str) -> AsyncIterator[None]:
     """Make one attempt in the caller's transaction, unless an earlier one has conflicted in the same transaction."""
-    conflict = _last_conflict.get()
-    if conflict is not None and conflict.connection_id == id(adapter.connection):
-        _last_conflict.set(None)
-        if await _has_mark(adapter, "conflict", conflict.mark):
-            raise UsageError(
-                f"the update of {row} follows a conflict without a rollback, so a retry would double the transaction's "
-                "other writes; put optimistic.transaction(connection) inside the function that is retried"
-            )
+    mark = _conflict_marks.pop(id(adapter.connection), None)
+    if mark is not None and await _has_mark(adapter, "conflict", mark):
+        raise UsageError(
+            f"the update of {row} follows a conflict without a rollback, so a retry would double the transaction's "
+            "other writes; put optimistic.transaction(connection) inside the function that is retried"
+        )
     try:
         with _sqlite_conflicts(row):
             yield
     except Exception as error:
         if is_conflict(error):
             with suppress(Exception):  # A transaction that cannot take the mark cannot commit either.
-                _last_conflict.set(_Conflict(id(adapter.connection), await _set_mark(adapter, "conflict")))
+                _conflict_marks[id(adapter.connection)] = await _set_mark(adapter, "conflict")
+            if len(_conflict_marks) > _MARKS_MAX:
+                _conflict_marks.popitem(last=False)
         raise
 
 
@@ -159,7 +155,13 @@ async def joining(adapter: Adapter, row: str) -> AsyncIterator[None]:
 async def unbroken(adapter: Adapter, row: object) -> AsyncIterator[None]:
     """Raise UsageError if the block ends the transaction. After a deadlock, MySQL silently goes on in a new one."""
     mark = await _set_mark(adapter, "attempt")
-    yield
+    try:
+        yield
+    except ConflictError as error:
+        # Unless it comes from an error of the database, this conflict has left the transaction usable.
+        if error.__cause__ is None and not await _has_mark(adapter, "attempt", mark):
+            raise ended_early(row) from None
+        raise
     if not await _has_mark(adapter, "attempt", mark):
         raise ended_early(row)
 

@@ -4,6 +4,7 @@ Each statement commits by itself, so a frozen process holds no row lock. On Post
 pooler may share it.
 """
 
+import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Generator, Iterator, Sequence
@@ -108,8 +109,14 @@ class Table(ABC):
     @cached_property
     def _can_long_poll(self) -> bool:
         """True if the relay may use PL/pgSQL. MySQL runs loops only in stored programs."""
-        sql = "select 1 from pg_language where lanname = 'plpgsql' and has_language_privilege(oid, 'usage')"
-        return self.dialect is POSTGRESQL and bool(self.query(sql))
+        if self.dialect is not POSTGRESQL or "gevent" in sys.modules:  # psycopg's wait may block the other greenlets.
+            return False
+        sql = (
+            "select 1 from pg_language where lanname = 'plpgsql' and has_language_privilege(oid, 'usage') "
+            "and has_function_privilege('pg_sleep(float8)', 'execute') "
+            "and has_function_privilege('pg_sleep_for(interval)', 'execute')"
+        )
+        return bool(self.query(sql))
 
     # ---- The commands of the relay's core
 

@@ -49,6 +49,13 @@ class Psycopg(BlockAdapter):
     def _block(self) -> Any:
         return self.connection.transaction()
 
+    async def _rollback(self, error: BaseException) -> None:
+        is_reading = self.connection.info.transaction_status is TransactionStatus.ACTIVE
+        if is_reading and not self.connection.pgconn.pipeline_status:
+            # An unfinished stream holds the connection's lock, for which a rollback would wait for ever.
+            await resolved(self.connection.close())
+        await super()._rollback(error)
+
     async def _begin(self) -> None:
         try:
             await super()._begin()

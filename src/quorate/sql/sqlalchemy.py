@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
-from sqlalchemy import Connection, event, exc, inspect, text
+from sqlalchemy import Connection, event, exc, text
 from sqlalchemy.orm import Session, make_transient, make_transient_to_detached
 from sqlalchemy.orm.exc import UnmappedClassError
 
@@ -166,11 +166,11 @@ class SqlAlchemySession(_SqlAlchemy):
 def _undoing_changes(session: Session) -> Iterator[None]:
     """After an exception, make a flushed session forget what the block has done to its instances."""
     added: list[object] = []
-    changed: list[object] = []
+    deleted: list[object] = []
 
     def note_changes(*_: object) -> None:
         added.extend(session.new)
-        changed.extend([*session.dirty, *session.deleted])
+        deleted.extend(session.deleted)
 
     event.listen(session, "after_flush", note_changes)
     try:
@@ -178,23 +178,16 @@ def _undoing_changes(session: Session) -> Iterator[None]:
     except BaseException:
         if session.is_active:  # Otherwise a flush has failed, and the session has undone everything.
             note_changes()
+            for instance in deleted:
+                make_transient(instance)
+                make_transient_to_detached(instance)
+            session.add_all(deleted)
             for instance in added:
                 make_transient(instance)
-            for instance in changed:
-                _reload_later(session, instance)
+            session.expire_all()
         raise
     finally:
         event.remove(session, "after_flush", note_changes)
-
-
-def _reload_later(session: Session, instance: Any) -> None:
-    if inspect(instance).deleted:
-        make_transient(instance)
-        make_transient_to_detached(instance)
-        session.add(instance)
-    if inspect(instance).persistent:
-        session.expire(instance)
-        session.add(instance)  # This cancels a deletion that has not been flushed.
 
 
 def _close_transaction(connection: Connection | Session) -> None:

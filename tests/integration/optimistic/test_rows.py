@@ -20,6 +20,7 @@ import psycopg2
 import pymysql
 import pytest
 from sqlalchemy import JSON, Engine, NullPool, create_engine, event, text
+from sqlalchemy import update as update_rows
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, declarative_base, mapped_column, sessionmaker
 from sqlalchemy.orm.exc import StaleDataError
@@ -465,6 +466,7 @@ def test_a_session_forgets_the_instances_of_a_failed_change(shop: Shop, flushes:
         session.delete(deleted)
         if flushes:
             session.flush()
+            session.execute(update_rows(Stock).where(Stock.id == 2).values(units=Stock.units + 100))
         raise KeyError
 
     session, commits = shop.connection, list[object]()
@@ -516,7 +518,7 @@ def test_an_error_of_a_hook_never_repeats_a_commit(shop: Shop, hook: str, api: s
     assert shop.state() == (UNCHANGED if hook == "before_commit" else (9, 2, 0))
 
 
-@clients("postgresql-orm", "postgresql-core", "mysql-orm-aio")
+@clients("postgresql-orm", "postgresql-core", "mysql-orm-aio", "postgresql-psycopg2", "mysql-pymysql")
 @pytest.mark.parametrize("ending", ["commit", "rollback"])
 def test_a_block_that_ends_its_transaction_is_neither_repeated_nor_committed(shop: Shop, ending: str) -> None:
     @optimistic.retry
@@ -526,7 +528,7 @@ def test_a_block_that_ends_its_transaction_is_neither_repeated_nor_committed(sho
             shop.wait(getattr(shop.connection, ending)())
             shop.add_event()
             if ending == "commit":
-                raise StaleDataError
+                raise StaleDataError if "orm" in shop.client else optimistic.ConflictError
 
     with pytest.raises(UsageError, match="ended early"):
         request()

@@ -7,6 +7,7 @@ The handler must leave the end of the transaction to the consumer. psycopg and D
 asyncpg has no method to commit. For SQLAlchemy, listeners do it, and the MySQL drivers get a wrapper.
 """
 
+import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from functools import partial
@@ -18,8 +19,10 @@ from quorate.outbox.database import parse_database
 from quorate.outbox.dialects import POSTGRESQL, Dialect
 from quorate.runtime.coroutines import enter, resolved
 from quorate.sql import drivers
-from quorate.sql.adapter import Adapter
+from quorate.sql.adapter import Adapter, Stage
 from quorate.sql.drivers import class_names
+
+log = logging.getLogger(__name__)
 
 _DJANGO: Final = {"django.BaseDatabaseWrapper", "django.ConnectionProxy"}
 _DRIVERS: Final = {"psycopg.Connection", "pymysql.Connection"}
@@ -191,9 +194,8 @@ async def _lend_session(adapter: Adapter, sessions: Any) -> AsyncIterator[Any]:
 
     committed, ended = set(), set()
     async with AsyncExitStack() as stack:
-        # The session's commit() must only flush. An expired instance would load a newer version than was read.
-        session = sessions(bind=adapter.connection, join_transaction_mode="rollback_only", expire_on_commit=False)
-        await enter(stack, session)
+        # In this mode, the session's commit() only flushes.
+        session = await enter(stack, sessions(bind=adapter.connection, join_transaction_mode="rollback_only"))
         blocking = session.sync_session if adapter.is_async else session
 
         @event.listens_for(blocking, "after_commit")
@@ -224,4 +226,6 @@ async def _in_django(connection: Any) -> AsyncIterator[Transaction]:
             yield Transaction(adapter, lambda: nullcontext(adapter.connection))
     except Exception:
         connections.close_all()  # The handler may also read from other databases.
-        raise
+        if adapter.stage is not Stage.COMMITTED:
+            raise
+        log.exception("an on_commit hook has failed, and the later hooks of its event were skipped")
