@@ -31,7 +31,7 @@ class Cleared(NamedTuple):
 
 
 class Confirmed(NamedTuple):
-    """A new finding has been confirmed."""
+    """A new finding of the first rank has been confirmed. The others get their places only at the end."""
 
     finding: Finding
 

@@ -14,7 +14,7 @@ from quorate.explore.recording import Survey
 from quorate.explore.runner import Job
 from quorate.explore.timers import TimerProbe
 from quorate.explore.trials import RUN_ERRORS, Examination, untried
-from quorate.explore.verdict.findings import Result, Trial, Verdict, same_cause
+from quorate.explore.verdict.findings import Result, Severity, Trial, Verdict, same_cause
 
 _EQUIVALENT_KILLS: Final = {Kind.ERROR: Kind.KILL_BEFORE, Kind.LOST_RESPONSE: Kind.KILL_AFTER}
 
@@ -198,7 +198,7 @@ class Scheduler:
             self._result.add(replace(untried(kill, self._limits.command), verdict=Verdict.EQUIVALENT))
 
     def _report(self) -> None:
-        findings = self._result.findings
+        findings = [found for found in self._result.findings if found.trial.severity is Severity.DATA_LOSS]
         while self._may_report and self._reported < len(findings):
             self._emit(Confirmed(findings[self._reported]))
             self._reported += 1
@@ -206,4 +206,4 @@ class Scheduler:
 
 
 def _resembles(trial: Trial, other: Trial) -> bool:
-    return same_cause(trial, other) and trial.symptom == other.symptom
+    return same_cause(trial, other) and (trial.symptom, trial.severity) == (other.symptom, other.severity)

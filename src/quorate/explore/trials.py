@@ -19,6 +19,7 @@ from quorate.explore.plan import Experiment, Later
 from quorate.explore.runner import ExperimentRun, Job
 from quorate.explore.stores.store import StoreError
 from quorate.explore.verdict.findings import Trial, Verdict
+from quorate.explore.verdict.ranking import severity_of
 from quorate.runtime.process.faketime import MISSING
 
 _REPLAYS: Final = 2
@@ -134,7 +135,7 @@ class Examination:
             verdict = Verdict.ACCEPTED
         else:
             verdict = Verdict.RECOVERED if snapshot.recovery else Verdict.PASSED
-        return replace(
+        trial = replace(
             self._blank,
             verdict=verdict,
             actions=actions,
@@ -144,6 +145,7 @@ class Examination:
             tolerated=tolerated,
             duration=time.monotonic() - self._started_at,
         )
+        return replace(trial, severity=severity_of(trial)) if verdict is Verdict.WRONG else trial
 
     async def _run(self) -> _Snapshot:
         """Run the experiment. If its outcome is wrong, give background work a little longer."""

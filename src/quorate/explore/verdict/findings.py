@@ -1,11 +1,12 @@
 """The results of a search, and the grouping of its wrong outcomes into one finding for each cause."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from enum import Enum
+from enum import Enum, IntEnum
 from typing import Final
 
-from quorate.explore.data import ActionResult, ChangeKind, Difference
+from quorate.explore.data import ActionResult, ChangeKind, Difference, EntryKind
 from quorate.explore.verdict.comparison import Tolerated
 
 ANY_APP: Final = "an app"
@@ -32,6 +33,8 @@ class Verdict(Enum):
     RECOVERED = "passed after recovery"
     """The data became right only after a restart, or after the clock had moved."""
     ACCEPTED = "accepted"
+    KNOWN = "known"
+    """The outcome was wrong, but the baseline file lists it."""
     EQUIVALENT = "like an error there"
     """A kill was not run, because an error at the same step has already ended the request with the same data."""
     IRREGULAR = "skipped, as fault-free runs lack it too"
@@ -43,6 +46,21 @@ class Verdict(Enum):
     """The fault was not injected, or the requests of a race did not overlap. ``Trial.failure`` says why."""
     UNDECIDED = "undecided"
     """The run could not be judged, for example because it never became idle. ``Trial.failure`` says why."""
+
+
+class Severity(IntEnum):
+    """The rank of a wrong outcome, beginning with the worst. ``ranking`` has the rules."""
+
+    DATA_LOSS = 1
+    WRONG_DATA = 2
+    WRONG_RESPONSE = 3
+    NOT_ATOMIC = 4
+    """All such outcomes form one finding, which summarizes them."""
+
+    @property
+    def label(self) -> str:
+        labels = ("lost or doubled data", "other wrong data", "wrong response", "failed requests are not atomic")
+        return labels[self - 1]
 
 
 @dataclass(frozen=True)
@@ -65,6 +83,9 @@ class Trial:
     """Whether another action or a second worker ran while the request was paused."""
     with_own_job: bool = False
     """Whether the only competitor in the race was the action's own background work."""
+    may_be_optional: bool = False
+    """Whether the step is one that a server may do without: it follows the request's first write, or its response."""
+    severity: Severity = Severity.DATA_LOSS
     difference: Difference | None = None
     failure: str = ""
     """The output of a failed ``check``, or the reason why the trial is undecided or not tested."""
@@ -81,6 +102,11 @@ class Trial:
         """The thing that is wrong, without its values."""
         return self.difference.signature if self.difference else "a failed check"
 
+    @property
+    def routes(self) -> list[str]:
+        """The names of the actions, without the suffixes that tell the recorded requests of one route apart."""
+        return [route_of(action.name) for action in self.actions]
+
     def __str__(self) -> str:
         occurrence = f" #{self.occurrence}" if self.occurrence > 1 else ""
         during = f" ({' and '.join(action.name for action in self.actions)})" if self.actions else ""
@@ -93,12 +119,20 @@ class Finding:
 
     number: int
     trial: Trial
-    """The first of them, which the report shows in full."""
+    """The worst of them, which the report shows in full."""
     others: list[Trial] = field(default_factory=list)
 
     @property
     def trials(self) -> list[Trial]:
         return [self.trial, *self.others]
+
+    def explains(self, trial: Trial) -> bool:
+        """Return whether an outcome has the same cause, and is no worse."""
+        if Severity.NOT_ATOMIC is trial.severity is self.trial.severity:
+            return True
+        # A milder outcome shares too little with this cause to draw further ones into it.
+        worst = [known for known in self.trials if known.severity <= self.trial.severity]
+        return trial.severity >= self.trial.severity and any(same_cause(trial, known) for known in worst)
 
 
 @dataclass
@@ -108,6 +142,7 @@ class Result:
     name: str
     trials: list[Trial] = field(default_factory=list)
     findings: list[Finding] = field(default_factory=list)
+    """The worst come first. Only those of the first rank keep their numbers while the search goes on."""
     gaps: list[str] = field(default_factory=list)
     """The things that the search should have tested, but could not. They make it incomplete."""
     limits: list[str] = field(default_factory=list)
@@ -128,12 +163,27 @@ class Result:
         if known:
             known.others.append(trial)
         else:
-            self.findings.append(Finding(len(self.findings) + 1, trial))
+            self._add_finding(Finding(0, trial))
+
+    def _add_finding(self, new: Finding) -> None:
+        """Insert a finding at its rank. It absorbs the milder findings of the same cause."""
+        for milder in list(self.findings):
+            if new.trial.severity < milder.trial.severity:
+                explained = [trial for trial in milder.trials if new.explains(trial)]
+                remaining = [trial for trial in milder.trials if trial not in explained]
+                new.others += explained
+                if remaining:
+                    milder.trial, *milder.others = remaining
+                else:
+                    self.findings.remove(milder)
+        self.findings = sorted([*self.findings, new], key=lambda finding: finding.trial.severity)
+        for number, finding in enumerate(self.findings, 1):
+            finding.number = number
 
     def finding_for(self, trial: Trial) -> Finding | None:
         """Return the finding that already explains a wrong outcome."""
         for finding in self.findings:
-            if any(trial is known or same_cause(trial, known) for known in finding.trials):
+            if any(trial is known for known in finding.trials) or finding.explains(trial):
                 return finding
         return None
 
@@ -145,6 +195,11 @@ class Result:
 
     def having(self, verdict: Verdict) -> list[Trial]:
         return [trial for trial in self.trials if trial.verdict is verdict]
+
+
+def route_of(name: str) -> str:
+    """Return ``PUT /notes/{id}`` for ``PUT /notes/{id} #2``, also inside a longer text."""
+    return re.sub(r" #\d+b?", "", name)
 
 
 def same_cause(trial: Trial, other: Trial) -> bool:
@@ -159,7 +214,7 @@ def same_cause(trial: Trial, other: Trial) -> bool:
         same_message = trial.failure.partition("\n")[0] == other.failure.partition("\n")[0]
         return trial.difference is other.difference and (same_message or trial.point == other.point)
 
-    names, other_names = ([action.name for action in either.actions] for either in (trial, other))
+    names, other_names = trial.routes, other.routes
     same_action = names[:1] == other_names[:1]
     same_app = trial.app == other.app or ANY_APP in (trial.app, other.app)
     same_symptom = trial.difference.signature == other.difference.signature
@@ -167,7 +222,9 @@ def same_cause(trial: Trial, other: Trial) -> bool:
     # Columns count, so that a finding about a number of attempts does not hide real damage to the same table.
     share_damage = bool(_damage(trial.difference) & _damage(other.difference))
     if trial.race:
-        if not trial.difference.has_wrong_data and trial.point == other.point:
+        if _doubled_rows(trial.difference) & _doubled_rows(other.difference):
+            return True  # One unique key fixes them all.
+        if not trial.difference.has_wrong_data and (trial.point == other.point or same_action):
             return True  # A wrong response is the mildest outcome of that gap. It never explains wrong data.
         # Either side of a race can be the one that is paused, and a stale write undoes what the other wrote.
         both_undo = bool(_stale(trial.difference) & _stale(other.difference))
@@ -199,6 +256,11 @@ def _resources(difference: Difference) -> set[str]:
 
 def _stale(difference: Difference) -> set[str]:
     return {change.entry.resource for change in difference.changes if change.kind is ChangeKind.STALE}
+
+
+def _doubled_rows(difference: Difference) -> set[str]:
+    rows = [change for change in difference.changes if change.entry.kind is EntryKind.ROW]
+    return {change.entry.resource for change in rows if change.kind is ChangeKind.DOUBLED}
 
 
 def _only_adds(difference: Difference) -> bool:

@@ -1,0 +1,56 @@
+"""Ranks a wrong outcome by its damage.
+
+The first rank is for the outcomes that are hardly ever intended: a write that was acknowledged is lost, or an effect
+happens twice. Whatever an application may have accepted on purpose comes later, such as an optional step whose error it
+ignores, or a row that outlives a concurrent deletion.
+"""
+
+from quorate.explore.data import TIME, Change, ChangeKind, Difference
+from quorate.explore.verdict.advice import Diagnosis, diagnose
+from quorate.explore.verdict.findings import Severity, Trial
+from quorate.explore.verdict.noise import without_times
+
+
+def severity_of(trial: Trial) -> Severity:
+    difference = trial.difference
+    if difference is None or trial.failure:
+        return Severity.DATA_LOSS  # The user's own check has failed.
+    return _of_race(trial, difference) if trial.race else _of_failure(trial, difference)
+
+
+def _of_race(trial: Trial, difference: Difference) -> Severity:
+    has_deletion = any(action.name.startswith("DELETE ") for action in trial.actions)
+    if not difference.has_wrong_data:
+        if has_deletion or not difference.impossible:
+            return Severity.WRONG_RESPONSE
+        # Two callers were promised what only one can have. A caller that has sent one request twice may not mind.
+        is_double_submission = len(set(difference.impossible)) == 1
+        return Severity.WRONG_DATA if is_double_submission else Severity.DATA_LOSS
+    kinds = {change.kind for change in difference.changes if not _is_only_a_time(change)}
+    if ChangeKind.DOUBLED in kinds:
+        return Severity.DATA_LOSS
+    if has_deletion:
+        kinds &= {ChangeKind.STALE, ChangeKind.CHANGED}
+    have_all_succeeded = all(action.succeeded for action in trial.actions)
+    return Severity.DATA_LOSS if kinds and have_all_succeeded else Severity.WRONG_DATA
+
+
+def _of_failure(trial: Trial, difference: Difference) -> Severity:
+    diagnosis = diagnose(trial)
+    if diagnosis in (Diagnosis.DUPLICATE, Diagnosis.LOST_MESSAGE):
+        return Severity.DATA_LOSS
+    if diagnosis is Diagnosis.PARTIAL:
+        return Severity.NOT_ATOMIC
+    has_succeeded = all(action.succeeded for action in trial.actions)
+    if not has_succeeded or diagnosis is Diagnosis.LEFTOVER or all(map(_is_only_a_time, difference.changes)):
+        return Severity.WRONG_DATA
+    is_best_effort = diagnosis is Diagnosis.LOST_WORK and trial.may_be_optional
+    return Severity.WRONG_DATA if is_best_effort else Severity.DATA_LOSS
+
+
+def _is_only_a_time(change: Change) -> bool:
+    """Return whether an entry differs only in when something has happened, as in ``updated_at``."""
+    if change.expected is None:
+        return False
+    versions = (change.entry.fields, change.expected.fields)
+    return all(without_times(fields.get(name, "")) == TIME for fields in versions for name in change.columns)
