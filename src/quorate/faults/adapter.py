@@ -8,6 +8,7 @@ from re import Pattern
 from typing import Any, Final, Generic, TypeVar
 
 from quorate.errors import QuorateError
+from quorate.faults.capture import CAPTURE_MAX, Capture
 from quorate.faults.request import Request, RequestOutcome
 
 MALFORMED: Final = (QuorateError, struct.error, ValueError, LookupError)
@@ -33,6 +34,8 @@ class Adapter(ABC, Generic[R]):
     """Whether sessions are independent of connections and processes, and most requests do not name theirs."""
     closes_with_session = False
     """Whether the server closes the connection when its session ends, and executes no further request."""
+    keeps_values = False
+    """Set by the interceptor if it will call ``capture`` after each ``parse``."""
 
     def request_size(self, buffer: bytearray) -> int:
         """Return the size of the message at the start of ``buffer``, or 0 if that is not known yet.
@@ -60,6 +63,10 @@ class Adapter(ABC, Generic[R]):
     @abstractmethod
     def parse(self, message: bytes) -> R | None:
         """Return the request, or None if its response, if any, cannot be mistaken for that of a later request."""
+
+    def capture(self, request: R, message: bytes) -> Capture:
+        """Return the bytes from which the values of the request that was just parsed can be decoded."""
+        return Capture(message[:CAPTURE_MAX])
 
     def response_id(self, message: bytes) -> bytes | None:
         """Return the ``Request.id`` that a message responds to, or None if it is not a response."""

@@ -17,6 +17,7 @@ from quorate.common.environment import Connection, Handler
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.faults import HELPER
 from quorate.faults.adapter import MALFORMED, AnyAdapter
+from quorate.faults.capture import CAPTURE_MAX
 from quorate.faults.clients import ProcessSessions, Sender, Sessions
 from quorate.faults.framing import MESSAGE_MAX, Messages
 from quorate.faults.policy import Exchange, FaultPolicy
@@ -68,6 +69,7 @@ class Interceptor:
         sessions: ProcessSessions,
     ) -> None:
         self.loop, self.adapter = loop, adapter
+        adapter.keeps_values = policy.keeps_values
         self._policy, self._handler, self._sessions = policy, handler, sessions
         self._connection: Connection
         self._sender: Sender
@@ -133,6 +135,8 @@ class Interceptor:
             return message
         if request is None:
             return message
+        if self.adapter.keeps_values:
+            request.capture = self.adapter.capture(request, message)
         exchange = Exchange(self.adapter.service, request, self._sender, can_fault)
         if request.operation:
             request.own |= request.client == HELPER
@@ -230,6 +234,8 @@ class Interceptor:
         request = exchange.request
         if not request.has_response:
             return SUCCESS[request.write]
+        if request.capture and request.capture.sent:
+            request.capture.received = response[:CAPTURE_MAX]
         sessions = request.sessions
         try:
             outcome = self.adapter.outcome(request, response)

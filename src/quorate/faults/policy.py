@@ -77,6 +77,8 @@ class FaultPolicy:
 
     armed = True
     """False while no request can get a fault. The server then gets each part of a request as soon as it arrives."""
+    keeps_values = False
+    """Whether each request gets a ``capture``, which may contain secrets."""
 
     def arrived(self, exchange: Exchange) -> Fault | None:
         """Return the fault that hits a request before the server gets it."""

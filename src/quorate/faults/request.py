@@ -4,6 +4,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from quorate.faults.capture import Capture
+
 
 class Publication(NamedTuple):
     """A message for a channel of Redis. The server does not store it, so only a proxy can see it."""
@@ -44,6 +46,8 @@ class Request:
     publications: Sequence[Publication] = ()
     also: Sequence[str] = ()
     """The further operations by which rules select it: those of the other statements in a batch of SQL."""
+    capture: Capture | None = None
+    """Its bytes, if the policy ``keeps_values``."""
 
     @property
     def text(self) -> str:

@@ -13,7 +13,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from quorate.faults.adapter import Adapter, Protocol
+from quorate.faults.capture import Capture
 from quorate.faults.protocols import postgres_wire as wire
+from quorate.faults.protocols.postgres_capture import ExecutionTracker
 from quorate.faults.protocols.sql import Script, Statement, analyze
 from quorate.faults.request import Request, RequestOutcome
 
@@ -111,6 +113,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         self._writers: frozenset[str] | None = None
         """The user's functions that may write, or None if the server has yet to be asked."""
         self._question: PostgresRequest | None = None
+        self._tracker = ExecutionTracker()
 
     # ---- Requests
 
@@ -141,6 +144,9 @@ class PostgresAdapter(Adapter[PostgresRequest]):
             self._awaited.append(request)
         return request
 
+    def capture(self, request: PostgresRequest, message: bytes) -> Capture:
+        return self._tracker.end_request()
+
     def _startup(self, message: bytes) -> PostgresRequest | None:
         if message in wire.ENCRYPTION_REQUESTS:
             self._declined += 1
@@ -155,6 +161,8 @@ class PostgresAdapter(Adapter[PostgresRequest]):
     def _read(self, data: bytes) -> PostgresRequest | None:
         """Follow the client's messages. Return the request that the last one completes, if it does."""
         for kind, body in wire.messages(data):
+            if self.keeps_values:
+                self._tracker.sent(kind, body)
             if kind in _BATCHED:
                 self._follow(kind, body)
             elif kind == wire.SYNC and self._repeats_sync:
@@ -249,6 +257,8 @@ class PostgresAdapter(Adapter[PostgresRequest]):
             else:
                 self._note(kind, bytes(buffer[at + wire.HEAD : end]))
                 is_last = kind == wire.READY or kind in _PROMPTS or (kind in _ASYNCHRONOUS and not at)
+            if self.keeps_values:
+                self._tracker.received(kind, buffer, at + wire.HEAD, end)
             if is_last or not self._awaited:
                 self._response_end = 0
                 return end

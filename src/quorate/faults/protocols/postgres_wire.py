@@ -10,6 +10,7 @@ HEAD: Final = 5
 QUERY, PARSE, BIND, EXECUTE, CLOSE, SYNC, FLUSH, FUNCTION_CALL = b"QPBECSHF"
 DESCRIBE: Final = ord("D")
 READY, COMPLETE, EMPTY, SUSPENDED, ERROR, ROW, COPY_IN, COPY_DATA = b"ZCIsEDGd"
+PARAMETER_DESCRIPTION, ROW_DESCRIPTION, NO_DATA = b"tTn"
 IDLE: Final = ord("I")
 ENCRYPTION_REQUESTS: Final = (b"\0\0\0\x08\x04\xd2\x16\x2f", b"\0\0\0\x08\x04\xd2\x16\x30")
 """SSLRequest and GSSENCRequest. Their response is a single byte."""

@@ -15,6 +15,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from quorate.faults.adapter import Adapter, Protocol
+from quorate.faults.capture import CAPTURE_MAX, Capture
 from quorate.faults.request import Publication, Request, RequestOutcome
 from quorate.sentinel.protocol.resp import ProtocolError, ReplyParser, command, to_bulk, to_text
 from quorate.sentinel.protocol.split_args import words
@@ -119,6 +120,8 @@ class RedisRequest(Request):
     """Whether it follows MULTI, so that the server executes it only at EXEC."""
     queued: tuple["RedisRequest", ...] = ()
     """For EXEC: the commands of its transaction."""
+    script: bytes = b""
+    """For EVAL and SCRIPT LOAD: the Lua source."""
 
 
 class _Scanner:
@@ -247,6 +250,7 @@ class RedisAdapter(Adapter[RedisRequest]):
         """The further replies to the last command, which gets one for each channel."""
         self._pushes = False
         """True if publications come as RESP3 pushes, and not as arrays."""
+        self._queued_bytes = b""
 
     def request_size(self, buffer: bytearray) -> int:
         return self._requests.size(buffer) if buffer.startswith(b"*") else buffer.find(b"\n") + 1
@@ -287,6 +291,13 @@ class RedisAdapter(Adapter[RedisRequest]):
         self._awaited.append((name, list(request.names["key"])))
         return self._in_transaction(name, request)
 
+    def capture(self, request: RedisRequest, message: bytes) -> Capture:
+        """Keep the commands of a transaction for its EXEC."""
+        own = message[:CAPTURE_MAX] if request.operation else command("UNKNOWN")  # It may be a password.
+        with_queued = (self._queued_bytes + own)[:CAPTURE_MAX]
+        self._queued_bytes = with_queued if request.is_queued else b""
+        return Capture(with_queued if request.queued else own)
+
     def _describe(self, name: str, arguments: list[bytes]) -> RedisRequest:
         if name not in OPERATIONS and (described := self._catalog.get(name)):
             writes, blocks, keys = described.writes, described.blocks, arguments[described.keys]
@@ -298,6 +309,10 @@ class RedisAdapter(Adapter[RedisRequest]):
         names = {"key": [to_text(key) for key in keys]}
         request = RedisRequest(name, names, write=writes, client=self._name, blocking=blocks)
         request.conditional = writes and bool(_NO_EFFECT_IF_EMPTY.fullmatch(name))
+        if name in ("EVAL", "EVAL_RO") and arguments[1:]:
+            request.script = arguments[1]
+        elif name == "SCRIPT" and len(arguments) == 3 and arguments[1].upper() == b"LOAD":
+            request.script = arguments[2]
         if name in _SCRIPTS:
             names["script"] = [_script_name(name, script) for script in arguments[1:2]]
         elif name in ("PUBLISH", "SPUBLISH") and len(arguments) == 3:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from sqlparse import lexer
 
-_COMMENT_OR_VALUE: Final = re.compile(
+COMMENT_OR_VALUE: Final = re.compile(
     r"""(?=["'$/\dEe-]) (?: (?P<name>"[^"]*") | (?P<comment>--[^\n]* | /\*.*?(?:\*/|\Z))
     | (?<![\w$]) (?: [Ee]'(?>(?:[^'\\]+|\\.|'')*)'? | \$?\d[\w.]* | (?P<tag>\$\w*\$).*?(?:(?P=tag)|\Z) )
     | (?:'[^']*'?)+ )""",
@@ -60,7 +60,7 @@ class Script(NamedTuple):
 
 def analyze(sql: str) -> Script:
     """Return the statements in any text, also in an invalid one."""
-    text = _COMMENT_OR_VALUE.sub(lambda found: found["name"] or (" " if found["comment"] else "?"), sql)
+    text = COMMENT_OR_VALUE.sub(lambda found: found["name"] or (" " if found["comment"] else "?"), sql)
     text = _EQUAL_ROWS.sub(r"\1", _LIST.sub("?", text))
     return _script(text) if len(text) <= _CACHED_LENGTH_MAX else _script.__wrapped__(text)
 
