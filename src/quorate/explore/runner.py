@@ -613,7 +613,8 @@ class _Caller:
         self._deployment = job.deployment
         self._entrance: Entrance = job.deployment.entrances[entrance]
         self._entrance.proxy.exchanges.clear()
-        self._deployment.traffic.note(name, "starts")
+        self._entrance_index = entrance
+        self._deployment.traffic.action_started(name, entrance)
         command = job.deployment.command(job.scenario.actions[name], self._entrance.environment)
         self._command = stack.enter_context(command)
         self._result: ActionResult | None = None
@@ -637,9 +638,7 @@ class _Caller:
             response = decisive_response(self.name, self._entrance.proxy.exchanges)
             self._result = ActionResult(self.name, status == 0, response)
             self.ended_at = time.monotonic()
-            ending = {0: "succeeds", None: "times out"}.get(status, "fails")
-            has_response = response and status is not None
-            self._deployment.traffic.note(self.name, f"gets status {self._result.status}" if has_response else ending)
+            self._deployment.traffic.action_ended(self._result, self._entrance_index, timed_out=status is None)
         return self._result is not None
 
 

@@ -141,7 +141,7 @@ class Examination:
             actions=actions,
             difference=None if is_accepted else difference,
             failure=failure or "",
-            events=run.events,
+            events=run.events if verdict is Verdict.WRONG else (),  # Their captured bytes would fill the memory.
             tolerated=tolerated,
             duration=time.monotonic() - self._started_at,
         )

@@ -343,7 +343,9 @@ class Deployment:
             process = copy.process
             if process.app.is_server and not process.is_listening():
                 return with_output(f"apps.{process.app.name} did not listen on {HOST}:$PORT", process.output())
-        latest = "; ".join(f"{event.sender}: {event.text}" for event in self.traffic.run.events[-3:])
+        latest = "; ".join(
+            f"{event.sender}: {event.text} {event.error}".strip() for event in self.traffic.run.events[-3:]
+        )
         return f"the application was still computing or writing (last seen: {latest or 'no request'})"
 
 

@@ -11,8 +11,11 @@ from enum import Enum
 from functools import partial
 from typing import Final, NamedTuple
 
+from quorate.explore import lua_scripts
 from quorate.explore.application.idle import IdleClock
+from quorate.explore.application.request_labels import RequestLabels
 from quorate.explore.application.sessions import ClientSessions
+from quorate.explore.data import ActionResult
 from quorate.explore.footprints import Catalog, Footprint, footprint_of
 from quorate.explore.plan import OCCURRENCES, Experiment, Kind, Point, Step
 from quorate.explore.stores.messages import MessageStore, publication
@@ -22,6 +25,7 @@ from quorate.faults.clients import Sender
 from quorate.faults.hold_commit import HoldCommit
 from quorate.faults.policy import Exchange, Fault, FaultPolicy
 from quorate.faults.protocols.postgres import PostgresRequest
+from quorate.faults.protocols.redis import RedisRequest
 from quorate.faults.request import Request, RequestOutcome
 
 _READS_MAX: Final = OCCURRENCES + 1
@@ -74,6 +78,13 @@ class Call:
     in_request: bool
     can_fault: bool = True
     is_empty_poll: bool = False
+    connection: Sender | None = None
+    label: str = ""
+    """See ``Event.request``."""
+
+    def event(self, *, fault: str = "", error: str = "") -> Event:
+        request = self.request
+        return Event(self.tap.name, self.point.service, request.text, fault, self.label, error, request.capture)
 
 
 @dataclass
@@ -101,6 +112,7 @@ class Trace:
     defers_background: bool = False
     """Whether all background work is paused, so that jobs pile up."""
     deaths: Counter[str] = field(default_factory=Counter)
+    labels: RequestLabels = field(default_factory=RequestLabels)
 
 
 class Traffic:
@@ -153,8 +165,25 @@ class Traffic:
         self._reads = Counter({read: n for read, n in self._reads.items() if self.run.hit and n > _READS_MAX})
 
     def note(self, sender: str, text: str) -> None:
-        """Record what has happened to a process or an action."""
+        """Record what has happened to a process."""
         self.run.events.append(Event(sender, "", text))
+        self.touch()
+
+    def action_started(self, name: str, entrance: int) -> None:
+        """Record the start of an action, whose requests come through the entrance with this index."""
+        self.run.events.append(Event(name, "", "starts", request=self.run.labels.start(entrance)))
+        self.touch()
+
+    def action_ended(self, result: ActionResult, entrance: int, *, timed_out: bool = False) -> None:
+        """Record the end of an action, with its response."""
+        if timed_out:
+            text = "times out"
+        elif result.response:
+            text = f"gets status {result.status}"
+        else:
+            text = "succeeds" if result.succeeded else "fails"
+        label = self.run.labels.end(entrance)
+        self.run.events.append(Event(result.name, "", text, request=label, response=result.response))
         self.touch()
 
     def is_polled(self, point: Point) -> bool:
@@ -173,6 +202,7 @@ class Traffic:
     def before(self, call: Call) -> Injection | None:
         """Note a request that the server has not seen yet, and return its fault."""
         run, point = self.run, call.point
+        call.label = self._label(call)
         in_flight = sum(other.point == point for other in self.pending)
         if not call.request.blocking:
             self.pending[call] = self.clock.now
@@ -218,8 +248,7 @@ class Traffic:
             if injection := self._injection(call, run.occurrences[point], at_response=True):
                 return injection
         if (request.write or call.footprint) and (call is not run.hit or outcome.error):
-            text = f"{request.text}: {outcome.error}" if outcome.error else request.text
-            run.events.append(Event(call.tap.name, point.service, text))
+            run.events.append(call.event(error=outcome.error))
         return None
 
     def abandon(self, call: Call) -> None:
@@ -245,6 +274,13 @@ class Traffic:
             in_request=call.in_request and not is_poll,
             in_session=bool(call.tap.sessions),
         )
+
+    def _label(self, call: Call) -> str:
+        if not call.in_request or self._is_poll(call):
+            return ""
+        run, tap = self.run, call.tap
+        paused = run.hit.label if run.hit and run.pauses else ""
+        return run.labels.sender(tap.app, call.connection, is_second_copy=tap.name != tap.app, paused=paused)
 
     def _is_poll(self, call: Call) -> bool:
         return call.request.blocking or self.is_polled(call.point)
@@ -274,7 +310,7 @@ class Traffic:
 
     def _hit(self, call: Call, label: str) -> None:
         self.run.hit, self.run.experiment = call, None
-        self.run.events.append(Event(call.tap.name, call.point.service, call.request.text, label))
+        self.run.events.append(call.event(fault=label))
         self.touch()
 
 
@@ -291,6 +327,8 @@ class Tap(FaultPolicy):
         name: The name of the copy in reports.
         is_server: Whether the process handles the actions' requests.
     """
+
+    keeps_values = True
 
     def __init__(self, traffic: Traffic, app: str = "", name: str = "", *, is_server: bool = False) -> None:
         self.traffic = traffic
@@ -336,7 +374,9 @@ class Tap(FaultPolicy):
 
     def arrived(self, exchange: Exchange) -> Fault | None:
         call = self._calls[exchange] = self.call(exchange.service, exchange.request)
-        call.can_fault = exchange.can_fault
+        call.can_fault, call.connection = exchange.can_fault, exchange.sender
+        if isinstance(call.request, RedisRequest) and call.request.script:
+            lua_scripts.learn(call.request.script)
         return self._fault(self.traffic.before(call), exchange)
 
     def responded(self, exchange: Exchange, outcome: RequestOutcome) -> Fault | None:

@@ -6,8 +6,9 @@ from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from typing import Final
 
-from quorate.explore.data import ActionResult, ChangeKind, Difference, EntryKind
+from quorate.explore.data import ActionResult, ChangeKind, DataEntry, Difference, EntryKind
 from quorate.explore.verdict.comparison import Tolerated
+from quorate.faults.capture import Capture
 
 ANY_APP: Final = "an app"
 """The sender of the calls to a URL that a command has stored, such as that of a webhook."""
@@ -24,6 +25,17 @@ class Event:
     text: str
     fault: str = ""
     """The search's intervention, such as "response lost", "paused" or "resumed"."""
+    request: str = ""
+    """The letter of the action to which the step belongs. It is empty for background work, and if that is unknown."""
+    error: str = ""
+    """The name of the server's error."""
+    capture: Capture | None = field(default=None, compare=False)
+    response: DataEntry | None = None
+    """For the end of an action: its HTTP response."""
+    detail: str = ""
+    """The text with its values. ``reports.steps`` fills in this field and the following ones."""
+    result: str = ""
+    touches_damage: bool = False
 
 
 class Verdict(Enum):
