@@ -24,6 +24,7 @@ from quorate.explore.events import SearchEvent, StageStarted
 from quorate.explore.runner import Job, JobSettings, LateWorkError, Profile
 from quorate.explore.scenario import Scenario
 from quorate.explore.scheduler import Limits, Scheduler
+from quorate.explore.secrets import Secrets
 from quorate.explore.tasks import together
 from quorate.explore.verdict.findings import Result
 from quorate.runtime.process import faketime
@@ -52,6 +53,7 @@ class Search:
 
     def __init__(self, scenario: Scenario, options: Options, emit: Callable[[SearchEvent], None]) -> None:
         self.result = Result(str(scenario.path))
+        self.secrets = Secrets.of(scenario)
         self._scenario = scenario
         self._options = options
         self._emit = emit

@@ -21,7 +21,7 @@ from quorate.runtime.process.syscalls import process_status, read_procfs
 HOST: Final = "127.0.0.1"
 _SHELLS: Final = ("sh", "dash", "bash")
 _LINES_SHOWN: Final = 25
-_BYTES_SHOWN: Final = 4000
+_BYTES_KEPT: Final = 64 << 10
 _WATCHED: Final = 'exec 3<&0 </dev/null; ( { read -r _ <&3; kill -KILL 0; } & ); exec /bin/sh -c "$0" 3<&-'
 """Runs its argument, and kills its process group when standard input closes, as it does if the search is killed."""
 
@@ -32,7 +32,8 @@ class ApplicationError(QuorateError):
 
 def with_output(message: str, output: str) -> str:
     """Return a message, followed by the end of a process's output."""
-    lines = output[-_BYTES_SHOWN:].strip().splitlines()[-_LINES_SHOWN:]
+    # Only whole lines are dropped here, because a part of a secret could not be masked. The reports shorten them.
+    lines = output.strip().splitlines()[-_LINES_SHOWN:]
     return "\n    ".join([f"{message}. Its output:", *lines]) if lines else f"{message}, and printed nothing"
 
 
@@ -69,8 +70,10 @@ class Command:
         _kill_group(self.pid)
         self._process.communicate()
         with self._file:
-            self._file.seek(max(0, self._file.seek(0, os.SEEK_END) - _BYTES_SHOWN))
-            self.output = self._file.read().decode("utf-8", "replace")
+            start = self._file.seek(max(0, self._file.seek(0, os.SEEK_END) - _BYTES_KEPT))
+            if start:
+                self._file.readline()  # The rest of this line may begin inside a secret.
+            self.output = ("…\n" if start else "") + self._file.read().decode("utf-8", "replace")
 
 
 class AppProcess:
