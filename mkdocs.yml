@@ -66,6 +66,7 @@ nav:
       - testing/faults.md
       - testing/recipes.md
       - testing/explore.md
+      - testing/findings.md
       - testing/lost-responses.md
   - Guides:
       - Keeping data consistent:
