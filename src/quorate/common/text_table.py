@@ -1,8 +1,9 @@
 """Plain-text tables for terminal output, and the escaping that makes stored data safe to print."""
 
+import os
 import re
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, TextIO
 from unicodedata import east_asian_width
 
 UNPRINTABLE: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
@@ -32,3 +33,8 @@ def aligned(rows: Sequence[Sequence[str]]) -> str:
 def _width(text: str) -> int:
     """Return the columns that ``text`` takes in a terminal. A Chinese character takes two."""
     return len(text) if text.isascii() else sum(1 + (east_asian_width(character) in "WF") for character in text)
+
+
+def has_colors(stream: TextIO) -> bool:
+    """Return whether a stream is a terminal whose user has not turned colours off."""
+    return stream.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"

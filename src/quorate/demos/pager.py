@@ -11,6 +11,7 @@ import termios
 import time
 from typing import Final
 
+from quorate.common.text_table import has_colors
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.demos.narration import DIM, EXPLANATION, styled, translate
 
@@ -34,7 +35,7 @@ class Pager:
         self._terminal = sys.stdout.isatty()
         self.stepping = step and self._terminal and os.isatty(0)
         self._language = language
-        self._colors = self._terminal and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
+        self._colors = has_colors(sys.stdout)
         self._pending = b""
         self._explaining = True
         self._prompting = False

@@ -38,6 +38,8 @@ def test_the_requests_of_one_copy_race_on_a_shared_connection(tmp_path: Path) ->
     output = explore(server(tmp_path, "book_on_shared_connection", ONE_COPY), 1, paused_read)
     assert "doubled Redis key guests" in output
     assert "second web" not in output
+    assert "A web -> redis" in output
+    assert "B web -> redis" in output
 
 
 def test_a_race_without_an_overlap_is_not_tested(tmp_path: Path) -> None:

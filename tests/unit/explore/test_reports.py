@@ -1,16 +1,21 @@
-"""The grouping of wrong outcomes, their advice, and the three reports."""
+"""The grouping of wrong outcomes, their advice, and the reports."""
 
+import io
+import json
 import tomllib
 from dataclasses import replace
 from xml.etree import ElementTree
 
 import pytest
+from tests.support.processes import ROOT
 
 from quorate.cli.commands.explore import exit_status
 from quorate.explore.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
-from quorate.explore.reports import html, junit, text
+from quorate.explore.reports import html, json_report, junit, text
+from quorate.explore.reports.diagram import diagram_of
+from quorate.explore.reports.terminal import TerminalReport
 from quorate.explore.verdict.advice import Diagnosis, diagnose
-from quorate.explore.verdict.findings import ANY_APP, Event, Result, Trial, Verdict
+from quorate.explore.verdict.findings import ANY_APP, Event, Finding, Result, Severity, Trial, Verdict
 
 pytestmark = pytest.mark.slow
 
@@ -177,3 +182,52 @@ def test_an_error_is_never_a_clean_result() -> None:
     result = Result("shop", error="web did not start")
     assert text.closing(result) == "shop: not searched: web did not start"
     assert 'errors="1"' in junit.render([result])
+
+
+def test_each_request_and_the_missing_record_have_lanes() -> None:
+    events = [Event("pay", "", "starts", request=request) for request in "AB"]
+    events += [Event("web", "postgres", "COMMIT", request=request) for request in "BA"]
+    unsent = replace(UNSENT, entry=replace(UNSENT.entry, fields={"value": "paid"}))
+    lanes, rows, missing = diagram_of(replace(wrong(unsent), events=events))
+    assert [lane.request or lane.name for lane in lanes] == ["A", "postgres", "kafka", "B"]
+    assert [row.sender for row in rows[2:]] == [lanes[3], lanes[0]]
+    assert missing == [(lanes[2], "missing record events: value=paid")]
+
+
+def test_the_summary_counts_known_outcomes_but_no_skipped_kills() -> None:
+    result = Result("shop", [Trial("kill", "web: COMMIT", verdict) for verdict in (Verdict.KNOWN, Verdict.EQUIVALENT)])
+    assert text.summary(result) == "shop: 0 findings from 0 races and 1 fault in 0 s, 1 known"
+
+
+def test_only_the_terminal_abridges_a_large_result() -> None:
+    result = Result("shop", [Trial("refusal", f"web: UPDATE t{number}", Verdict.PASSED) for number in range(100)])
+    result.findings = [Finding(0, replace(wrong(STALE), severity=Severity(rank))) for rank in (1, 2, 3, 3, 3)]
+    for name, change in (("PUT /a #1", STALE), ("PUT /a #2", LOGGED), ("PUT /b", UNSENT)):
+        result.add(replace(wrong(change), actions=[ActionResult(name, False)], app="api", severity=Severity.NOT_ATOMIC))
+    stream = io.StringIO()
+    TerminalReport(stream, print).finish(result)
+    assert stream.getvalue().count("  Steps") == 2
+    assert "Routes    PUT /a: errors, orders\n            PUT /b: events\n" in stream.getvalue()
+    assert "UPDATE t99" not in stream.getvalue()
+    assert "UPDATE t99" in html.render([result])
+    assert "UPDATE t99" in json_report.render(result)
+
+
+@pytest.mark.parametrize(("is_terminal", "no_color"), [(True, ""), (True, "1"), (False, "")])
+def test_only_a_terminal_gets_colours(is_terminal: bool, no_color: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    stream = io.StringIO()
+    monkeypatch.setattr(stream, "isatty", lambda: is_terminal)
+    monkeypatch.setenv("NO_COLOR", no_color)
+    monkeypatch.setenv("TERM", "xterm")
+    TerminalReport(stream, print).finish(Result("shop", findings=[Finding(1, wrong(STALE))]))
+    assert ("\x1b" in stream.getvalue()) == (is_terminal and not no_color)
+
+
+def test_each_field_of_the_json_is_documented() -> None:
+    report = json.loads(json_report.render(Result("shop", findings=[Finding(1, wrong(STALE))])))
+    (finding,) = report["findings"]
+    (change,) = finding["changes"]
+    assert (change["expected"]["paid"], change["actual"]["paid"]) == ("true", "false")
+    page = (ROOT / "docs/testing/findings.md").read_text()
+    names = [*report, *report["counts"], *finding, *change, *finding["trial"], *finding["steps"][0]]
+    assert [name for name in names if f"`{name}`" not in page] == []

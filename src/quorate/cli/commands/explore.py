@@ -9,6 +9,7 @@ import logging
 import math
 import shlex
 import signal
+import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -18,7 +19,8 @@ from quorate.cli.commands.run import report
 from quorate.cluster.description import ClusterDescription, Producer
 from quorate.ensembles.producer import Ensembles
 from quorate.errors import QuorateError, UsageError
-from quorate.explore.reports import html, junit
+from quorate.explore.reports import html, json_report, junit
+from quorate.explore.reports.masking import masked
 from quorate.explore.reports.terminal import TerminalReport
 from quorate.explore.scenario import LATER_MAX, TEMPLATE, Scenario, load
 from quorate.explore.search import Options, Search
@@ -42,6 +44,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--replay", metavar="ID", default="", help="try only the fault of one finding")
     add("--junit-xml", metavar="FILE", help="also write the result as JUnit XML")
     add("--html", metavar="FILE", help="also write a report with sequence diagrams")
+    add("--json", metavar="FILE", nargs="?", const="-", help="also write the result as JSON (default: standard output)")
     add(
         "--upstream",
         metavar="NAME=HOST:PORT,…",
@@ -60,6 +63,8 @@ def run(arguments: argparse.Namespace) -> int:
         _write("--init", path, TEMPLATE, mode="x")
         output.print_text(f"Wrote {path}. Edit it, and run: quorate explore {shlex.quote(str(path))}\n")
         return 0
+    if arguments.json and arguments.json.endswith(".toml"):
+        raise UsageError(f"--json {arguments.json} would overwrite that file; put the scenario before --json")
     scenario = load(path)
     options = Options(
         cluster=_cluster(scenario, arguments),
@@ -74,11 +79,14 @@ def run(arguments: argparse.Namespace) -> int:
     _write_reports(arguments, Result(str(path), error="the search did not finish"))
     for name in _NOISY_LOGGERS:
         logging.getLogger(name).setLevel(logging.ERROR)
-    terminal = TerminalReport(output.print_text, report)
-    search = Search(scenario, options, terminal.handle)
+    terminal = TerminalReport(sys.stderr if arguments.json == "-" else sys.stdout, report)
+    search: Search = Search(scenario, options, lambda event: terminal.handle(masked(event, search.secrets)))
     was_interrupted = asyncio.run(_run_until_signal(search))
-    _write_reports(arguments, search.result)
-    terminal.finish(search.result)
+    result = masked(search.result, search.secrets)
+    _write_reports(arguments, result)
+    terminal.finish(result)
+    if arguments.json == "-":
+        sys.stdout.write(json_report.render(result))
     return interrupts.INTERRUPTED if was_interrupted else exit_status(search.result, has_budget=bool(arguments.budget))
 
 
@@ -100,8 +108,8 @@ async def _run_until_signal(search: Search) -> bool:
         await task
     except asyncio.CancelledError:
         search.result.error = "the search was interrupted"
-    except UsageError:
-        raise
+    except UsageError as error:
+        raise UsageError(search.secrets.mask(str(error))) from None
     except (QuorateError, OSError) as error:
         search.result.error = str(error)
     return task.cancelled()
@@ -157,6 +165,8 @@ def _write_reports(arguments: argparse.Namespace, result: Result) -> None:
         _write("--junit-xml", Path(arguments.junit_xml), junit.render([result]))
     if arguments.html:
         _write("--html", Path(arguments.html), html.render([result]))
+    if arguments.json and arguments.json != "-":
+        _write("--json", Path(arguments.json), json_report.render(result))
 
 
 def _write(option: str, path: Path, content: str, mode: str = "w") -> None:

@@ -1,1 +1,1 @@
-"""The result of a search as text, as JUnit XML and as HTML."""
+"""The result of a search as text, as JUnit XML, as JSON and as HTML."""

@@ -1,26 +1,41 @@
 """Shows the events of a running search: findings on standard output, and the progress on standard error."""
 
+import re
 import sys
 import time
 from collections.abc import Callable
-from typing import Final, NoReturn
+from typing import Final, NoReturn, TextIO
 
 from tqdm import tqdm
 
+from quorate.common.text_table import has_colors
 from quorate.explore.events import Cleared, Confirmed, Progressed, SearchEvent, StageStarted, Suspected
 from quorate.explore.reports import text
-from quorate.explore.verdict.findings import Result
+from quorate.explore.verdict.findings import Result, Severity
 
 _LINE_INTERVAL: Final = 15.0
 """The seconds between two lines about the progress, where there is no terminal for a bar."""
 _BAR: Final = "{percentage:3.0f}% |{bar}| {n} of {total} experiments, {remaining} left"
+_FULL_FINDINGS_MAX: Final = 5
+"""With more findings, those of the two lowest ranks get a short form."""
+_RED, _GREEN, _YELLOW = "1;31", "1;32", "1;33"
+_STYLES: Final = (
+    (r"^FINDING \d+:.*", _RED),
+    (r"^[A-Z].*:$", "1"),  # A heading is bold.
+    (r"(?<=^  Steps     ..)A .*|(?<=^ {12}[> ] )A .*", "36"),  # Request A is cyan.
+    (r"(?<=^ {12}[> ] )B .*", "35"),  # Request B is magenta.
+    (r"(?<=^ {12})>|(?<=  )\[(?:paused|resumed|refused|response)[a-z ]*\]", _YELLOW),
+    (r"(?<=^ {12})(?:missing|extra|doubled|stale|changed)\b", _RED),
+    (r"(?<=^  )(?:Rank|Routes|Fault|Actions|Data|Check|Steps|Recovery|Fix|Replay|Harmless\?)(?= )", "1"),
+)
+"""The colours are added last, because the text must first be rid of the application's own control characters."""
 
 
 class TerminalReport:
-    """Takes the events of one search. ``write`` prints to standard output, and ``log`` a line to standard error."""
+    """Takes the masked events of one search. The report goes to ``stream``, and ``log`` prints to standard error."""
 
-    def __init__(self, write: Callable[[str], object], log: Callable[[str], None]) -> None:
-        self._write = write
+    def __init__(self, stream: TextIO, log: Callable[[str], None]) -> None:
+        self._stream = stream
         self._log = log
         self._bar: tqdm[NoReturn] | None = None
         self._next_line_at = 0.0
@@ -42,16 +57,26 @@ class TerminalReport:
             case Confirmed(finding):
                 self._printed_findings += 1
                 self._write(text.finding(finding) + "\n\n")
-                sys.stdout.flush()
         if self._bar is not None:
             self._bar.refresh()
 
     def finish(self, result: Result) -> None:
         """Print the findings that an interruption has held back, the coverage, and the summary."""
         self._close_bar()
+        has_many = len(result.findings) > _FULL_FINDINGS_MAX
         for finding in result.findings[self._printed_findings :]:
-            self.handle(Confirmed(finding))
-        self._write(text.closing(result) + "\n")
+            is_short = has_many and finding.trial.severity >= Severity.WRONG_RESPONSE
+            self._write(text.finding(finding, is_short=is_short) + "\n\n")
+        tone = _GREEN if result.is_complete else _YELLOW
+        summary = (rf"^{re.escape(result.name)}: .*", _RED if result.findings else tone)
+        self._write(text.closing(result) + "\n", summary)
+
+    def _write(self, content: str, *further_styles: tuple[str, str]) -> None:
+        if has_colors(self._stream):
+            for pattern, style in (*further_styles, *_STYLES):
+                content = re.sub(pattern, f"\x1b[{style}m\\g<0>\x1b[0m", content, flags=re.MULTILINE)
+        self._stream.write(content)
+        self._stream.flush()
 
     def _show_progress(self, finished: int, total: int) -> None:
         if sys.stderr.isatty():

@@ -8,20 +8,26 @@ from typing import Final
 
 from quorate.common.text_table import printable
 from quorate.explore.data import Change, Difference
+from quorate.explore.reports.values import VALUE_LENGTH, job_name, shortened
+from quorate.explore.secrets import MASK
 from quorate.explore.verdict.advice import diagnose
-from quorate.explore.verdict.findings import Event, Finding, Result, Trial, Verdict
+from quorate.explore.verdict.findings import Event, Finding, Result, Severity, Trial, Verdict
 
 _LISTED: Final = 8
-_VALUE_LENGTH: Final = 60
+_CLOSING_LINES: Final = 20
 _LABEL_WIDTH: Final = 12
 _PROSE_WIDTH: Final = 100
 _STEPS_AROUND_FAULT: Final = 8
+_SHORT_FORM: Final = ("Rank", "Routes", "Fault", "Data", "Replay")
 
 
-def finding(found: Finding) -> str:
+def finding(found: Finding, *, is_short: bool = False) -> str:
     """Return a finding, as it is printed when it is confirmed."""
     trial = found.trial
+    routes = [f"{route}: {', '.join(resources)}" for route, resources in damage_by_route(found).items()]
     sections = {
+        "Rank": rank(found),
+        "Routes": "\n".join(routes) if is_summary(found) else "",
         "Fault": str(trial),
         "Actions": outcomes(trial),
         "Data": "\n".join(difference_lines(trial.difference)) if trial.difference else "",
@@ -34,7 +40,7 @@ def finding(found: Finding) -> str:
     }
     lines = [f"FINDING {found.number}: {title(found)}"]
     for label, content in sections.items():
-        if content:
+        if content and (label in _SHORT_FORM or not is_short):
             lines.append(f"  {label}".ljust(_LABEL_WIDTH) + indent(content, " " * _LABEL_WIDTH)[_LABEL_WIDTH:])
     return _for_terminal("\n".join(lines))
 
@@ -49,7 +55,30 @@ def _for_terminal(text: str) -> str:
     return printable(text.expandtabs(4), keep="\n")
 
 
+def rank(found: Finding) -> str:
+    return f"{found.trial.severity.value} of {len(Severity)}: {found.trial.severity.label}"
+
+
+def is_summary(found: Finding) -> bool:
+    """Return whether a finding stands for all requests that are not atomic, with its trial as one example."""
+    return found.trial.severity is Severity.NOT_ATOMIC
+
+
+def damage_by_route(found: Finding) -> dict[str, list[str]]:
+    """Return the damaged tables, keys and topics for each route or action that has met a fault."""
+    damage: defaultdict[str, set[str]] = defaultdict(set)
+    for trial in found.trials:
+        if trial.actions and trial.difference:
+            failed = [route for route, action in zip(trial.routes, trial.actions, strict=True) if not action.succeeded]
+            route = failed[0] if failed and is_summary(found) else trial.routes[0]
+            damage[route].update(change.entry.resource for change in trial.difference.changes)
+    return {route: sorted(damage[route]) for route in sorted(damage)}
+
+
 def title(found: Finding) -> str:
+    routes = damage_by_route(found)
+    if is_summary(found) and len(routes) > 1:
+        return f"{found.trial.severity.label} ({len(routes)} routes)"
     changes = found.trial.difference.changes if found.trial.difference else ()
     resources = _abridged(sorted({change.entry.resource for change in changes}), 3)
     return diagnose(found.trial).title + (f" ({', '.join(resources)})" if resources else "")
@@ -61,56 +90,80 @@ def outcomes(trial: Trial) -> str:
     )
 
 
-def difference_lines(difference: Difference) -> list[str]:
+def comparison(difference: Difference) -> list[str]:
+    """Return the sentences that introduce the changes."""
     lines = []
     if difference.impossible:
         lines.append(f"{' and '.join(difference.impossible)} reported success, which no serial run allows.")
     if difference.changes:
         lines.append(f"Compared with the nearest fault-free run ({', then '.join(difference.serial) or 'idle'}):")
+    return lines
+
+
+def difference_lines(difference: Difference) -> list[str]:
     counts = Counter(map(describe, difference.changes))
-    return lines + _abridged([line if times == 1 else f"{line} ({times} times)" for line, times in counts.items()])
+    changes = [line if times == 1 else f"{line} ({times} times)" for line, times in counts.items()]
+    return comparison(difference) + _abridged(changes)
 
 
 def describe(change: Change) -> str:
     """Return one line, such as ``stale row orders (id=1): paid is false, expected true``."""
+    details = [f"{name} is {actual}, expected {expected}" for name, actual, expected in contrasts(change)]
+    shown = "; ".join(_abridged(details)) or contents(change)
+    return f"{subject(change)}: {shown}" if shown else subject(change)
+
+
+def subject(change: Change) -> str:
     entry = change.entry
-    subject = f"{change.kind.value} {entry.kind.value} {entry.resource}"
-    if change.expected is None:
-        details = [f"{name}={_value(value)}" for name, value in entry.fields.items()]
-        return f"{subject}: {', '.join(_abridged(details))}" if details else subject
-    if identity := [f"{name}={_value(entry.fields[name])}" for name in entry.identity if name in entry.fields]:
-        subject += f" ({', '.join(identity)})"
-    details = [_contrast(name, entry.fields.get(name), change.expected.fields.get(name)) for name in change.columns]
-    return f"{subject}: {'; '.join(_abridged(details))}"
+    name = f"{change.kind.value} {entry.kind.value} {entry.resource}"
+    identity = [f"{key}={shortened(entry.fields[key])}" for key in entry.identity if key in entry.fields]
+    return f"{name} ({', '.join(identity)})" if identity and change.expected else name
 
 
-def _contrast(name: str, value: str | None, expected: str | None) -> str:
+def contents(change: Change) -> str:
+    fields = change.entry.fields
+    return job_name(fields) or ", ".join(_abridged([f"{name}={shortened(value)}" for name, value in fields.items()]))
+
+
+def contrasts(change: Change) -> list[tuple[str, str, str]]:
+    """Return the name, the actual value and the expected value of each field that differs."""
+    expected = change.expected.fields if change.expected else {}
+    return [(name, *_contrast(change.entry.fields.get(name), expected.get(name))) for name in change.columns]
+
+
+def _contrast(value: str | None, expected: str | None) -> tuple[str, str]:
     """Show two values. Long ones, such as pages, are shown from just before their first difference."""
     pairs = enumerate(zip(value or "", expected or "", strict=False))
-    start = next((index for index, (found, allowed) in pairs if found != allowed), 0) - _VALUE_LENGTH // 2
+    start = next((index for index, (found, allowed) in pairs if found != allowed), 0) - VALUE_LENGTH // 2
     if value and expected and start > 0:
         value, expected = f"…{value[start:]}", f"…{expected[start:]}"
-    return f"{name} is {_value(value)}, expected {_value(expected)}"
-
-
-def _value(value: str | None) -> str:
-    if value is None:
-        return "absent"
-    shown = value if value and value.isprintable() else repr(value)
-    return shown if len(shown) <= _VALUE_LENGTH else f"{shown[:_VALUE_LENGTH]}…"
+    return shortened(value), shortened(expected)
 
 
 def acceptance(found: Finding) -> list[str]:
     """Return the lines of a scenario that make a finding's differences pass. No line excuses a failed check."""
-    differences = [trial.difference for trial in found.trials if trial.difference and not trial.failure]
+    differences = _acceptable(found)
     if not differences:
         return []
-    lines = [f"accept = {_toml(difference.signature for difference in differences)}"]
+    lines = [f"accept = {_toml(accept_patterns(found))}"]
     changes = [change for difference in differences for change in difference.changes]
-    locations = [location for change in changes for location in change.locations]
+    locations = [_pattern(location) for change in changes for location in change.locations]
     if locations:
         lines.append(f"# or, for bookkeeping that never matters: ignore = {_toml(locations)}")
     return lines
+
+
+def accept_patterns(found: Finding) -> list[str]:
+    return sorted({_pattern(difference.signature) for difference in _acceptable(found)})
+
+
+def _acceptable(found: Finding) -> list[Difference]:
+    return [trial.difference for trial in found.trials if trial.difference and not trial.failure]
+
+
+def _pattern(name: str) -> str:
+    """Escape the brackets in a masked name, because it can match only as a shell pattern."""
+    return name.replace("[", "[[]") if MASK in name else name
 
 
 def _toml(values: Iterable[str]) -> str:
@@ -118,11 +171,14 @@ def _toml(values: Iterable[str]) -> str:
 
 
 def excerpt(events: Sequence[Event], around: int) -> list[Event]:
-    """Return the events near a fault, and those of the processes themselves. A gap is an event without a sender."""
+    """Return the events near a fault, on the damaged data, and of the processes. A gap has no sender."""
     faults = [index for index, event in enumerate(events) if event.fault] or [0]
+    distances = [min(abs(index - fault) for fault in faults) for index in range(len(events))]
+    on_damage = [index for index, event in enumerate(events) if event.touches_damage]
+    nearest_on_damage = sorted(on_damage, key=distances.__getitem__)[: 2 * around]
     shown: list[Event] = []
     for index, event in enumerate(events):
-        if not event.receiver or any(abs(index - fault) <= around for fault in faults):
+        if not event.receiver or distances[index] <= around or index in nearest_on_damage:
             shown.append(event)
         elif not shown or shown[-1].sender:
             shown.append(Event("", "", "…"))
@@ -134,48 +190,66 @@ def _steps(events: Sequence[Event]) -> str:
     width = max(map(len, routes), default=0)
     lines = []
     for route, event in zip(routes, events, strict=True):
-        step = f"{route:{width}}  {' '.join(event.text.split())}"
-        lines.append(f"> {step}  [{event.fault}]" if event.fault else f"  {step}")
+        start = f"{'>' if event.fault else ' '} {event.request:1} {route:{width}}  "
+        step = " ".join((event.detail or event.text).split()) + (f"  [{event.fault}]" if event.fault else "")
+        if event.result:
+            fits = len(start + step + event.result) <= _PROSE_WIDTH
+            step += ("" if fits else "\n" + " " * len(start)) + f"  => {event.result}"
+        lines.append(start + step)
     return "\n".join(lines)
 
 
 def closing(result: Result) -> str:
     """Return what follows the findings: their other faults, the coverage, the limits, and a summary."""
-    sections = {}
-    for found in result.findings:
-        if found.others:
-            lines = _abridged([str(trial) for trial in found.others])
-            if acceptance(found) != acceptance(Finding(found.number, found.trial)):
-                lines.append(f"If all of these are harmless: {acceptance(found)[0]}")
-            sections[f"Finding {found.number} also follows from these faults, which were not confirmed one by one"] = (
-                lines
-            )
-    sections |= remarks(result)
-    blocks = [f"{heading}:\n" + indent("\n".join(lines), "  ") for heading, lines in sections.items()]
+    blocks = []
+    for heading, lines in (_other_faults(result) | remarks(result, _LISTED)).items():
+        shown = lines
+        if len(lines) > _CLOSING_LINES:
+            shown = [*lines[:_LISTED], f"and {len(lines) - _LISTED} more, which --html and --json list"]
+        blocks.append(f"{heading}:\n" + indent("\n".join(shown), "  "))
+    ranks = Counter(found.trial.severity.label for found in result.findings)
+    if len(ranks) > 1:
+        blocks.append("Findings by rank:" + "".join(f"\n{count:4}  {label}" for label, count in ranks.items()))
     return _for_terminal("\n\n".join([*blocks, summary(result)]))
 
 
-def remarks(result: Result) -> dict[str, list[str]]:
-    """Return the lines about everything but the findings, by heading."""
+def _other_faults(result: Result) -> dict[str, list[str]]:
+    findings = [found for found in result.findings if found.others]
+    if sum(min(len(found.others), _LISTED) for found in findings) > _CLOSING_LINES:
+        count = sum(len(found.others) for found in findings)
+        return {"Not confirmed one by one": [f"{count} more faults with the same causes, which --html and --json list"]}
+    sections = {}
+    for found in findings:
+        lines = _abridged([str(trial) for trial in found.others])
+        if acceptance(found) != acceptance(Finding(found.number, found.trial)):
+            lines.append(f"If all of these are harmless: {acceptance(found)[0]}")
+        sections[f"Finding {found.number} also follows from these faults, which were not confirmed one by one"] = lines
+    return sections
+
+
+def remarks(result: Result, limit: int | None = None) -> dict[str, list[str]]:
+    """Return the lines about everything but the findings, by heading. ``limit`` abridges the lists of trials."""
     sections = {
         "Tried": _coverage(result.trials),
-        "Wrong once, but not confirmed by a replay": _explained(result.having(Verdict.UNCONFIRMED)),
-        "Undecided": _explained(result.having(Verdict.UNDECIDED)),
-        "Not tested, so the search is incomplete": _untested(result),
-        "Not tested, by design": [_wrapped(limit, "  ") for limit in result.limits],
-        "Not compared": [_wrapped(line, "  ") for line in result.not_compared],
+        "Wrong once, but not confirmed by a replay": _abridged(_explained(result.having(Verdict.UNCONFIRMED)), limit),
+        "Undecided": _abridged(_explained(result.having(Verdict.UNDECIDED)), limit),
+        "Not tested, so the search is incomplete": _untested(result, limit),
+        "Not tested, by design": [_wrapped(line, "  ") for line in result.limits],
+        "Not compared": [
+            _wrapped(", ".join(_abridged(line.split(", "), limit and 3 * limit)), "  ") for line in result.not_compared
+        ],
     }
     return {heading: lines for heading, lines in sections.items() if lines}
 
 
-def _untested(result: Result) -> list[str]:
+def _untested(result: Result, limit: int | None) -> list[str]:
     by_reason = defaultdict(list)
     for trial in result.having(Verdict.NOT_TESTED):
         by_reason[trial.failure.partition("\n")[0]].append(trial)
     lines = [_wrapped(gap, "  ") for gap in dict.fromkeys(result.gaps)]
     for trials in by_reason.values():
-        lines += _abridged([str(trial) for trial in trials])
-        lines.append(indent(_wrapped(f"Reason: {trials[0].failure}"), "  "))
+        reason = indent(_wrapped(f"Reason: {trials[0].failure}"), "  ")
+        lines.append("\n".join([*_abridged([str(trial) for trial in trials], limit), reason]))
     if result.untried:
         lines.append(f"The search ended before {_count(result.untried, 'experiment')} had run.")
     return lines
@@ -185,7 +259,7 @@ def _coverage(trials: Sequence[Trial]) -> list[str]:
     verdicts: defaultdict[str, Counter[Verdict]] = defaultdict(Counter)
     for trial in trials:
         verdicts[trial.point][trial.verdict] += 1
-    width = min(max(map(len, verdicts), default=0), _VALUE_LENGTH)
+    width = min(max(map(len, verdicts), default=0), VALUE_LENGTH)
     return [
         f"{point:{width}}  " + ", ".join(f"{counts[verdict]} {verdict.value}" for verdict in Verdict if counts[verdict])
         for point, counts in sorted(verdicts.items())
@@ -197,17 +271,17 @@ def _explained(trials: Sequence[Trial]) -> list[str]:
     for trial in trials:
         details = [trial.failure.strip(), trial.difference.signature if trial.difference else "", trial.replay]
         items.append("\n".join([str(trial), *(indent(detail, "  ") for detail in details if detail)]))
-    return _abridged(items)
+    return items
 
 
 def summary(result: Result) -> str:
     """Return the last line. Only a complete search reads as a clean result."""
-    untested = (Verdict.NOT_TESTED, Verdict.UNDECIDED, Verdict.IRREGULAR)
+    untested = (Verdict.NOT_TESTED, Verdict.UNDECIDED, Verdict.IRREGULAR, Verdict.EQUIVALENT)
     tested = [trial for trial in result.trials if trial.verdict not in untested]
     races = sum(trial.race for trial in tested)
     experiments = f"{_count(races, 'race')} and {_count(len(tested) - races, 'fault')}"
     totals = f"{_count(len(result.findings), 'finding')} from {experiments} in {result.duration:.0f} s"
-    for verdict in (Verdict.UNDECIDED, Verdict.UNCONFIRMED, Verdict.NOT_TESTED):
+    for verdict in (Verdict.KNOWN, Verdict.UNDECIDED, Verdict.UNCONFIRMED, Verdict.NOT_TESTED):
         if trials := result.having(verdict):
             totals += f", {len(trials)} {verdict.value}"
     if result.untried:
@@ -224,5 +298,5 @@ def _count(number: int, noun: str) -> str:
     return f"{number} {noun}{'' if number == 1 else 's'}"
 
 
-def _abridged(items: list[str], limit: int = _LISTED) -> list[str]:
-    return items if len(items) <= limit + 1 else [*items[:limit], f"and {len(items) - limit} more"]
+def _abridged(items: list[str], limit: int | None = _LISTED) -> list[str]:
+    return items if limit is None or len(items) <= limit + 1 else [*items[:limit], f"and {len(items) - limit} more"]
