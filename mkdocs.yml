@@ -65,6 +65,7 @@ nav:
       - testing/compose.md
       - testing/faults.md
       - testing/recipes.md
+      - testing/traffic.md
       - testing/explore.md
       - testing/findings.md
       - testing/lost-responses.md

@@ -62,3 +62,11 @@ def explore(scenario: Path, status: int, *options: str, **variables: str) -> str
     assert done.returncode == status, output
     assert "Traceback" not in done.stderr, output
     return output
+
+
+def with_traffic(folder: Path, keys: str = "traffic = '@ test'", apps: str = "") -> Path:
+    """Write a scenario for ``traffic_app``, for whose command @ stands."""
+    text = f"services = ['redis']\n{QUICK}{keys}\n[apps]\nweb = '@ serve $PORT'\n{apps}\n"
+    path = folder / "explore.toml"
+    path.write_text(text.replace("@", f'python -I "{ROOT}/tests/support/traffic_app.py"'))
+    return path

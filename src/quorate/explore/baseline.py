@@ -9,19 +9,21 @@ from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 
 from quorate.explore.application.apps import ApplicationError
-from quorate.explore.data import Observation
+from quorate.explore.data import DataEntry, Observation
 from quorate.explore.footprints import union
 from quorate.explore.plan import Experiment, Later, Point, Schedule, Step
-from quorate.explore.runner import Job, Recording, effects_of
+from quorate.explore.runner import Case, Job, Recording, effects_of
 from quorate.explore.verdict.comparison import Checker
 from quorate.explore.verdict.noise import Noise
 
 
 class Baseline:
-    """The recordings of all jobs."""
+    """The recordings of one case, from all jobs."""
 
-    def __init__(self, ignore: Sequence[str]) -> None:
-        self.noise = Noise(ignore)
+    def __init__(self, case: Case, noise: Noise) -> None:
+        self.case = case
+        self.noise = noise
+        self._seeds: dict[Job, Sequence[DataEntry]] = {}
         self.malfunctions: Counter[Job] = Counter()
         """For each job, how often its processes had to be replaced, because a fault-free run failed on them."""
         self._recordings: dict[tuple[Job, Schedule], list[Recording]] = defaultdict(list)
@@ -30,9 +32,13 @@ class Baseline:
         self._repeated: set[Schedule] = set()
         """The schedules that some job has recorded twice, so that their noise is known."""
 
-    def add_job(self, job: Job) -> None:
-        self.noise.learn_seed(job.seed)
-        self.noise.learn((job, (), ()), job.seed)
+    async def load(self, job: Job) -> None:
+        """Prepare a job for the runs of this case."""
+        if job.case is not self.case or job not in self._seeds:
+            await job.load(self.case)
+            self._seeds[job] = job.seed
+            self.noise.learn_seed(job.seed)
+            self.noise.learn((job, (), ()), job.seed)
 
     def add(self, job: Job, recording: Recording) -> None:
         schedule, (actions, data) = recording.workload.schedule, recording.observation
@@ -45,6 +51,9 @@ class Baseline:
 
     def has(self, job: Job, schedule: Schedule) -> bool:
         return bool(self._recordings[job, schedule])
+
+    def knows_noise(self, experiment: Experiment) -> bool:
+        return self._repeated.issuperset(filter(None, experiment.serial_schedules))
 
     def is_irregular(self, job: Job, experiment: Experiment) -> bool:
         """Return whether an experiment's step is a background read that a job's fault-free runs do not always have."""
@@ -65,14 +74,14 @@ class Baseline:
         runs = []
         for schedule in experiment.serial_schedules:
             if not schedule:
-                runs.append(Observation((), job.seed))
+                runs.append(Observation((), self._seeds[job]))
             # A race must not be excused by data that time has changed in the serial runs too.
             for length in range(1 if experiment.kind.is_race else len(recovery) + 1):
                 runs += [recording.observation for recording in self._recordings[job, (*schedule, *recovery[:length])]]
             runs += self._backlogs.get((job, schedule), [])
         return Checker(
             self.noise,
-            job.seed,
+            self._seeds[job],
             runs,
             is_race=experiment.kind.is_race,
             has_workers=bool(job.profile.background_apps),
@@ -80,11 +89,11 @@ class Baseline:
             true_dates=_true_dates(experiment, clock_shift),
         )
 
-    async def prepare(self, job: Job, schedules: Sequence[Schedule]) -> None:
+    async def prepare(self, job: Job, schedules: Sequence[Schedule], *, twice: bool = True) -> None:
         """Record the schedules that a job lacks. The longest come first, because they include their beginnings."""
         self._begun.update(schedules)
         for schedule in sorted(filter(None, schedules), key=len, reverse=True):
-            while not self.has(job, schedule) or schedule not in self._repeated:
+            while not self.has(job, schedule) or (twice and schedule not in self._repeated):
                 await self.record(job, schedule, first_entrance=int(self.has(job, schedule)))
 
     async def repeat(self, job: Job, experiment: Experiment) -> None:
@@ -98,7 +107,8 @@ class Baseline:
         """Record a schedule. Raises ApplicationError if its first action does not work even on new processes."""
         recordings = await job.record(schedule, first_entrance=first_entrance)
         has_server_error = any(action.status >= 500 for action in recordings[-1].observation.actions)
-        if has_server_error or _malfunction(job, recordings[0]):
+        is_usual = any(_statuses(earlier) == _statuses(recordings[-1]) for earlier in self._recordings[job, schedule])
+        if (has_server_error and not is_usual) or _malfunction(job, recordings[0]):
             self.malfunctions[job] += 1
             # An earlier fault may have ended a thread. Its missing work must not become an allowed result.
             job.replace_processes()
@@ -125,6 +135,10 @@ class Baseline:
     @property
     def allowed_backlogs(self) -> set[Schedule]:
         return {schedule for (_, schedule), observations in self._backlogs.items() if observations}
+
+
+def _statuses(recording: Recording) -> list[int]:
+    return [action.status for action in recording.observation.actions]
 
 
 def _malfunction(job: Job, first: Recording) -> str | None:

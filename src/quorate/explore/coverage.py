@@ -1,29 +1,40 @@
 """States what a search has not tested and not compared, so that a pass promises no more than was checked."""
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from quorate.explore import waits
 from quorate.explore.baseline import Baseline
 from quorate.explore.plan import OCCURRENCES, AppTraits, Later, Workload
-from quorate.explore.runner import Job
-from quorate.explore.verdict.findings import Result
+from quorate.explore.runner import Job, Profile
+from quorate.explore.verdict.findings import Result, route_of
 from quorate.runtime.process.faketime import MISSING
 
 
 def describe(
-    result: Result, job: Job, workloads: Sequence[Workload], apps: Mapping[str, AppTraits], baseline: Baseline
+    result: Result,
+    job: Job,
+    profile: Profile,
+    workloads: Sequence[Workload],
+    apps: Mapping[str, AppTraits],
+    baselines: Iterable[Baseline],
 ) -> None:
     """Add the gaps, the limits, and the data that was not compared to a result."""
     result.gaps += _gaps(job, workloads)
-    result.limits += _limits(job, workloads, apps)
-    locations = defaultdict(list, baseline.noise.not_compared)
-    backlogs = sorted(" then ".join(map(str, schedule)) for schedule in baseline.allowed_backlogs)
-    locations["Differences that also arise if the workers begin only after both actions"] += backlogs
+    result.limits += _limits(job, profile, workloads, apps)
+    locations: dict[str, list[str]] = defaultdict(list)
+    for baseline in baselines:
+        for reason, names in baseline.noise.not_compared.items():
+            locations[reason] += map(route_of, names)
+        backlogs = [" then ".join(map(str, schedule)) for schedule in baseline.allowed_backlogs]
+        locations["Differences that also arise if the workers begin only after both actions"] += backlogs
+    locations["Ignored by the scenario"] += job.scenario.ignore
     for reason, location in sorted({tolerated for trial in result.trials for tolerated in trial.tolerated}):
         locations[reason].append(location)
     locations["The data on these servers"] += job.scenario.outside
-    result.not_compared = [f"{reason}: {', '.join(names)}" for reason, names in locations.items() if names]
+    result.not_compared += [
+        f"{reason}: {', '.join(sorted(set(names)))}" for reason, names in locations.items() if names
+    ]
     result.not_compared.append(
         "Files, the order of effects, and all responses of an action but that to its last write."
     )
@@ -41,7 +52,7 @@ def _gaps(job: Job, workloads: Sequence[Workload]) -> Iterator[str]:
             yield f"The action {workload.schedule[-1]}, because it has touched no data. Check its URL and its login."
 
 
-def _limits(job: Job, workloads: Sequence[Workload], apps: Mapping[str, AppTraits]) -> Iterator[str]:
+def _limits(job: Job, profile: Profile, workloads: Sequence[Workload], apps: Mapping[str, AppTraits]) -> Iterator[str]:
     """Yield what the search leaves out by design, or because the scenario says so."""
     scenario = job.scenario
     steps = [step for workload in workloads for step in workload.steps]
@@ -57,12 +68,12 @@ def _limits(job: Job, workloads: Sequence[Workload], apps: Mapping[str, AppTrait
         yield f"Faults at {point}, because only one of two fault-free runs has sent it."
     if not scenario.races:
         yield "Races, because the scenario has races = false."
-    if job.can_pass_time and job.profile.recovering_apps:
+    if job.can_pass_time and profile.recovering_apps:
         sleep = waits.SLOW_TIMER if job.uses_fast_clock else job.timer_wait
         yield f"Work that is due more than {Later(scenario.later)}, or for which a process sleeps over {sleep:g} s."
         yield "Work that becomes due by the clock of a Go program or a static program, which libfaketime cannot move."
     else:
-        reason = f", because {MISSING}" if scenario.later and job.profile.recovering_apps else ""
+        reason = f", because {MISSING}" if scenario.later and profile.recovering_apps else ""
         yield f"Work that starts more than {job.timer_wait:g} s after its action{reason}."
     yield "Errors of reads, and a lease that runs out while its holder is paused."
     yield "Several faults in one run, races of three requests, and races for the memory of one process."

@@ -59,6 +59,11 @@ class Footprint:
     def __bool__(self) -> bool:
         return bool(self.reads or self.writes)
 
+    @property
+    def is_exact(self) -> bool:
+        """Whether it names all of its data, which is not so with a trigger, a function or a script."""
+        return all(name != _EVERYTHING for _, name in self.reads | self.writes)
+
     def conflicts_with(self, other: "Footprint") -> bool:
         """Return whether the order of the two can matter, because one writes what the other reads or writes."""
         return _intersect(self.writes, other.reads | other.writes) or _intersect(other.writes, self.reads)
@@ -112,6 +117,12 @@ def _names(service: str, request: Request) -> list[str]:
     return [_EVERYTHING] if request.write or request.names.get("path") else []
 
 
+def _with_children(tables: set[str], catalog: Catalog) -> set[str]:
+    """Return the tables that a deletion can change."""
+    children = {key.child for key in catalog.foreign_keys if key.cascades and key.parent in tables}
+    return tables if children <= tables else _with_children(tables | children, catalog)
+
+
 def _of_statement(statement: Statement, catalog: Catalog) -> Footprint:
     tables = {table for table in statement.tables if not table.startswith("pg_")}
     reads = {*tables, *statement.names} if tables else set()
@@ -122,8 +133,8 @@ def _of_statement(statement: Statement, catalog: Catalog) -> Footprint:
         writes = tables or {"advisory lock"}
     if statement.writes:
         deletes = "delete" in statement.names or statement.command == "TRUNCATE"
-        cascades = deletes and any(key.cascades and key.parent in tables for key in catalog.foreign_keys)
-        is_indirect = cascades or statement.calls or not catalog.indirect_writers.isdisjoint(tables)
-        writes = {_EVERYTHING} if is_indirect or not tables else tables
+        reached = _with_children(tables, catalog) if deletes else tables
+        is_indirect = statement.calls or not catalog.indirect_writers.isdisjoint(reached)
+        writes = {_EVERYTHING} if is_indirect or not tables else reached
         reads |= {key.parent for key in catalog.foreign_keys if key.child in tables}
     return _named("postgres", reads, writes)

@@ -180,6 +180,12 @@ def experiments(workloads: Sequence[Workload], apps: Mapping[str, AppTraits], *,
     return sorted((experiment for experiment in planned if experiment.step.occurrence <= OCCURRENCES), key=priority)
 
 
+def races_between(first: Workload, second: Workload, apps: Mapping[str, AppTraits]) -> list[Experiment]:
+    """Return the races in which one of two actions is paused, and the other runs meanwhile."""
+    races = dict.fromkeys([*_races_with_action(first, second, apps), *_races_with_action(second, first, apps)])
+    return [race for race in races if race.step.occurrence <= OCCURRENCES]
+
+
 def priority(experiment: Experiment) -> tuple[int, bool, int, bool]:
     """Return the key by which experiments are sorted."""
     rank = 0 if experiment.kind.is_race else list(Kind).index(experiment.kind)

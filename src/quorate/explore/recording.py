@@ -1,7 +1,8 @@
 """The first fault-free runs. They show which requests each action sends, and how long the apps sleep."""
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.explore import waits
@@ -33,7 +34,9 @@ class Survey(NamedTuple):
     """The requests that the apps send whenever they start."""
 
 
-class _Repetition(NamedTuple):
+class Repetition(NamedTuple):
+    """Two runs of an action on one job."""
+
     job: Job
     first: Recording
     second: Recording
@@ -43,7 +46,7 @@ async def survey(jobs: Sequence[Job], baseline: Baseline) -> Survey:
     """Record each action twice, and a restart of the idle apps. This also completes the jobs' ``profile``.
 
     Raises:
-        ApplicationError: An action or the check fails, the apps bypass the proxies, or the data differs between runs.
+        ApplicationError: An action or the check fails, or the data differs between runs.
     """
     scenario, profile = jobs[0].scenario, jobs[0].profile
     actions = list(scenario.actions)
@@ -52,44 +55,55 @@ async def survey(jobs: Sequence[Job], baseline: Baseline) -> Survey:
     restarts: list[Writes] = []
     start = Workload((), ())
 
-    async def record_share(job: Job) -> list[_Repetition]:
+    async def record_share(job: Job) -> list[Repetition]:
         nonlocal start
         share = actions[recorders.index(job) :: len(recorders)] if job in recorders else []
-        repetitions = [await _record_twice(job, action, baseline) for action in share]
+        repetitions = [await record_twice(job, action, baseline, partial(_require_success, job)) for action in share]
         # The restarts come last, or the actions would seem to add the new processes' registrations.
         if job is jobs[-1] and profile.recovering_apps:
             if share:
                 await job.watch_for_late_work()  # A restart would cancel it.
-            start = await _record_restarts(job, restarts)
+            start = await record_restarts(job, restarts)
         elif not share and profile.is_synchronous:
             await job.record((actions[0],), first_entrance=1)  # This starts its second copies while it is waiting.
         return repetitions
 
     repetitions = [repetition for share in await together(map(record_share, jobs)) for repetition in share]
-    _require_traffic(jobs)
     writes = [Writes(job.seed, second.observation.data) for job, _, second in repetitions]
     for restart in restarts:
         baseline.noise.learn_restart(*restart, writes)
     profile.spared_tables = baseline.noise.process_resources
     for repetition in repetitions:
-        _require_stable_data(repetition, baseline)
+        require_stable_data(repetition, baseline)
 
     workloads = [common_steps(first.workload, second.workload) for _, first, second in repetitions]
     if profile.is_synchronous and any(workload.irregular for workload in workloads):
         raise LateWorkError  # The late work of one action may have run during the request of another.
     workloads.sort(key=lambda workload: actions.index(str(workload.schedule[0])))
-    return Survey(workloads, _traits(jobs[0]), writes, start)
+    return Survey(workloads, traits(jobs[0]), writes, start)
 
 
-async def _record_twice(job: Job, action: str, baseline: Baseline) -> _Repetition:
+async def record_twice(
+    job: Job, action: str, baseline: Baseline, require_success: Callable[[Recording], None]
+) -> Repetition:
+    """Record an action twice, and once on the second copies. Raises ApplicationError if it does not always work."""
     scenario, profile = job.scenario, job.profile
+
+    async def record(silence: float) -> Recording:
+        (recording,) = await job.record((action,), silence=silence)
+        require_success(recording)
+        failure = await job.check()
+        if failure:
+            raise ApplicationError(f"after {action}, without any fault, {failure}")
+        return recording
+
     first_silence = 0.0 if profile.is_synchronous else scenario.quiet or waits.TIMER_WAIT
-    first = await _record_success(job, action, first_silence)
+    first = await record(first_silence)
     profile.effects[action] = effects_of(first.workload.steps)
     silence = 0.0 if profile.is_synchronous else profile.longest_sleep
-    second = await _record_success(job, action, silence)
+    second = await record(silence)
     if len(first.observation.data) != len(second.observation.data):
-        first = await _record_success(job, action, first_silence)  # A process's first job is often slower or different.
+        first = await record(first_silence)  # A process's first job is often slower or different.
     profile.effects[action] = effects_of(first.workload.steps) & effects_of(second.workload.steps)
     baseline.add(job, first)
     baseline.add(job, second)
@@ -98,24 +112,19 @@ async def _record_twice(job: Job, action: str, baseline: Baseline) -> _Repetitio
         # If an action did nothing on the second copy, for example for lack of its login, every race would pass.
         (other,) = await job.record((action,), first_entrance=1, silence=silence)
         if other.failure or profile.effects[action].keys() - effects_of(other.workload.steps).keys():
-            problem = other.failure or f"actions.{action} does not cause the same writes there"
+            problem = other.failure or f"{action} does not cause the same writes there"
             raise SecondCopyError(job.standing_copies[0], f"does not work like the first: {problem}")
         baseline.add(job, other)
-    return _Repetition(job, first, second)
+    return Repetition(job, first, second)
 
 
-async def _record_success(job: Job, action: str, silence: float) -> Recording:
-    (recording,) = await job.record((action,), silence=silence)
+def _require_success(job: Job, recording: Recording) -> None:
     if recording.failure:
         problem = f"each action must succeed alone and without a fault, but {recording.failure}"
         raise ApplicationError(job.deployment.with_outputs(problem))
-    failure = await job.check()
-    if failure:
-        raise ApplicationError(f"after {action}, without any fault, {failure}")
-    return recording
 
 
-async def _record_restarts(job: Job, restarts: list[Writes]) -> Workload:
+async def record_restarts(job: Job, restarts: list[Writes]) -> Workload:
     """Add the data around a kill and around a SIGTERM of the idle apps. No fault is to blame for the differences."""
     (killed,) = await job.record((Later(),))
     await job.restart_gracefully()
@@ -138,7 +147,7 @@ def common_steps(first: Workload, second: Workload) -> Workload:
     return second._replace(steps=steps, irregular=frozenset(irregular))
 
 
-def _traits(job: Job) -> dict[str, AppTraits]:
+def traits(job: Job) -> dict[str, AppTraits]:
     traits = {ANY_APP: AppTraits(has_second_copy=False)}
     for name, copy in job.deployment.first_copies.items():
         app = copy.process.app
@@ -153,7 +162,7 @@ def _traits(job: Job) -> dict[str, AppTraits]:
     return traits
 
 
-def _require_stable_data(repetition: _Repetition, baseline: Baseline) -> None:
+def require_stable_data(repetition: Repetition, baseline: Baseline) -> None:
     job, *recordings = repetition
     lasting = [[entry for entry in recording.observation.data if entry.ttl is None] for recording in recordings]
     uneven = baseline.noise.uneven(*lasting)
@@ -166,7 +175,7 @@ def _require_stable_data(repetition: _Repetition, baseline: Baseline) -> None:
         raise ApplicationError("\n".join(lines))
 
 
-def _require_traffic(jobs: Sequence[Job]) -> None:
+def require_traffic(jobs: Sequence[Job]) -> None:
     """Raise ApplicationError if a service or a worker has no requests, because its faults would silently be missing."""
     scenario = jobs[0].scenario
     used: dict[str, set[str]] = {app.name: set() for app in scenario.apps}

@@ -1,29 +1,31 @@
-"""A job runs schedules and experiments on its own deployment, one after another, each from the same seed."""
+"""A job runs schedules and experiments on its own deployment, one after another, each from the seed of its case."""
 
+import asyncio
 import math
 import signal
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import Final, NamedTuple
 
 from quorate.cluster.description import ClusterDescription
 from quorate.explore import waits
-from quorate.explore.application.apps import ApplicationError, with_output
-from quorate.explore.application.deployment import Copy, Deployment, Entrance, SecondCopyError
+from quorate.explore.application.apps import ApplicationError, Command, with_output
+from quorate.explore.application.deployment import Copy, Deployment, SecondCopyError
 from quorate.explore.application.idle import TICK
-from quorate.explore.application.reverse_proxy import decisive_response
-from quorate.explore.application.servers import Servers
+from quorate.explore.application.reverse_proxy import WebExchange, decisive_response
+from quorate.explore.application.servers import Servers, Snapshot
 from quorate.explore.application.traffic import Trace
+from quorate.explore.application.web_client import WebRequest, send
 from quorate.explore.data import ActionResult, DataEntry, Observation
-from quorate.explore.footprints import union
+from quorate.explore.footprints import Footprint, union
 from quorate.explore.plan import Experiment, Kind, Later, Point, Schedule, Step, Task, Workload
 from quorate.explore.scenario import Scenario
 from quorate.explore.stores.store import StoreBusyError
-from quorate.explore.verdict.findings import ANY_APP, Event
+from quorate.explore.verdict.findings import ANY_APP, Event, route_of
 from quorate.runtime.process.faketime import FakeClock, has_librdkafka
 
 _RETRIES: Final = 3
@@ -52,6 +54,29 @@ class Profile:
     """The effects that each action always has when it runs alone."""
     spared_tables: Collection[str] = ()
     """The tables in which the processes register. A restore must not take its row from a running process."""
+    read_at_start: Footprint = field(default_factory=Footprint)
+    polled: Footprint = field(default_factory=Footprint)
+    """The data that the idle apps touch."""
+    synchronous_actions: frozenset[str] = frozenset()
+    """The recorded requests that have never worked after their responses."""
+    ambient: frozenset[Point] = frozenset()
+    """The statements that most recorded requests send: see ``workload.kinds``."""
+
+
+@dataclass(eq=False)
+class Case:
+    """Some actions, and the data from which their runs start. The scenario's own actions are one case."""
+
+    actions: Mapping[str, str | WebRequest]
+    """The command or the recorded request for each name."""
+    profile: Profile
+    snapshot: Snapshot | None = None
+    """Without one, each job starts from the data after its own set-up."""
+    id: str = ""
+
+    @property
+    def is_recorded(self) -> bool:
+        return self.snapshot is not None
 
 
 class JobSettings(NamedTuple):
@@ -96,7 +121,7 @@ class Job:
 
     def __init__(self, settings: JobSettings, servers: Servers, deployment: Deployment) -> None:
         self.scenario = settings.scenario
-        self.profile = settings.profile
+        self.case = Case({}, settings.profile)
         self.deployment = deployment
         self.seed: Sequence[DataEntry] = ()
         self.timer_wait = max(waits.START_QUIET, 2 * self.scenario.quiet) if self.scenario.quiet else waits.TIMER_WAIT
@@ -104,8 +129,9 @@ class Job:
         self.knows_background = False
         """Whether it has watched the idle application, which is needless for a synchronous one."""
         self._settings = settings
-        self._servers = servers
+        self.servers = servers
         self._traffic = deployment.traffic
+        self._own_snapshot = self._snapshot = Snapshot({}, {})
         self._needs_restart = False
         self._librdkafka_apps: set[str] = set()
         self._has_run: set[str] = set()
@@ -124,12 +150,23 @@ class Job:
             await job._start()
             yield job
 
+    @property
+    def profile(self) -> Profile:
+        return self.case.profile
+
+    async def load(self, case: Case) -> None:
+        """Make the following runs those of a case."""
+        self.case, self._traffic.ambient = case, case.profile.ambient
+        self._snapshot = self.servers.relocated(case.snapshot) if case.snapshot else self._own_snapshot
+        await self._begin()
+        self.seed = await self.servers.read()
+
     async def _start(self) -> None:
         deployment, scenario, traffic, profile = self.deployment, self.scenario, self._traffic, self.profile
         await deployment.start_fake()
         await self._require("--reset", self._settings.reset)
         await self._require("schema", scenario.schema)
-        traffic.catalog = await self._servers.catalog()
+        traffic.catalog = await self.servers.catalog()
         await deployment.start(*deployment.first_copies.values())
         await deployment.wait_until_idle(waits.QUIET_MIN)
         profile.recovering_apps |= traffic.unprompted
@@ -147,11 +184,9 @@ class Job:
             traffic.background.clear()
         self._librdkafka_apps = {copy.tap.app for copy in deployment.running if has_librdkafka(copy.process.pids())}
         traffic.is_learning = False
-        traffic.catalog = await self._servers.catalog()
+        traffic.catalog = await self.servers.catalog()
         deployment.tolerates_deaths = True
-        await self._servers.save_seed()
-        await self._begin()
-        self.seed = await self._servers.read()
+        self._own_snapshot = await self.servers.save()
 
     async def _learn_background(self) -> None:
         deployment, traffic = self.deployment, self._traffic
@@ -161,7 +196,10 @@ class Job:
         # The start and the set-up did work. Only what the application sends from now on is its background.
         traffic.background.clear()
         traffic.unprompted.clear()
+        self.profile.read_at_start = union([self.profile.read_at_start, *traffic.learned_footprints])
+        traffic.learned_footprints.clear()
         await deployment.wait_at_most(self.timer_wait)
+        self.profile.polled = union([self.profile.polled, *traffic.learned_footprints])
         self.knows_background = True
         for name, copy in deployment.first_copies.items():
             if name in traffic.unprompted or copy.tap.is_subscriber or not copy.process.app.is_server:
@@ -190,7 +228,7 @@ class Job:
 
     @property
     def clock_shift(self) -> int:
-        return self._servers.clock_shift
+        return self.servers.clock_shift
 
     def replace_processes(self) -> None:
         """Give the next run new processes, because the present ones may carry the traces of a fault."""
@@ -237,16 +275,16 @@ class Job:
         if missing:
             await deployment.start_second_copies(missing)
             await deployment.wait_until_idle(waits.QUIET_MIN)
-        await self._servers.forget_messages()
+        await self.servers.forget_messages()
         self._traffic.unprompted.clear()
         return self._traffic.begin_run()
 
     async def _restore(self, spared_tables: Collection[str]) -> None:
         await self._require("--reset", self._settings.reset)
-        await self._servers.restore(spared_tables)
+        await self.servers.restore(self._snapshot, spared_tables)
 
     async def observe(self, actions: Sequence[ActionResult]) -> Observation:
-        return Observation(tuple(actions), await self._servers.read())
+        return Observation(tuple(actions), await self.servers.read())
 
     async def check(self) -> str | None:
         """Run the scenario's ``check``. If it fails, return a description of that."""
@@ -256,7 +294,24 @@ class Job:
 
     @property
     def _settle_time(self) -> float:
-        return waits.SETTLE if self.profile.is_synchronous else self.profile.quiet
+        has_worked_late = self.case.is_recorded and not all(step.in_request for step in self._traffic.run.steps)
+        return waits.SETTLE if self.profile.is_synchronous and not has_worked_late else self.profile.quiet
+
+    async def wait_for_unknown_work(self) -> None:
+        """Wait for the background work of a request that runs for the first time, while its client is waiting."""
+        deployment, profile, steps = self.deployment, self.profile, self._traffic.run.steps
+
+        def has_begun() -> bool:
+            return not all(step.in_request for step in steps)
+
+        await deployment.wait_until_idle(waits.QUIET_MIN if profile.background_apps else waits.SETTLE)
+        if any(step.is_effect and step.footprint.conflicts_with(profile.polled) for step in steps):
+            polling = max(map(self.poll_interval, profile.background_apps), default=0.0)
+            await deployment.wait_at_most(waits.SLEEP_MARGIN * polling, has_begun)
+        if has_begun():
+            await deployment.wait_until_idle(
+                self.scenario.quiet or (waits.START_QUIET if profile.background_apps else waits.QUIET_MIN)
+            )
 
     async def linger(self, silence: float) -> None:
         """Wait for a long silence. A heartbeat that is too rare to learn may prevent it, so the wait is limited."""
@@ -265,12 +320,12 @@ class Job:
 
     async def watch_for_late_work(self) -> None:
         """Check that a synchronous application stays silent after its runs. Raises LateWorkError."""
-        if self.profile.is_synchronous:
+        if self.profile.is_synchronous and not self.case.is_recorded:
             await self.deployment.wait_at_most(self.timer_wait, lambda: bool(self._traffic.unprompted))
             self._refuse_late_work()
 
     def _refuse_late_work(self) -> None:
-        if self.profile.is_synchronous and self._traffic.unprompted:
+        if self.profile.is_synchronous and not self.case.is_recorded and self._traffic.unprompted:
             raise LateWorkError
 
     async def let_consumers_commit(self) -> None:
@@ -320,7 +375,7 @@ class Job:
         apps = deployment.first_copies.keys() if later.seconds else self.profile.recovering_apps
         await deployment.stop(*(copy for copy in deployment.running if copy.tap.app in apps))
         if later.seconds:
-            await self._servers.pass_time(later.seconds)
+            await self.servers.pass_time(later.seconds)
         self._traffic.note("the apps", f"are restarted {later}" if later.seconds else "are restarted")
         await deployment.start(*(copy for copy in deployment.first_copies.values() if not copy.is_running))
 
@@ -391,6 +446,10 @@ class Job:
         with ExitStack() as stack:
             caller = _Caller(self, action, entrance, stack)
             await self.deployment.wait_until(caller.has_ended)
+        if action in self.profile.synchronous_actions:
+            await self.deployment.wait_until_idle(waits.SETTLE)
+            if all(step.in_request for step in self._traffic.run.steps):
+                return caller
         await self.deployment.wait_until_idle(silence or self._settle_time)
         return caller
 
@@ -415,7 +474,8 @@ class Job:
     async def _wait_for_usual_effects(self, action: str) -> None:
         """Wait longer if an action has done less than usual, because an app may sleep longer than it did at first."""
         expected = self.profile.effects.get(action)
-        if not self.profile.is_synchronous and not self._has_had(expected):
+        is_synchronous = self.profile.is_synchronous or action in self.profile.synchronous_actions
+        if not is_synchronous and not self._has_had(expected):
             await self.deployment.wait_at_most(self.timer_wait, lambda: self._has_had(expected))
             await self.deployment.wait_until_idle(self.profile.quiet)
 
@@ -598,9 +658,37 @@ class Job:
     async def _retried(self, result: ActionResult, has_failed: Callable[[ActionResult], bool]) -> ActionResult:
         """Return the result of an action, after repeating it if the scenario says that its callers do so."""
         for _ in range(_RETRIES):
-            if result.name in self.scenario.retry and has_failed(result):
+            if self.scenario.retries(route_of(result.name)) and has_failed(result):
                 result = (await self._act(result.name)).result._replace(is_response_ordered=False)
         return result
+
+
+class _Replay:
+    """A recorded request on its way. Like a command, it has a ``status``, which is 0 for success."""
+
+    def __init__(self, job: Job, request: WebRequest, entrance: int) -> None:
+        assert job.case.snapshot is not None
+        self.status: int | None = None
+        self.exchanges: list[WebExchange] = []
+        self._deployment = deployment = job.deployment
+        # A server that checks the origin of a request knows only the $WEB of its own entrance.
+        own_ports = deployment.entrances[entrance if deployment.second_copies[request.app].is_running else 0].ports
+        ports = {port: own_ports.get(variable, port) for variable, port in job.case.snapshot.ports.items()}
+        deployment.open_requests.add(id(self))
+        self._task = asyncio.create_task(
+            self._send(request.for_replay(ports), deployment.port_of(request.app, entrance))
+        )
+
+    async def _send(self, request: WebRequest, port: int) -> None:
+        exchange = await send(request, port)
+        self.exchanges.append(exchange)
+        self.status = int(exchange.status >= 400)
+        self._deployment.open_requests.discard(id(self))
+        self._deployment.wake()
+
+    def close(self) -> None:
+        self._task.cancel()
+        self._deployment.open_requests.discard(id(self))
 
 
 class _Caller:
@@ -611,12 +699,18 @@ class _Caller:
         self.first_step = len(job.deployment.traffic.run.steps)
         self.ended_at = math.inf
         self._deployment = job.deployment
-        self._entrance: Entrance = job.deployment.entrances[entrance]
-        self._entrance.proxy.exchanges.clear()
         self._entrance_index = entrance
         self._deployment.traffic.action_started(name, entrance)
-        command = job.deployment.command(job.scenario.actions[name], self._entrance.environment)
-        self._command = stack.enter_context(command)
+        self._sender: Command | _Replay
+        self._exchanges = job.deployment.entrances[entrance].proxy.exchanges
+        self._exchanges.clear()
+        action = job.case.actions[name]
+        if isinstance(action, WebRequest):
+            self._sender = stack.enter_context(closing(_Replay(job, action, entrance)))
+            self._exchanges = self._sender.exchanges
+        else:
+            environment = job.deployment.entrances[entrance].environment
+            self._sender = stack.enter_context(job.deployment.command(action, environment))
         self._result: ActionResult | None = None
 
     @property
@@ -627,15 +721,17 @@ class _Caller:
     @property
     def failure(self) -> str | None:
         """A description of the action's failure, if it has failed. It has the output once the stack is closed."""
+        if isinstance(self._sender, _Replay):
+            return None if self.result.succeeded else f"{self.name} got status {self.result.status}"
         if not self.result.succeeded:
-            return with_output(f"actions.{self.name} exited with status {self._command.status}", self._command.output)
+            return with_output(f"actions.{self.name} exited with status {self._sender.status}", self._sender.output)
         return f"actions.{self.name} got status {self.result.status}" if self.result.status >= 500 else None
 
     def has_ended(self) -> bool:
         """Return whether the action has ended or is stuck, and record that the first time."""
-        status = self._command.status
+        status = self._sender.status
         if self._result is None and (status is not None or self._deployment.is_idle(waits.CALLER_TIMEOUT)):
-            response = decisive_response(self.name, self._entrance.proxy.exchanges)
+            response = decisive_response(self.name, self._exchanges)
             self._result = ActionResult(self.name, status == 0, response)
             self.ended_at = time.monotonic()
             self._deployment.traffic.action_ended(self._result, self._entrance_index, timed_out=status is None)

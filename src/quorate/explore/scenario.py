@@ -10,6 +10,7 @@ import re
 import tomllib
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -35,10 +36,12 @@ services = ["postgres"]  # also kafka, redis, zookeeper and consul
 # topics = ["orders", "payments:3"]
 
 schema = "python manage.py migrate"  # runs before the apps start
+traffic = "pytest tests/api"  # any command that sends HTTP requests to $WEB; or pass --record, and use a browser
+# skip = ["POST /login", "* /admin/*"]  # the recorded requests that are not searched
 # setup = "curl -fsS -XPOST $WEB/orders"  # runs after that; each run starts from its data
 # check = "python invariants.py"  # your own invariant: any exit status but 0 is a finding
 
-# retry = ["pay"]  # the actions that a caller repeats after a failure, or true for all
+# retry = ["POST /orders"]  # the routes or actions that a caller repeats after a failure, or true for all
 # races = false  # do not run two actions, or two copies of a worker, at once
 # one_copy = ["worker"]  # the apps of which production runs only one copy, or true for all
 # later = true  # let time pass, for leases and due jobs; a number gives the seconds (default: 25 hours)
@@ -54,10 +57,10 @@ web = "gunicorn shop.wsgi -b 127.0.0.1:$PORT"
 # api = "PORT=$PORT npm start"  # a server that reads its port from the environment
 # worker = "celery -A shop worker"
 
-# The requests of your users. Each command must exit with status 0 when it runs alone.
-[actions]
-pay = "curl -fsS -XPOST $WEB/orders/1/pay"
-cancel = "curl -fsS -XPOST $WEB/orders/1/cancel"
+# Instead of traffic, or beside it: requests that you write yourself. Each must exit with status 0 when it runs alone.
+# [actions]
+# pay = "curl -fsS -XPOST $WEB/orders/1/pay"
+# cancel = "curl -fsS -XPOST $WEB/orders/1/cancel"
 
 # Further variables for all commands.
 # [env]
@@ -110,6 +113,8 @@ class Scenario:
     check: str
     apps: Sequence[App]
     actions: Mapping[str, str]
+    traffic: str
+    skip: Sequence[str]
     retry: Collection[str]
     races: bool
     later: int
@@ -126,6 +131,17 @@ class Scenario:
     @property
     def folder(self) -> Path:
         return self.path.absolute().parent
+
+    def skips(self, route: str) -> bool:
+        return _matches(route, self.skip)
+
+    def retries(self, name: str) -> bool:
+        """Return whether the caller of an action or a route repeats it after a failure."""
+        return _matches(name, self.retry)
+
+
+def _matches(name: str, patterns: Collection[str]) -> bool:
+    return any(fnmatchcase(name.replace("*", "{id}"), pattern) for pattern in patterns)
 
 
 class _Table:
@@ -194,12 +210,15 @@ class _Table:
 
 _KEYS: Final = (
     *("services", "compose", "topics", "schema", "setup", "check", "retry", "races", "later", "quiet", "timeout"),
-    *("ignore", "accept", "outside", "one_copy", "apps", "actions", "env", "http"),
+    *("ignore", "accept", "outside", "one_copy", "traffic", "skip", "apps", "actions", "env", "http"),
 )
 
 
-def load(path: Path) -> Scenario:
-    """Read a scenario. Raises UsageError, which names the key and what was expected."""
+def load(path: Path, *, has_recording: bool = False) -> Scenario:
+    """Read a scenario. Raises UsageError, which names the key and what was expected.
+
+    With ``has_recording``, the requests come from a browser or from a file, so the scenario need not have any.
+    """
     try:
         top = _Table(f"{path}: ", tomllib.loads(path.read_text(encoding="utf-8-sig")))
     except OSError as error:
@@ -213,7 +232,14 @@ def load(path: Path) -> Scenario:
         raise top.error("services", f"either some of {', '.join(SERVICES)}, or the key compose")
     if top.texts("topics") and services and "kafka" not in services:
         raise top.error("services", "kafka, because there are topics")
-    actions = _commands(top, "actions")
+    apps, actions = _apps(top), _commands(top, "actions")
+    has_traffic = has_recording or bool(top.text("traffic").strip())
+    if not has_traffic and not actions:
+        raise top.error("traffic", "a command that sends requests to $WEB, a table [actions], or the option --record")
+    if has_traffic and not any(app.is_server for app in apps):
+        raise top.error(
+            "apps", "a server for the traffic, whose command contains $PORT", list(top.table("apps").values)
+        )
     http = top.table("http")
     if (fake := http.text("fake")) and not _PORT.search(fake):
         raise http.error("fake", "a command that listens on $PORT")
@@ -225,9 +251,11 @@ def load(path: Path) -> Scenario:
         schema=top.text("schema"),
         setup=top.text("setup"),
         check=top.text("check"),
-        apps=_apps(top),
+        apps=apps,
         actions=actions,
-        retry=top.selection("retry", actions),
+        traffic=top.text("traffic"),
+        skip=_requests(top, "skip", (), has_traffic=has_traffic),
+        retry=_requests(top, "retry", actions, has_traffic=has_traffic),
         races=top.flag("races") is not False,
         later=_later(top),
         quiet=top.seconds("quiet"),
@@ -241,6 +269,17 @@ def load(path: Path) -> Scenario:
     )
 
 
+def _requests(top: _Table, key: str, actions: Collection[str], *, has_traffic: bool) -> list[str]:
+    """Return a list of actions, and of patterns for the routes of recorded requests."""
+    if isinstance(top.values.get(key), bool):
+        return ["*"] if top.flag(key) else []
+    for name in top.texts(key):
+        if name not in actions and not (has_traffic and _ROUTE.match(name)):
+            expected = f"some of {', '.join(actions)}" if actions else 'routes of the traffic, such as "POST /orders/*"'
+            raise top.error(key, expected, name)
+    return top.texts(key)
+
+
 def _later(top: _Table) -> int:
     value = top.values.get("later", True)
     if isinstance(value, bool):
@@ -252,11 +291,11 @@ def _later(top: _Table) -> int:
 
 def _commands(top: _Table, key: str) -> dict[str, str]:
     table = top.table(key)
-    if not table.values:
+    if not table.values and key == "apps":
         raise top.error(key, 'a table with at least one line such as name = "command"')
     for name, value in table.values.items():
         # A line that is appended to the file lands in its last table.
-        if name in ("schema", "setup", "check") or (name in _KEYS and not isinstance(value, str)):
+        if name in ("schema", "setup", "check", "traffic") or (name in _KEYS and not isinstance(value, str)):
             raise table.error(name, "this key above the first table, or another name")
         if not _NAME.fullmatch(name):
             raise table.error(name, "a name of letters, digits, _ and -", name)

@@ -2,17 +2,17 @@
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from quorate.explore import plan
 from quorate.explore.baseline import Baseline
 from quorate.explore.events import Cleared, Confirmed, Progressed, SearchEvent, Suspected
-from quorate.explore.plan import Experiment, Kind, Schedule
-from quorate.explore.recording import Survey
+from quorate.explore.plan import Experiment, Kind, Workload
 from quorate.explore.runner import Job
-from quorate.explore.timers import TimerProbe
+from quorate.explore.selection import Selection
 from quorate.explore.trials import RUN_ERRORS, Examination, untried
 from quorate.explore.verdict.findings import Result, Severity, Trial, Verdict, same_cause
 
@@ -24,8 +24,31 @@ class Limits(NamedTuple):
 
     deadline: float
     """The monotonic time after which no experiment begins."""
-    replay: str
+    selection: Selection
     command: str
+    is_known: Callable[[Trial], bool]
+    """Tells whether the baseline file accepts a wrong outcome."""
+
+
+class Batch(NamedTuple):
+    """Some experiments of one case."""
+
+    baseline: Baseline
+    experiments: Sequence[Experiment]
+    workloads: Sequence[Workload] = ()
+    """The work that was found for them, for the report on coverage."""
+
+
+class Source(NamedTuple):
+    """Experiments that can be planned only after some further runs."""
+
+    name: str
+    prepare: Callable[[Job], Awaitable[Batch | None]]
+
+
+class _Entry(NamedTuple):
+    baseline: Baseline
+    experiment: Experiment
 
 
 @dataclass
@@ -42,66 +65,56 @@ class _Suspicion:
 class Scheduler:
     """The queue of one search. Each job calls ``serve``. ``first_job`` must be the one that has recorded first."""
 
-    def __init__(
-        self,
-        first_job: Job,
-        baseline: Baseline,
-        survey: Survey,
-        result: Result,
-        limits: Limits,
-        emit: Callable[[SearchEvent], None],
-    ) -> None:
-        self.workloads = list(survey.workloads)
+    def __init__(self, first_job: Job, result: Result, limits: Limits, emit: Callable[[SearchEvent], None]) -> None:
+        self.sources: deque[Source] = deque()
+        self.workloads: list[Workload] = []
+        self.baselines: set[Baseline] = set()
         self._first_job = first_job
-        self._baseline = baseline
-        self._survey = survey
         self._result = result
         self._limits = limits
         self._emit = emit
-        self._queue: list[Experiment] = []
-        self._planned: set[Experiment] = set()
+        self._queue: list[_Entry] = []
+        self._planned: set[_Entry] = set()
         self._suspicions: list[_Suspicion] = []
         self._unconfirmed: list[tuple[Examination, Trial]] = []
+        self._prepared_sources = 0
         self._busy_jobs = 0
         self._changed = asyncio.Event()
         self._may_report = False
         self._reported = 0
-        self._plan()
 
-        self._timer_probe = TimerProbe(baseline, survey)
-        self._unprobed: list[Schedule] = []
-        has_found_replay = limits.replay and self._queue
-        if first_job.can_pass_time and first_job.profile.recovering_apps and not has_found_replay:
-            self._unprobed = [(), *(workload.schedule for workload in survey.workloads)]
-
-    def _plan(self) -> None:
-        for experiment in plan.experiments(self.workloads, self._survey.apps, races=self._first_job.scenario.races):
-            is_chosen = not self._limits.replay or experiment.id == self._limits.replay
-            if is_chosen and experiment not in self._planned:
-                self._planned.add(experiment)
-                self._queue.append(experiment)
-        self._queue.sort(key=plan.priority)
-        self._report()
+    def add(self, batch: Batch) -> None:
+        """Queue the experiments that are selected, unless they have been planned before."""
+        case, selection = batch.baseline.case, self._limits.selection
+        self.workloads += batch.workloads
+        self.baselines.add(batch.baseline)
+        for experiment in batch.experiments:
+            entry = _Entry(batch.baseline, experiment)
+            is_chosen = selection.has_experiment(case.id + experiment.id, is_recorded=case.is_recorded)
+            if is_chosen and entry not in self._planned:
+                self._planned.add(entry)
+                self._queue.append(entry)
+        self._queue.sort(key=lambda entry: plan.priority(entry.experiment))
 
     async def serve(self, job: Job) -> None:
         """Keep a job busy until all experiments have their verdicts, or the budget has ended."""
+        self._report()
         if job is self._first_job:
             await job.watch_for_late_work()
             self._may_report = True
             self._report()
         while time.monotonic() < self._limits.deadline:
-            if not self._queue and not self._unprobed:
+            if self._limits.selection.replay and self._planned:
+                self.sources.clear()
+            if not self._queue and not self.sources:
                 if not self._busy_jobs:
                     return
                 self._changed.clear()
                 await self._changed.wait()  # A busy job may still add experiments.
                 continue
             self._busy_jobs += 1
-            has_races = self._queue and self._queue[0].kind.is_race
-            if self._unprobed and not has_races:
-                await self._probe_timers(job, self._unprobed.pop(0))
-            else:
-                await self._examine(job, self._take(job))
+            entry = self._take(job)
+            await (self._examine(job, entry) if entry else self._prepare(job, self.sources.popleft()))
             self._busy_jobs -= 1
             self._changed.set()
 
@@ -116,34 +129,44 @@ class Scheduler:
                 result.add(replace(suspicion.trial, verdict=Verdict.UNCONFIRMED))
             # A budget must not excuse an outcome that was wrong, and was still waiting for its own confirmation.
             for other in suspicion.similar:
-                if other.experiment in self._queue:
-                    self._queue.remove(other.experiment)
+                if _entry_of(other) in self._queue:
+                    self._queue.remove(_entry_of(other))
                     result.add(replace(other.verdict(), verdict=Verdict.UNCONFIRMED))
-        result.untried = len(self._planned) - len(result.trials) + len(self._unprobed)
+        result.untried = len(self._planned) - len(result.trials) + len(self.sources)
 
-    def _take(self, job: Job) -> Experiment:
-        """Remove the next experiment from the queue. A job stays with the pairs that it has already recorded."""
-        rank = plan.priority(self._queue[0])
-        equals = [experiment for experiment in self._queue if plan.priority(experiment) == rank]
-        chosen = min(equals, key=lambda experiment: self._baseline.cost(job, experiment))
+    def _take(self, job: Job) -> _Entry | None:
+        """Remove the next experiment from the queue, or return None if a source comes first.
+
+        A job stays with the case and the pairs that it has already recorded.
+        """
+        entries = [entry for entry in self._queue if entry.baseline.case is job.case and job.case.is_recorded]
+        if not entries and self.sources:
+            written = [entry for entry in self._queue if not entry.baseline.case.is_recorded]
+            entries = [entry for entry in written if entry.experiment.kind.is_race]
+        elif not entries:
+            entries = self._queue
+        if not entries:
+            return None
+        rank = plan.priority(entries[0].experiment)
+        equals = [entry for entry in entries if plan.priority(entry.experiment) == rank]
+        chosen = min(equals, key=lambda entry: entry.baseline.cost(job, entry.experiment))
         self._queue.remove(chosen)
         return chosen
 
-    async def _probe_timers(self, job: Job, actions: Schedule) -> None:
+    async def _prepare(self, job: Job, source: Source) -> None:
         try:
-            workload = await self._timer_probe.probe(job, actions)
+            batch = await source.prepare(job)
         except RUN_ERRORS as error:
             job.replace_processes()
-            self._result.gaps.append(
-                f"Work that a timer starts. Set later = false to do without it. With a later clock, {error}"
-            )
+            self._result.gaps.append(f"{source.name}: {error}")
             return
-        if workload:
-            self.workloads.append(workload)
-            self._plan()
+        self._prepared_sources += 1
+        if batch:
+            self.add(batch)
+        self._report()
 
-    async def _examine(self, job: Job, experiment: Experiment) -> None:
-        examination = Examination(job, self._baseline, experiment, self._limits.command)
+    async def _examine(self, job: Job, entry: _Entry) -> None:
+        examination = Examination(job, entry.baseline, entry.experiment, self._limits.command, self._limits.is_known)
         trial = await examination.attempt()
         self._skip_equivalent_kill(examination, trial)
         if trial.verdict is not Verdict.WRONG:
@@ -162,6 +185,7 @@ class Scheduler:
     async def _confirm(self, examination: Examination, trial: Trial, *, is_new: bool) -> None:
         suspicion = _Suspicion(trial)
         self._suspicions.append(suspicion)
+        is_new &= trial.severity is Severity.DATA_LOSS or not examination.baseline.case.is_recorded
         if is_new:
             self._emit(Suspected(trial))
         confirmed = suspicion.confirmed = await examination.confirm(self._result.finding_for)
@@ -175,7 +199,7 @@ class Scheduler:
             elif confirmed.verdict is Verdict.WRONG:
                 self._add_similar(other, confirmed)
             else:
-                self._queue.insert(0, other.experiment)
+                self._queue.insert(0, _entry_of(other))
 
     def _add(self, examination: Examination, trial: Trial) -> None:
         if trial.verdict is Verdict.UNCONFIRMED:
@@ -190,19 +214,29 @@ class Scheduler:
 
     def _skip_equivalent_kill(self, examination: Examination, trial: Trial) -> None:
         """Skip a kill if the error at its step has ended the request, because the kill would leave the same data."""
-        experiment, profile = examination.experiment, self._first_job.profile
+        experiment, profile = examination.experiment, examination.baseline.case.profile
         kill = experiment._replace(kind=_EQUIVALENT_KILLS.get(experiment.kind, experiment.kind))
+        entry = _Entry(examination.baseline, kill)
         has_ended = examination.stopped_at_fault and not any(action.succeeded for action in trial.actions)
-        if has_ended and profile.is_synchronous and not profile.recovering_apps and kill in self._queue:
-            self._queue.remove(kill)
-            self._result.add(replace(untried(kill, self._limits.command), verdict=Verdict.EQUIVALENT))
+        if has_ended and profile.is_synchronous and not profile.recovering_apps and entry in self._queue:
+            self._queue.remove(entry)
+            self._result.add(
+                replace(untried(kill, entry.baseline.case, self._limits.command), verdict=Verdict.EQUIVALENT)
+            )
 
     def _report(self) -> None:
         findings = [found for found in self._result.findings if found.trial.severity is Severity.DATA_LOSS]
         while self._may_report and self._reported < len(findings):
             self._emit(Confirmed(findings[self._reported]))
             self._reported += 1
-        self._emit(Progressed(len(self._result.trials) + len(self._unconfirmed), len(self._planned)))
+        recorded = sum(entry.baseline.case.is_recorded for entry in self._planned)
+        expected = len(self.sources) * recorded // max(1, self._prepared_sources)
+        if self._planned:
+            self._emit(Progressed(len(self._result.trials) + len(self._unconfirmed), len(self._planned) + expected))
+
+
+def _entry_of(examination: Examination) -> _Entry:
+    return _Entry(examination.baseline, examination.experiment)
 
 
 def _resembles(trial: Trial, other: Trial) -> bool:

@@ -1,32 +1,42 @@
-"""The search of a scenario: starts the jobs, records the actions, and hands the experiments to the scheduler.
+"""The search of a scenario: starts the jobs, records the requests, and hands the experiments to the scheduler.
 
 An application without workers is first assumed to be synchronous, which means that it works only while a request is
 open. Its runs then need no waits. One job checks that assumption while the others experiment, and if it is wrong, the
-search begins again. No finding is reported before that check has passed.
+search begins again. No finding is reported before that check has passed. Recorded traffic needs no such
+assumption, because each kind of request is watched by itself.
 """
 
 import asyncio
 import math
 import tempfile
 import time
-from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 from quorate.cluster.data_dir import reserved_ports, unavailable_reason
 from quorate.cluster.description import ClusterDescription
 from quorate.errors import QuorateError, UsageError
-from quorate.explore import coverage, recording, timers, waits
+from quorate.explore import coverage, known_findings, plan, recording, timers, waits
 from quorate.explore.application.apps import HOST, ApplicationError
+from quorate.explore.application.web_client import WebRequest
 from quorate.explore.baseline import Baseline
 from quorate.explore.events import SearchEvent, StageStarted
-from quorate.explore.runner import Job, JobSettings, LateWorkError, Profile
+from quorate.explore.plan import Schedule
+from quorate.explore.runner import Case, Job, JobSettings, LateWorkError, Profile
 from quorate.explore.scenario import Scenario
-from quorate.explore.scheduler import Limits, Scheduler
+from quorate.explore.scheduler import Batch, Limits, Scheduler, Source
 from quorate.explore.secrets import Secrets
+from quorate.explore.selection import Selection
 from quorate.explore.tasks import together
 from quorate.explore.verdict.findings import Result
+from quorate.explore.verdict.noise import Noise
+from quorate.explore.workload import archive
+from quorate.explore.workload.cases import TrafficCases
+from quorate.explore.workload.kinds import RecordedTraffic, classify
+from quorate.explore.workload.recorder import Recorder
 from quorate.runtime.process import faketime
 
 
@@ -42,8 +52,13 @@ class Options:
     """The command line, for the reports."""
     budget: float = math.inf
     """The seconds after the start of the search in which recordings and experiments may begin."""
-    replay: str = ""
-    """The id of the only experiment to run."""
+    selection: Selection = field(default_factory=Selection)
+    known: frozenset[str] = frozenset()
+    """The lines of the baseline file."""
+    records_user: bool = False
+    """Whether the traffic comes from the user's browser."""
+    recording: RecordedTraffic | None = None
+    """Traffic that an earlier search has recorded."""
     reset: str = ""
     """The command that resets the upstream servers."""
 
@@ -60,14 +75,23 @@ class Search:
         self._started_at = time.monotonic()
         self._ports = (port for port in reserved_ports() if not unavailable_reason(port, HOST))
         self._stacks: list[AsyncExitStack] = []
+        self._has_traffic = bool(scenario.traffic or options.records_user or options.recording)
+        self._is_recording_user = False
+        self._apps: Mapping[str, plan.AppTraits] = {}
+
+    def end_recording(self) -> bool:
+        """End the recording of the user's requests, so that the search begins. Return whether there was one."""
+        was_recording, self._is_recording_user = self._is_recording_user, False
+        return was_recording
 
     async def run(self) -> None:
         """Search, and end all processes. Raises QuorateError if the scenario cannot be searched."""
         with tempfile.TemporaryDirectory(prefix="quorate-explore-") as folder:
             library = faketime.find_library() if self._scenario.later else None
             clock = faketime.FakeClock(library, Path(folder)) if library else None
+            has_only_servers = all(app.is_server for app in self._scenario.apps)
             try:
-                await self._search(clock, is_synchronous=all(app.is_server for app in self._scenario.apps))
+                await self._search(clock, is_synchronous=has_only_servers and not self._has_traffic)
             except LateWorkError:
                 self._emit(StageStarted("the application also works outside requests, so the search begins again"))
                 self.result = Result(self.result.name)
@@ -78,67 +102,164 @@ class Search:
         quiet = scenario.quiet or waits.QUIET_MIN
         profile = Profile(is_synchronous, quiet, longest_sleep=quiet)
         settings = JobSettings(scenario, options.cluster, self._ports, options.reset, clock, profile)
-        baseline = Baseline(scenario.ignore)
         try:
-            jobs, survey = await self._prepare(settings, baseline)
-            limits = Limits(self._started_at + options.budget, options.replay, options.command)
-            scheduler = Scheduler(jobs[0], baseline, survey, self.result, limits, self._emit)
+            traffic = await self._record_user(settings) if options.records_user else options.recording
+            async with self._within_budget():
+                jobs = await self._start_jobs(settings, options.synchronous_jobs if is_synchronous else options.jobs)
+                if traffic is None and scenario.traffic:
+                    traffic = await self._record_command(jobs[0])
+                scheduler = Scheduler(jobs[0], self.result, self._limits(), self._emit)
+                cases = await self._plan_traffic(traffic, jobs, scheduler) if traffic else None
+                if scenario.actions:
+                    await self._plan_actions(Case(scenario.actions, profile), jobs, scheduler)
+                if traffic and not options.selection.replay:
+                    recording.require_traffic(jobs)
 
             async def serve_further_job() -> None:
-                await scheduler.serve(await self._start_job(settings, baseline))
+                await scheduler.serve(await self._start_job(settings))
 
             further = 0 if profile.is_synchronous else options.jobs - len(jobs)
             try:
                 await together([*map(scheduler.serve, jobs), *(serve_further_job() for _ in range(further))])
             finally:
                 scheduler.conclude()
-                coverage.describe(self.result, jobs[0], scheduler.workloads, survey.apps, baseline)
-            self._require_experiments()
+                self.result.limits += cases.limits() if cases else ()
+                coverage.describe(self.result, jobs[0], profile, scheduler.workloads, self._apps, scheduler.baselines)
+            self._require_experiments(scheduler)
         finally:
             self.result.duration = time.monotonic() - self._started_at
             await together(stack.aclose() for stack in self._stacks)
 
-    async def _prepare(self, settings: JobSettings, baseline: Baseline) -> tuple[Sequence[Job], recording.Survey]:
+    def _limits(self) -> Limits:
         options = self._options
-        count = options.synchronous_jobs if settings.profile.is_synchronous else options.jobs
-        remaining = self._started_at + options.budget - time.monotonic()
+        if options.selection.shard_count > 1:
+            self.result.limits.append(f"The other {options.selection.shard_count - 1} shards.")
+        deadline = self._started_at + options.budget
+        return Limits(deadline, options.selection, options.command, partial(known_findings.has, options.known))
+
+    @asynccontextmanager
+    async def _within_budget(self) -> AsyncIterator[None]:
+        remaining = self._started_at + self._options.budget - time.monotonic()
         try:
             async with asyncio.timeout(remaining if math.isfinite(remaining) else None) as budget:
-                self._emit(
-                    StageStarted(f"starting {', '.join(app.name for app in self._scenario.apps)} (--jobs {count})")
-                )
-                jobs = await together(self._start_job(settings, baseline) for _ in range(count))
-                if not settings.profile.is_synchronous and not all(job.knows_background for job in jobs):
-                    raise LateWorkError
-                self._emit(StageStarted("recording the fault-free runs"))
-                try:
-                    survey = await recording.survey(jobs, baseline)
-                except ApplicationError:
-                    await jobs[0].watch_for_late_work()  # The work that seems to be missing may only be late.
-                    raise
-                await timers.learn_housekeeping(jobs, baseline.noise, survey)
-                return jobs, survey
+                yield
         except TimeoutError:
             if not budget.expired():
                 raise
             raise QuorateError("the budget ended during the start and the recordings, so nothing was tested") from None
 
-    async def _start_job(self, settings: JobSettings, baseline: Baseline) -> Job:
+    async def _start_jobs(self, settings: JobSettings, count: int) -> list[Job]:
+        self._emit(StageStarted(f"starting {', '.join(app.name for app in self._scenario.apps)} (--jobs {count})"))
+        jobs = await together(self._start_job(settings) for _ in range(count))
+        if not settings.profile.is_synchronous and not all(job.knows_background for job in jobs):
+            raise LateWorkError
+        return jobs
+
+    async def _start_job(self, settings: JobSettings) -> Job:
         stack = AsyncExitStack()
         self._stacks.append(stack)
-        job = await stack.enter_async_context(Job.started(settings))
-        baseline.add_job(job)
-        return job
+        return await stack.enter_async_context(Job.started(settings))
 
-    def _require_experiments(self) -> None:
+    # ---- The scenario's actions
+
+    async def _plan_actions(self, case: Case, jobs: Sequence[Job], scheduler: Scheduler) -> None:
+        self._emit(StageStarted("recording the fault-free runs"))
+        baseline = Baseline(case, Noise(self._scenario.ignore))
+        await together(map(baseline.load, jobs))
+        try:
+            survey = await recording.survey(jobs, baseline)
+            if not self._has_traffic:
+                recording.require_traffic(jobs)
+        except ApplicationError:
+            await jobs[0].watch_for_late_work()  # The work that seems to be missing may only be late.
+            raise
+        self._apps = survey.apps
+        await timers.learn_housekeeping(jobs, baseline.noise, survey)
+        experiments = partial(plan.experiments, apps=survey.apps, races=self._scenario.races)
+        scheduler.add(Batch(baseline, experiments(survey.workloads), survey.workloads))
+        probe = timers.TimerProbe(baseline, survey)
+
+        async def probe_timers(actions: Schedule, job: Job) -> Batch | None:
+            workload = await probe.probe(job, actions)
+            return Batch(baseline, experiments([*survey.workloads, workload]), [workload]) if workload else None
+
+        if jobs[0].can_pass_time and case.profile.recovering_apps:
+            name = "Work that a timer starts. Set later = false to do without it. With a later clock"
+            schedules = [(), *(workload.schedule for workload in survey.workloads)]
+            scheduler.sources.extend(Source(name, partial(probe_timers, schedule)) for schedule in schedules)
+
+    # ---- Recorded traffic
+
+    async def _record_command(self, job: Job) -> RecordedTraffic:
+        self._emit(StageStarted("recording the traffic"))
+        recorder = Recorder(job, self._note_request)
+        await recorder.record_command(self._scenario.traffic)
+        return self._save(recorder)
+
+    async def _record_user(self, settings: JobSettings) -> RecordedTraffic:
+        """Serve the application until Ctrl-C. Its job then ends, so that an open tab cannot disturb the search."""
+
+        def announce() -> None:
+            environment = job.deployment.entrances[0].environment
+            urls = [f"{app.name} at {environment[app.variable]}" for app in self._scenario.apps if app.is_server]
+            self._is_recording_user = True
+            self._emit(StageStarted(f"recording {', '.join(urls)}\nUse it in a browser, then press Ctrl-C to search."))
+
+        self._emit(StageStarted("starting the application"))
+        async with Job.started(settings) as job:
+            recorder = Recorder(job, self._note_request)
+            await recorder.record_user(announce, lambda: not self._is_recording_user)
+            self._started_at = time.monotonic()
+            return self._save(recorder)
+
+    def _note_request(self, request: WebRequest) -> None:
+        self.secrets.learn_request(request.target, request.headers, request.body)
+
+    def _save(self, recorder: Recorder) -> RecordedTraffic:
+        traffic = classify(recorder.requests)
+        traffic = traffic._replace(gaps=recorder.gaps, limits=[*traffic.limits, *recorder.limits])
+        path = archive.default_path(self._scenario.path)
+        try:
+            archive.write(path, traffic)
+        except OSError as error:
+            self._emit(StageStarted(f"cannot save {path} ({error.strerror}), so a replay will have to record again"))
+        else:
+            self._emit(StageStarted(f"saved the recording as {path}"))
+        return traffic
+
+    async def _plan_traffic(self, traffic: RecordedTraffic, jobs: Sequence[Job], scheduler: Scheduler) -> TrafficCases:
+        self._emit(StageStarted(f"replaying {len(traffic.kinds)} kinds of write from {traffic.request_count} requests"))
+        for kind in traffic.kinds:
+            for sample in kind.samples:
+                self._note_request(sample.request)
+                if sample.request.app not in jobs[0].deployment.first_copies:
+                    raise UsageError(
+                        f"the recording has requests to {sample.request.app}, expected an app of the scenario"
+                    )
+        if not self._options.selection.replay:
+            self.result.gaps += traffic.gaps
+        if traffic.bookkeeping:
+            self.result.not_compared.append(f"Data that even reading requests change: {', '.join(traffic.bookkeeping)}")
+        cases = TrafficCases(traffic, jobs, self._options.selection, self.result)
+        await cases.replay()
+        self._apps = cases.apps
+        scheduler.workloads += cases.workloads
+        scheduler.sources.extend(cases.sources())
+        return cases
+
+    def _require_experiments(self, scheduler: Scheduler) -> None:
         if self.result.trials:
             return
         if self.result.untried:
             raise QuorateError("the budget ended before the first experiment, so nothing was tested")
-        if self._options.replay:
+        if self._options.selection.replay and not self.result.gaps:
             raise UsageError(
-                f"--replay {self._options.replay}: the application does not send that fault's request; search it again"
+                f"--replay {self._options.selection.replay}: the application does not send that fault's request; "
+                "search it again"
             )
+        has_writes = any(step.is_effect for workload in scheduler.workloads for step in workload.steps)
+        if has_writes and (self._options.selection.shard_count > 1 or self.result.gaps):
+            return
         raise ApplicationError(
             "no action made an app write anything, so there is no write to inject a fault into. The code to search "
             "belongs under [apps], not under [actions]. If an app sleeps before it works, set quiet to that time"

@@ -75,7 +75,7 @@ class Secrets:
         secrets = cls()
         secrets.learn_fields(os.environ)
         secrets.learn_fields(scenario.env)
-        commands = [scenario.schema, scenario.setup, scenario.check, *scenario.actions.values()]
+        commands = [scenario.schema, scenario.setup, scenario.check, scenario.traffic, *scenario.actions.values()]
         secrets.learn_fields({"commands": "\n".join([*commands, *(app.command for app in scenario.apps)])})
         return secrets
 

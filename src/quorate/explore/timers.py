@@ -40,7 +40,13 @@ class TimerProbe:
             if not actions:
                 self._has_probed_seed.set()
 
+    async def probe_without_seed(self, job: Job, actions: Schedule) -> Workload | None:
+        """Return the work that time starts after some actions, including that for the data of earlier requests."""
+        self._has_probed_seed.set()
+        return await self._probe(job, actions)
+
     async def _probe(self, job: Job, actions: Schedule) -> Workload | None:
+        await self._baseline.load(job)
         polling = max(map(job.poll_interval, job.profile.recovering_apps))
         later = Later(job.scenario.later, wait=waits.SLEEP_MARGIN * polling)
         fast = (Later(speed=waits.FAST_CLOCK),) if job.uses_fast_clock else ()
@@ -99,10 +105,9 @@ async def learn_housekeeping(jobs: Sequence[Job], noise: Noise, survey: Survey) 
     That is what the idle apps write under a fast clock, such as a leader's lease, and what they flush from their memory
     after an action, such as metrics. What even a new process does after an action is that action's work instead.
     """
-    scenario = jobs[0].scenario
     if not jobs[0].uses_fast_clock or not jobs[0].profile.background_apps:
         return
-    action, fast = next(iter(scenario.actions)), Later(speed=waits.FAST_CLOCK)
+    action, fast = next(iter(jobs[0].case.actions)), Later(speed=waits.FAST_CLOCK)
     idle, from_data, from_memory = (fast,), (action, fast), (fast, action)
     waiting: list[Schedule] = [idle, from_data, from_memory]
     changed: dict[Schedule, set[str]] = {}

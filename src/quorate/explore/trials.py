@@ -16,7 +16,7 @@ from quorate.explore.application.apps import ApplicationError
 from quorate.explore.baseline import Baseline
 from quorate.explore.data import ActionResult, ChangeKind, Observation
 from quorate.explore.plan import Experiment, Later
-from quorate.explore.runner import ExperimentRun, Job
+from quorate.explore.runner import Case, ExperimentRun, Job
 from quorate.explore.stores.store import StoreError
 from quorate.explore.verdict.findings import Trial, Verdict
 from quorate.explore.verdict.ranking import severity_of
@@ -37,10 +37,11 @@ class _Snapshot(NamedTuple):
     clock_shift: int
 
 
-def untried(experiment: Experiment, command: str) -> Trial:
+def untried(experiment: Experiment, case: Case, command: str) -> Trial:
     """Return the description of an experiment. ``command`` is that of the search."""
     step, task = experiment.step, experiment.schedule[-1]
     names = [name for name in (*experiment.schedule, experiment.competitor) if isinstance(name, str) and name]
+    is_first_effect = step.point in list(case.profile.effects.get(str(task), ()))[:1] and step.in_request
     return Trial(
         experiment.kind.value,
         str(step.point),
@@ -51,19 +52,23 @@ def untried(experiment: Experiment, command: str) -> Trial:
         when=str(task) if isinstance(task, Later) else "",
         race=experiment.kind.is_race or bool(experiment.competitor),
         with_own_job=experiment.kind.is_race and not (experiment.competitor or experiment.second_copies),
-        replay=f"{command} --replay {experiment.id}",
+        replay=f"{command} --replay {case.id}{experiment.id}",
+        may_be_optional=case.is_recorded and not is_first_effect and step.point.app not in case.profile.background_apps,
     )
 
 
 class Examination:
     """One experiment on one job. Call ``attempt``, and if its outcome is wrong, ``confirm`` before any other run."""
 
-    def __init__(self, job: Job, baseline: Baseline, experiment: Experiment, command: str) -> None:
+    def __init__(
+        self, job: Job, baseline: Baseline, experiment: Experiment, command: str, is_known: Callable[[Trial], bool]
+    ) -> None:
+        self._is_known = is_known
         self.experiment = experiment
         self.stopped_at_fault = False
         self._job = job
-        self._baseline = baseline
-        self._blank = untried(experiment, command)
+        self.baseline = baseline
+        self._blank = untried(experiment, baseline.case, command)
         self._started_at = time.monotonic()
         self._snapshots: list[_Snapshot] = []
         """The states of the run that is being judged. It is right if any of them is."""
@@ -71,11 +76,13 @@ class Examination:
     async def attempt(self) -> Trial:
         job = self._job
         try:
-            await self._baseline.prepare(job, self.experiment.serial_schedules)
+            await self.baseline.load(job)
+            # The noise of a recorded pair is mostly known from its requests, so only a wrong outcome needs more.
+            await self.baseline.prepare(job, self.experiment.serial_schedules, twice=not job.case.is_recorded)
             snapshot = await self._run()
             if not snapshot.run.was_injected:
-                await self._baseline.record(job, self.experiment.schedule)
-                if self._baseline.is_irregular(job, self.experiment):
+                await self.baseline.record(job, self.experiment.schedule)
+                if self.baseline.is_irregular(job, self.experiment):
                     return replace(self._blank, verdict=Verdict.IRREGULAR)
                 job.replace_processes()  # An earlier fault may have ended a thread, or filled a cache.
                 snapshot = await self._run()
@@ -91,9 +98,9 @@ class Examination:
             # After a failure, a difference is usually work that waits for a restart. After a race, it is seldom so.
             if not self.experiment.kind.is_race:
                 await self._recover()
-            malfunctions = self._baseline.malfunctions[self._job]
+            malfunctions = self.baseline.malfunctions[self._job]
             await self._repeat_fault_free_runs(is_explained)
-            if self._is_wrong() and self._baseline.malfunctions[self._job] > malfunctions:
+            if self._is_wrong() and self.baseline.malfunctions[self._job] > malfunctions:
                 await self._run_on_new_processes()
             if self._is_wrong() and not is_explained(self.verdict()):
                 if not await self._replay():
@@ -121,7 +128,7 @@ class Examination:
         run = snapshot.run
         if not run.was_injected:
             return replace(self._blank, failure=run.untested_reason or "")
-        checker = self._baseline.checker(self._job, self.experiment, snapshot.recovery, snapshot.clock_shift)
+        checker = self.baseline.checker(self._job, self.experiment, snapshot.recovery, snapshot.clock_shift)
         actions, difference, tolerated = checker.compare(snapshot.observation)
         signature = difference.signature if difference else None
         patterns = self._job.scenario.accept
@@ -145,12 +152,15 @@ class Examination:
             tolerated=tolerated,
             duration=time.monotonic() - self._started_at,
         )
-        return replace(trial, severity=severity_of(trial)) if verdict is Verdict.WRONG else trial
+        if verdict is not Verdict.WRONG:
+            return trial
+        trial = replace(trial, severity=severity_of(trial))
+        return replace(trial, verdict=Verdict.KNOWN) if self._is_known(trial) else trial
 
     async def _run(self) -> _Snapshot:
         """Run the experiment. If its outcome is wrong, give background work a little longer."""
         job, profile = self._job, self._job.profile
-        run = await job.run(self.experiment, self._baseline.checker(job, self.experiment).has_failed)
+        run = await job.run(self.experiment, self.baseline.checker(job, self.experiment).has_failed)
         snapshot = await self._snapshot(run._replace(events=list(run.events)))
         if not profile.is_synchronous and self._may_recover(self._compare(snapshot)):
             await job.linger(profile.longest_sleep + waits.START_QUIET)
@@ -165,10 +175,10 @@ class Examination:
     # ---- The challenges
 
     async def _repeat_fault_free_runs(self, is_explained: Callable[[Trial], object]) -> None:
-        job, baseline, experiment = self._job, self._baseline, self.experiment
+        job, baseline, experiment = self._job, self.baseline, self.experiment
         if self._is_wrong() and experiment.competitor and not job.profile.is_synchronous:
             await baseline.record_backlogs(job, experiment)
-        if not self._is_wrong() or is_explained(self.verdict()):
+        if not self._is_wrong() or (is_explained(self.verdict()) and baseline.knows_noise(experiment)):
             return
         await baseline.repeat(job, experiment)
         if self._is_wrong() and not job.profile.background_apps.isdisjoint(experiment.second_copies):

@@ -27,6 +27,9 @@ commit their offsets, which is also the polling interval of Chancy and Procrasti
 RESPONSE_WAIT: Final = 10.0
 """The time after which a pending request counts as a long poll, such as a standby's wait for a lock. It is well above
 PostgreSQL's deadlock_timeout of 1 s, and the 3 s for which Kafka delays a group's first rebalance."""
+STALL: Final = 2.0
+"""The silence after which the recorder lets the next request pass an open one. It is below the 5 s after which httpx
+gives up, as the application's client would if the waiting request is its own. A request that sleeps longer is a gap."""
 CALLER_TIMEOUT: Final = 30.0
 """The silence after which an action's caller gives up. It is gunicorn's default timeout."""
 PAUSE_MAX: Final = 3.0

@@ -48,14 +48,19 @@ def changes(open_store: Callable[[], Store], application: Callable[[], object]) 
     async def run() -> list[str]:
         store = open_store()
         try:
-            await store.save_seed()
+            saved = await store.save()
+            if isinstance(store, PostgresStore):
+                await store.advance_sequences()
+            await store.restore(saved)
+            await store.mark()
             seed = await store.read()
             noise, runs = Noise(), []
             for _ in range(2):
                 await asyncio.to_thread(application)
                 runs.append(await store.read())
                 noise.learn("application", runs[-1])
-                await store.restore()
+                await store.restore(saved)
+                await store.mark()
                 assert Counter(await store.read()) == Counter(seed)
             first, second = (sorted(map(describe, changes_between(noise, seed, data))) for data in runs)
             assert first == second
@@ -118,14 +123,14 @@ def test_postgres_spares_the_tables_in_which_processes_register(database: str) -
         execute(b"CREATE TABLE workers (id int PRIMARY KEY); CREATE TABLE jobs (worker int REFERENCES workers)")
         store = PostgresStore(database)
         try:
-            await store.save_seed()
+            saved = await store.save()
             store.spared_tables = ["workers"]
             execute(b"INSERT INTO workers VALUES (1); INSERT INTO jobs VALUES (1)")
             assert (await store.catalog()).foreign_keys == (ForeignKey("jobs", "workers", cascades=False),)
-            await store.restore()
+            await store.restore(saved)
             assert [entry.resource for entry in await store.read()] == ["workers"]
             store.spared_tables = []
-            await store.restore()
+            await store.restore(saved)
             assert not await store.read()
         finally:
             await store.close()

@@ -42,6 +42,8 @@ def test_every_line_of_the_template_is_valid(tmp_path: Path) -> None:
         ("later", "9999999999", "later: expected true, false, or a number of seconds"),
         ("races", "1", "races: expected true or false"),
         ("retry", "['pya']", "retry: expected some of pay, found 'pya'"),
+        ("actions", "{}", "traffic: expected a command that sends requests to $WEB"),
+        ("skip", "['POST /a']", "skip: expected routes of the traffic"),
         ("apps", "{}", "apps: expected a table with at least one line"),
         ("apps", "{path = 'x $PORT'}", "apps.path: expected a name that does not replace $PATH"),
         ("actions", "{accept = ['x']}", "actions.accept: expected this key above the first table"),

@@ -7,6 +7,7 @@ import argparse
 import asyncio
 import logging
 import math
+import re
 import shlex
 import signal
 import sys
@@ -19,12 +20,16 @@ from quorate.cli.commands.run import report
 from quorate.cluster.description import ClusterDescription, Producer
 from quorate.ensembles.producer import Ensembles
 from quorate.errors import QuorateError, UsageError
+from quorate.explore import known_findings
 from quorate.explore.reports import html, json_report, junit
 from quorate.explore.reports.masking import masked
 from quorate.explore.reports.terminal import TerminalReport
 from quorate.explore.scenario import LATER_MAX, TEMPLATE, Scenario, load
 from quorate.explore.search import Options, Search
-from quorate.explore.verdict.findings import Result
+from quorate.explore.selection import Selection
+from quorate.explore.verdict.findings import Result, Verdict
+from quorate.explore.workload import archive
+from quorate.explore.workload.kinds import RecordedTraffic
 from quorate.runtime.process import syscalls
 
 _INCOMPLETE: Final = 3
@@ -39,9 +44,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add("scenario", metavar="SCENARIO", nargs="?", default="explore.toml", help="a TOML file (default: %(default)s)")
     add("--init", action="store_true", help="write a commented scenario to that file")
+    source = parser.add_mutually_exclusive_group().add_argument
+    source("--record", action="store_true", help="serve the application until Ctrl-C, and search what you did in it")
+    source("--recording", metavar="FILE", help="search the traffic that an earlier search has saved")
     add("--jobs", metavar="N", type=int, help="the runs at a time (default: one or two per processor, at most 8)")
     add("--budget", metavar="DURATION", default="", help="begin no run after this time, such as 5m")
     add("--replay", metavar="ID", default="", help="try only the fault of one finding")
+    add("--shard", metavar="N/COUNT", default="1/1", help="run one share of the search, such as 2/8")
+    add("--baseline", metavar="FILE", help="accept the known findings in this file, so that only new ones fail")
+    add("--update-baseline", action="store_true", help="add the findings of this search to that file")
     add("--junit-xml", metavar="FILE", help="also write the result as JUnit XML")
     add("--html", metavar="FILE", help="also write a report with sequence diagrams")
     add("--json", metavar="FILE", nargs="?", const="-", help="also write the result as JSON (default: standard output)")
@@ -65,14 +76,22 @@ def run(arguments: argparse.Namespace) -> int:
         return 0
     if arguments.json and arguments.json.endswith(".toml"):
         raise UsageError(f"--json {arguments.json} would overwrite that file; put the scenario before --json")
-    scenario = load(path)
+    recording = _recording(arguments, path)
+    scenario = load(path, has_recording=arguments.record or recording is not None)
+    if (scenario.traffic or arguments.record or recording) and (arguments.upstream or arguments.reset):
+        raise UsageError(
+            "--upstream and --reset need [actions]: recorded traffic needs servers that the search may restore"
+        )
     options = Options(
         cluster=_cluster(scenario, arguments),
         jobs=_jobs(scenario, arguments, per_processor=2),
         synchronous_jobs=_jobs(scenario, arguments, per_processor=1),
         command=_command(arguments),
         budget=duration.seconds("--budget", arguments.budget) or math.inf,
-        replay=arguments.replay,
+        selection=_selection(arguments),
+        known=_known_findings(arguments),
+        records_user=arguments.record,
+        recording=recording,
         reset=arguments.reset,
     )
     # A path that cannot be written is found now, and a killed search does not leave an earlier, clean report.
@@ -87,7 +106,42 @@ def run(arguments: argparse.Namespace) -> int:
     terminal.finish(result)
     if arguments.json == "-":
         sys.stdout.write(json_report.render(result))
-    return interrupts.INTERRUPTED if was_interrupted else exit_status(search.result, has_budget=bool(arguments.budget))
+    if was_interrupted:
+        return interrupts.INTERRUPTED
+    if arguments.update_baseline:
+        wrong = search.result.having(Verdict.WRONG)
+        lines = {search.secrets.mask(known_findings.line_of(trial)) for trial in wrong}
+        known_findings.add(Path(arguments.baseline), lines - options.known)
+        report(f"added {len(lines - options.known)} outcomes to {arguments.baseline}")
+        result = replace(result, findings=[])
+    return exit_status(result, has_budget=bool(arguments.budget))
+
+
+def _recording(arguments: argparse.Namespace, scenario: Path) -> RecordedTraffic | None:
+    if arguments.recording:
+        return archive.read(Path(arguments.recording))
+    saved = archive.default_path(scenario)
+    is_recorded_finding = "-" in arguments.replay and not arguments.record
+    return archive.read(saved) if is_recorded_finding and saved.exists() else None
+
+
+def _selection(arguments: argparse.Namespace) -> Selection:
+    found = re.fullmatch(r"(\d{1,6})/(\d{1,6})", arguments.shard)
+    if found is None or not 1 <= int(found[1]) <= int(found[2]):
+        raise UsageError(
+            f"--shard: expected a number from 1 and the count of shards, as in 2/8, found {arguments.shard}"
+        )
+    if arguments.replay and int(found[2]) > 1:
+        raise UsageError("--shard has no effect with --replay")
+    return Selection(arguments.replay, int(found[1]), int(found[2]))
+
+
+def _known_findings(arguments: argparse.Namespace) -> frozenset[str]:
+    if arguments.update_baseline:
+        if not arguments.baseline:
+            raise UsageError("--update-baseline needs --baseline FILE")
+        known_findings.add(Path(arguments.baseline), ())  # A path that cannot be written is found now.
+    return known_findings.read(Path(arguments.baseline)) if arguments.baseline else frozenset()
 
 
 def exit_status(result: Result, *, has_budget: bool) -> int:
@@ -101,9 +155,15 @@ def exit_status(result: Result, *, has_budget: bool) -> int:
 async def _run_until_signal(search: Search) -> bool:
     """Run the search, and return whether a signal has ended it. A second signal does not interrupt the clean-up."""
     task = asyncio.create_task(search.run())
+
+    def interrupt(number: int) -> None:
+        has_ended_recording = number == signal.SIGINT and search.end_recording()
+        if not has_ended_recording and not task.cancelling():
+            task.cancel()
+
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:
-            asyncio.get_running_loop().add_signal_handler(number, lambda: task.cancelling() or task.cancel())
+            asyncio.get_running_loop().add_signal_handler(number, interrupt, number)
     try:
         await task
     except asyncio.CancelledError:
@@ -155,6 +215,7 @@ def _jobs(scenario: Scenario, arguments: argparse.Namespace, per_processor: int)
 
 def _command(arguments: argparse.Namespace) -> str:
     argv = ["quorate", "explore", arguments.scenario, *(f"--upstream={server}" for server in arguments.upstream)]
+    argv += ["--recording", arguments.recording] if arguments.recording else []
     argv += [f"--compose-skip={names}" for names in arguments.compose_skip]
     argv += [f"--compose-allow={permission}" for permission in arguments.compose_allow]
     return shlex.join([*argv, "--reset", arguments.reset] if arguments.reset else argv)

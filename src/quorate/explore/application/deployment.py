@@ -73,6 +73,8 @@ class Entrance(NamedTuple):
 
     proxy: ReverseProxy
     environment: Mapping[str, str]
+    ports: Mapping[str, int]
+    """The ports in that environment, by their variables."""
 
 
 class Deployment:
@@ -87,6 +89,11 @@ class Deployment:
         self.tolerates_deaths = False
         """Whether a process that exits is restarted. During the first start, an exit is an error."""
         self.checks_bypasses = True
+        self.open_requests: set[int] = set()
+        """The ids of the recorded requests that wait for their responses."""
+        self.recorder_ports: dict[str, int] = {}
+        """While the traffic is recorded, the port to which each server's URL leads."""
+        self._woken = asyncio.Event()
         self._scenario = scenario
         self._servers = servers
         self._cleanup = cleanup
@@ -106,14 +113,19 @@ class Deployment:
         for_commands = await self._outside_variables(stored, self._proxy(stored))
         through_proxy = servers.variables_through(self._proxy(Tap(self.traffic)))
         between_apps = self._cleanup.enter_context(closing(ReverseProxy(self._network)))
-        for copies, prefix in ((self.first_copies, ""), (self.second_copies, "second ")):
+        server_apps = [app for app in scenario.apps if app.is_server]
+        for entrance, (copies, prefix) in enumerate(((self.first_copies, ""), (self.second_copies, "second "))):
             proxy = self._cleanup.enter_context(closing(ReverseProxy(self._network)))
-            routes = {app: partial(self._port, copies, app.name) for app in scenario.apps if app.is_server}
-            urls = {app.variable: _url(proxy.listen(route)) for app, route in routes.items()}
-            self.entrances.append(Entrance(proxy, self._environment(through_proxy | for_commands | urls)))
+            urls = {
+                app.variable: _url(proxy.listen(partial(self._public_port, app.name, entrance))) for app in server_apps
+            }
+            known = {**urls, "HTTP_URL": for_commands["HTTP_URL"]}
+            known_ports = {variable: int(url.rpartition(":")[2]) for variable, url in known.items()}
+            self.entrances.append(Entrance(proxy, self._environment(through_proxy | for_commands | urls), known_ports))
             if copies is self.first_copies:
                 self._direct = self._environment(servers.variables | for_commands | urls)
-            internal = {app: between_apps.listen(route) for app, route in routes.items()}
+                servers.ports = known_ports
+            internal = {app: between_apps.listen(partial(self.port_of, app.name, entrance)) for app in server_apps}
             for app in scenario.apps:
                 tap = Tap(self.traffic, app.name, prefix + app.name, is_server=app.is_server)
                 environment = self._environment(urls | await self._app_variables(tap, internal))
@@ -123,10 +135,19 @@ class Deployment:
         self._fake = AppProcess(App("http.fake", scenario.fake, True), servers.fake_port, self._direct, scenario.folder)
         self._cleanup.push_async_callback(self._fake.stop)
 
-    def _port(self, copies: Mapping[str, Copy], app: str) -> int:
-        return (copies if copies[app].is_running else self.first_copies)[app].process.port
+    def port_of(self, app: str, entrance: int) -> int:
+        """Return the port of the process that serves an entrance now."""
+        has_second_copy = entrance and self.second_copies[app].is_running
+        return (self.second_copies if has_second_copy else self.first_copies)[app].process.port
+
+    def _public_port(self, app: str, entrance: int) -> int:
+        if self.recorder_ports and not entrance:
+            return self.recorder_ports[app]
+        return self.port_of(app, entrance)
 
     def _has_open_request(self) -> bool:
+        if self.open_requests or self.recorder_ports:
+            return bool(self.open_requests)
         return any(entrance.proxy.has_open_request for entrance in self.entrances)
 
     def _proxy(self, tap: Tap) -> Proxy:
@@ -294,9 +315,16 @@ class Deployment:
     def is_starting(self) -> bool:
         return any(copy.is_starting for copy in self.running)
 
+    def wake(self) -> None:
+        """End the present ``tick`` at once, because a condition may have become true."""
+        self._woken.set()
+
     async def tick(self) -> None:
         interval = LONG_TICK if self.is_starting or self.silence > waits.BACKOFF else TICK
-        await asyncio.sleep(interval)
+        timer = asyncio.get_running_loop().call_later(interval, self.wake)
+        await self._woken.wait()
+        timer.cancel()
+        self._woken.clear()
         status = self._fake.tree.poll() if self._fake.tree else None
         if status is not None:
             raise UsageError(with_output(f"http.fake exited with status {status}", self._fake.output()))

@@ -38,6 +38,14 @@ class WebExchange:
     location: bytes = b""
     body: bytearray = field(default_factory=bytearray)
 
+    def add(self, event: object) -> None:
+        """Note an event of the response's parser."""
+        if isinstance(event, h11.Response):
+            self.status = event.status_code
+            self.location = dict(event.headers).get(b"location", b"")
+        elif isinstance(event, h11.Data):
+            self.body += event.data[: _BODY_MAX - len(self.body)]
+
 
 def decisive_response(action: str, exchanges: list[WebExchange]) -> DataEntry | None:
     """Return the response by which an action is judged: a server error, or else that to its last writing request.
@@ -146,11 +154,7 @@ class _Reader(Rewriter):
             while not isinstance(event := self._responses.next_event(), h11.EndOfMessage):
                 if event is h11.NEED_DATA:
                     return
-                if isinstance(event, h11.Response):
-                    exchange.status = event.status_code
-                    exchange.location = dict(event.headers).get(b"location", b"")
-                elif isinstance(event, h11.Data):
-                    exchange.body += event.data[: _BODY_MAX - len(exchange.body)]
+                exchange.add(event)
             data, self._responses = self._responses.trailing_data[0], None
             self._awaited.popleft()
 

@@ -5,7 +5,7 @@ import re
 from collections.abc import Collection, Mapping
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
 from quorate.cluster.description import ClusterDescription
@@ -13,6 +13,7 @@ from quorate.cluster.services.postgres import CLOCK_SHIFT
 from quorate.common.address import join_host_port, split_host_port
 from quorate.explore.application.apps import HOST
 from quorate.explore.application.sessions import ClientSessions
+from quorate.explore.application.web_client import relocate
 from quorate.explore.data import DataEntry
 from quorate.explore.footprints import Catalog
 from quorate.explore.scenario import SERVICES, Scenario
@@ -21,7 +22,7 @@ from quorate.explore.stores.consul import ConsulStore
 from quorate.explore.stores.kafka import KafkaStore
 from quorate.explore.stores.messages import MessageStore
 from quorate.explore.stores.redis import RedisStore
-from quorate.explore.stores.store import Store
+from quorate.explore.stores.store import Contents, Store
 from quorate.explore.stores.zookeeper import ZooKeeperStore
 from quorate.faults.http_recorder import HttpRecorder, HttpResponse
 from quorate.faults.proxy import Proxy
@@ -41,6 +42,14 @@ _LOCK_DELAY: Final = 15.0
 """The seconds for which Consul, by default, refuses the lock of an expired session to all others."""
 
 
+class Snapshot(NamedTuple):
+    """The data of all stores at one moment. Any job can restore it."""
+
+    stores: Mapping[str, Contents]
+    ports: Mapping[str, int]
+    """The ports of ``$WEB`` and similar variables in the job that has saved it. The data may contain them."""
+
+
 class Servers:
     """A cluster that starts at once. Call ``connect`` before anything else, and ``close`` in any case."""
 
@@ -56,11 +65,14 @@ class Servers:
         """The environment variables that lead directly to the servers."""
         self.kafka: KafkaStore | None = None
         self.pids: list[int] = []
+        self.ports: dict[str, int] = {}
+        """The ports that commands know, by their variables."""
         self.clock_shift = 0
         """The seconds by which the clocks of the apps and of PostgreSQL are ahead."""
         self._supervisor = SupervisorProcess(description)
         self._postgres: PostgresStore | None = None
-        self._own: list[Store] = [self.messages]
+        self._own: dict[str, Store] = {"messages": self.messages}
+        self._has_advanced_sequences = False
         self._upstream: list[Store] = []
         """The stores of the user's servers, which are only read."""
 
@@ -71,7 +83,10 @@ class Servers:
         self.http = await self._recorder.start()
         upstream = await asyncio.to_thread(self._prepare, scenario.topics)
         for service in self.addresses:
-            (self._upstream if service in upstream else self._own).append(self._store(service))
+            if service in upstream:
+                self._upstream.append(self._store(service))
+            else:
+                self._own[service] = self._store(service)
 
     def _prepare(self, topics: Mapping[str, int]) -> list[str]:
         with closing(self._supervisor.connect()) as services:
@@ -119,23 +134,39 @@ class Servers:
             variables["PGHOST"], _, variables["PGPORT"] = routes[self.addresses["postgres"][0]].rpartition(":")
         return variables
 
-    async def save_seed(self) -> None:
-        for store in self._own:
-            await store.save_seed()
+    async def save(self) -> Snapshot:
+        return Snapshot({service: await store.save() for service, store in self._own.items()}, self.ports)
+
+    def relocated(self, snapshot: Snapshot) -> Snapshot:
+        """Return a snapshot whose rows have this job's ports. A dump of Redis cannot be edited."""
+        ports = {port: self.ports.get(variable, port) for variable, port in snapshot.ports.items()}
+        tables = {name: relocate(content, ports) for name, content in snapshot.stores.get("postgres", {}).items()}
+        return Snapshot({**snapshot.stores, "postgres": tables}, self.ports)
 
     async def catalog(self) -> Catalog:
         return await self._postgres.catalog() if self._postgres else Catalog()
 
-    async def restore(self, spared_tables: Collection[str]) -> None:
-        """Put the seed back. Raises StoreBusyError if the application holds a lock."""
+    async def restore(self, snapshot: Snapshot, spared_tables: Collection[str]) -> None:
+        """Put saved data back, and ``mark``. Raises StoreBusyError if the application holds a lock."""
         await self._shift_clock(0)
-        if self._postgres:
+        if self._postgres and "postgres" in self._own:
             self._postgres.spared_tables = spared_tables
-        for store in self._own:
-            await store.restore()
-        for store in self._upstream:
+            if not self._has_advanced_sequences:
+                await self._postgres.advance_sequences()
+                self._has_advanced_sequences = True
+        for service, store in self._own.items():
+            await store.restore(snapshot.stores.get(service, {}))
+        await self.mark()
+
+    async def mark(self) -> None:
+        """Leave all earlier messages out of the data."""
+        for store in self._stores:
             await store.mark()
         await self.forget_messages()
+
+    @property
+    def _stores(self) -> list[Store]:
+        return [*self._own.values(), *self._upstream]
 
     async def forget_messages(self) -> None:
         """Leave the earlier HTTP calls and publications out of the data."""
@@ -144,7 +175,7 @@ class Servers:
 
     async def pass_time(self, seconds: int) -> None:
         """Let time pass while the apps are stopped: keys and sessions expire, and SQL's ``now()`` advances."""
-        for store in self._own:
+        for store in self._own.values():
             await store.age(seconds)
         await asyncio.to_thread(self._advance, seconds, "zookeeper", "consul")
         await self._shift_clock(self.clock_shift + seconds)
@@ -157,7 +188,7 @@ class Servers:
 
     async def _shift_clock(self, seconds: int) -> None:
         previous, self.clock_shift = self.clock_shift, seconds
-        if seconds != previous and self._postgres in self._own:
+        if seconds != previous and "postgres" in self._own:
             assert self._postgres is not None
             await self._postgres.close()
             await asyncio.to_thread(self._restart_postgres)
@@ -196,12 +227,12 @@ class Servers:
             if call.write:
                 self.messages.add(messages.call(call.method, call.path, call.idempotency_key, call.body))
         self._recorder.calls.clear()
-        return [entry for store in self._own + self._upstream for entry in await store.read()]
+        return [entry for store in self._stores for entry in await store.read()]
 
     async def close(self) -> None:
         self._recorder.close()
         try:
-            for store in self._own + self._upstream:
+            for store in self._stores:
                 await store.close()
         finally:
             await asyncio.to_thread(self._supervisor.close)

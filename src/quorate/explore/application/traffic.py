@@ -134,6 +134,10 @@ class Traffic:
         """Whether every request joins the background."""
         self.unprompted: set[str] = set()
         """The apps that have touched data while no request was open and no fault had been injected."""
+        self.learned_footprints: set[Footprint] = set()
+        """The data that the apps have touched outside requests while ``is_learning`` was set."""
+        self.ambient: frozenset[Point] = frozenset()
+        """The statements that most requests send. The first of each in a task is not an effect."""
         self._reads: Counter[Signature] = Counter()
 
     def begin_run(self) -> Trace:
@@ -210,6 +214,8 @@ class Traffic:
             run.after_hit.append(call)
         elif call.footprint and not call.in_request and call.tap.app:
             self.unprompted.add(call.tap.app)
+            if self.is_learning:
+                self.learned_footprints.add(call.footprint)
         if not call.tap.app:
             run.direct.append(call.footprint)
             return None
@@ -230,6 +236,7 @@ class Traffic:
             return None
         is_offset_commit = request.operation == "OffsetCommit"
         is_effect = request.write and outcome.effect and (bool(call.footprint) or is_offset_commit)
+        is_effect &= point not in self.ambient or run.occurrences[point] > 0
         run.silences.append(Sleep(point.app, self.clock.now - self.active_at, self._is_poll(call)))
         self.active_at = self.clock.now
         if is_effect:

@@ -4,8 +4,12 @@ from collections.abc import Mapping
 
 from quorate.explore import payloads
 from quorate.explore.data import DataEntry, EntryKind
-from quorate.explore.stores.store import Store, StoreBusyError
+from quorate.explore.stores.store import Contents, Store, StoreBusyError
 from quorate.inspection.consul import ConsulInspector, ConsulKey
+
+
+def _content(key: ConsulKey) -> bytes:
+    return b"%d %s" % (key.flags, key.value)
 
 
 class ConsulStore(Store):
@@ -14,20 +18,20 @@ class ConsulStore(Store):
     def __init__(self, variables: Mapping[str, str]) -> None:
         """Connect as the application does. Without its token, Consul would hide the keys and report no error."""
         self.client = ConsulInspector(variables["CONSUL_HOSTS"], token=variables.get("CONSUL_HTTP_TOKEN", ""))
-        self._seed: dict[str, ConsulKey] = {}
 
-    async def save_seed(self) -> None:
-        self._seed = await self._keys()
+    async def save(self) -> Contents:
+        return {name: _content(key) for name, key in (await self._keys()).items()}
 
-    async def restore(self) -> None:
+    async def restore(self, contents: Contents) -> None:
         present = await self._keys()
-        for name in sorted(present.keys() | self._seed.keys()):
-            found, saved = present.get(name), self._seed.get(name)
+        for name in sorted(present.keys() | contents.keys()):
+            found, saved = present.get(name), contents.get(name)
             index = found.modified if found else 0
             if saved is None:
                 restored = await self.client.delete(name, index)
-            elif found is None or (found.value, found.flags) != (saved.value, saved.flags):
-                restored = await self.client.put(name, saved.value, index, saved.flags)
+            elif found is None or _content(found) != saved:
+                flags, _, value = saved.partition(b" ")
+                restored = await self.client.put(name, value, index, int(flags))
             else:
                 continue
             if not restored:

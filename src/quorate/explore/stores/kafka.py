@@ -23,12 +23,6 @@ class KafkaStore(Store):
         self.client = KafkaClient(variables["KAFKA_BOOTSTRAP_SERVERS"], login=login)
         self.starts: dict[str, dict[int, int]] = {}
 
-    async def save_seed(self) -> None:
-        await self.mark()
-
-    async def restore(self) -> None:
-        await self.mark()
-
     async def mark(self) -> None:
         self.starts = await self._end_offsets()
 

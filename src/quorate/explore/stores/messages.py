@@ -59,12 +59,6 @@ class MessageStore(Store):
     def add(self, message: DataEntry) -> None:
         self._entries.append(message)
 
-    async def save_seed(self) -> None:
-        await self.mark()
-
-    async def restore(self) -> None:
-        await self.mark()
-
     async def mark(self) -> None:
         self._entries.clear()
 

@@ -4,15 +4,14 @@ import json
 import re
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from quorate.common.extras import importing
 from quorate.explore import payloads
 from quorate.explore.data import FIRST_NEW_ID, DataEntry, EntryKind
 from quorate.explore.footprints import Catalog, ForeignKey
-from quorate.explore.stores.store import Store, StoreBusyError, StoreError
+from quorate.explore.stores.store import Contents, Store, StoreBusyError, StoreError
 
 with importing("postgres", "Searching an application on PostgreSQL"):
     import psycopg
@@ -20,6 +19,11 @@ with importing("postgres", "Searching an application on PostgreSQL"):
 
 _Cursor = psycopg.AsyncCursor[tuple[Any, ...]]
 
+_COLUMNS: Final = """
+    SELECT json_agg(attname ORDER BY attnum)::text FROM pg_attribute
+    WHERE attrelid = format('%%I.%%I', %s::text, %s::text)::regclass
+        AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
+"""
 _TABLES: Final = """
     SELECT nspname, relname, ARRAY(
         SELECT attname::text FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY(indkey)
@@ -50,19 +54,29 @@ _ADVANCE_SEQUENCES: Final = """
 _BYTEA: Final = re.compile(r"\\x((?:[0-9a-f]{2})*)")
 
 
-def _resource(schema: str, table: str) -> str:
-    return table if schema == "public" else f"{schema}.{table}"
-
-
-@dataclass(frozen=True)
-class _Table:
+class _Table(NamedTuple):
     schema: str
     name: str
     primary_key: tuple[str, ...]
 
     @property
+    def resource(self) -> str:
+        return self.name if self.schema == "public" else f"{self.schema}.{self.name}"
+
+    @property
     def identifier(self) -> Identifier:
         return Identifier(self.schema, self.name)
+
+
+class _Version(NamedTuple):
+    """The same data of a table in two forms. Comparing the rows is much faster than a COPY of each table."""
+
+    content: bytes
+    """A line with the names of the columns, followed by the output of COPY."""
+    rows: list[str]
+
+
+_EMPTY: Final = _Version(b"", [])
 
 
 @lru_cache(maxsize=1 << 16)
@@ -72,7 +86,7 @@ def _entry(table: _Table, row: str) -> DataEntry:
     for column, value in json.loads(row, parse_float=str).items():
         binary = _BYTEA.fullmatch(value) if isinstance(value, str) else None
         fields.update(payloads.fields(column, bytes.fromhex(binary[1]) if binary else value))
-    return DataEntry(EntryKind.ROW, _resource(table.schema, table.name), fields, table.primary_key)
+    return DataEntry(EntryKind.ROW, table.resource, fields, table.primary_key)
 
 
 class PostgresStore(Store):
@@ -85,8 +99,8 @@ class PostgresStore(Store):
     def __init__(self, url: str) -> None:
         self._url = url
         self._connection: psycopg.AsyncConnection[tuple[Any, ...]] | None = None
-        self._seed_rows: dict[_Table, list[str]] = {}
-        self._seed_copies: dict[_Table, bytes] = {}
+        self._known: dict[_Table, _Version] = {}
+        """For each table, the version that was last saved or restored."""
         self.spared_tables: Collection[str] = ()
         """The tables that ``restore`` leaves alone, because the running processes have registered in them."""
 
@@ -103,14 +117,19 @@ class PostgresStore(Store):
             foreign_keys=tuple(foreign_keys),
         )
 
-    async def save_seed(self) -> None:
+    async def advance_sequences(self) -> None:
+        """Make the ids from now on recognizable. The traffic is recorded before this, because tests may expect id 1."""
+        async with self._cursor("save") as cursor:
+            await cursor.execute(_ADVANCE_SEQUENCES, {"first": FIRST_NEW_ID})
+
+    async def save(self) -> Contents:
         async with self._transaction("save") as cursor:
             await cursor.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
-            self._seed_rows = await _rows(cursor)
-            for table in self._seed_rows:
-                async with cursor.copy(SQL("COPY {} TO STDOUT").format(table.identifier)) as copy:
-                    self._seed_copies[table] = b"".join([bytes(block) async for block in copy])
-            await cursor.execute(_ADVANCE_SEQUENCES, {"first": FIRST_NEW_ID})
+            tables = await _rows(cursor)
+            for table, rows in tables.items():
+                if rows and rows != self._known.get(table, _EMPTY).rows:
+                    self._known[table] = _Version(await _dump(cursor, table), rows)
+        return {table.resource: self._known[table].content for table, rows in tables.items() if rows}
 
     async def _roll_back_prepared(self) -> None:
         """End the prepared transactions. They outlive their process, and their locks would block the next runs."""
@@ -121,20 +140,22 @@ class PostgresStore(Store):
                 with suppress(psycopg.errors.UndefinedObject, psycopg.errors.ObjectNotInPrerequisiteState):
                     await cursor.execute(SQL("ROLLBACK PREPARED {}").format(name))
 
-    async def restore(self) -> None:
+    async def restore(self, contents: Contents) -> None:
         await self._roll_back_prepared()
         async with self._transaction("restore") as cursor:
             # A replica runs no triggers and checks no foreign keys, so the order of the tables does not matter.
             await cursor.execute("SET LOCAL session_replication_role = replica")
+            unknown = []
             for table, rows in (await _rows(cursor)).items():
-                if rows == self._seed_rows.get(table, []):
+                content, known = contents.get(table.resource, b""), self._known.get(table, _EMPTY)
+                if _Version(content, rows) in (known, _EMPTY) or table.resource in self.spared_tables:
                     continue
-                if _resource(table.schema, table.name) in self.spared_tables:
-                    continue
-                # TRUNCATE would wait for every connection that has read the table and is idle in its transaction.
-                await cursor.execute(SQL("DELETE FROM ONLY {}").format(table.identifier))
-                async with cursor.copy(SQL("COPY {} FROM STDIN").format(table.identifier)) as copy:
-                    await copy.write(self._seed_copies.get(table, b""))
+                await _load(cursor, table, content)
+                if content and content != known.content:
+                    unknown.append(table)
+            if unknown:
+                restored = await _rows(cursor)
+                self._known |= {table: _Version(contents[table.resource], restored[table]) for table in unknown}
 
     async def read(self) -> list[DataEntry]:
         async with self._transaction("read") as cursor:
@@ -167,15 +188,38 @@ class PostgresStore(Store):
             raise StoreError(f"cannot {verb} the data in PostgreSQL: {error}") from error
 
 
+async def _dump(cursor: _Cursor, table: _Table) -> bytes:
+    """Return a table's content. It names the columns, so that it can be loaded after a fix has added one."""
+    await cursor.execute(_COLUMNS, (table.schema, table.name))
+    [(columns,)] = await cursor.fetchall()
+    async with cursor.copy(SQL("COPY {} TO STDOUT").format(table.identifier)) as copy:
+        return b"".join([f"{columns}\n".encode(), *[bytes(block) async for block in copy]])
+
+
+async def _load(cursor: _Cursor, table: _Table, content: bytes) -> None:
+    # TRUNCATE would wait for every connection that has read the table and is idle in its transaction.
+    await cursor.execute(SQL("DELETE FROM ONLY {}").format(table.identifier))
+    if content:
+        header, _, data = content.partition(b"\n")
+        columns = SQL(", ").join(map(Identifier, json.loads(header)))
+        async with cursor.copy(SQL("COPY {} ({}) FROM STDIN").format(table.identifier, columns)) as copy:
+            await copy.write(data)
+
+
+@lru_cache
+def _select_all(tables: tuple[_Table, ...]) -> str:
+    select = SQL("SELECT {}, row_to_json(one.*)::text FROM ONLY {} one")
+    selects = [select.format(index, table.identifier) for index, table in enumerate(tables)]
+    return SQL(" UNION ALL ").join(selects).as_string()
+
+
 async def _rows(cursor: _Cursor) -> dict[_Table, list[str]]:
     """Return the rows of each table as JSON. One statement reads them all, so they are from one moment."""
     await cursor.execute(_TABLES)
     tables = [_Table(schema, name, tuple(primary_key)) for schema, name, primary_key in await cursor.fetchall()]
     rows: dict[_Table, list[str]] = {table: [] for table in tables}
     if tables:
-        select = SQL("SELECT {}, row_to_json(one.*)::text FROM ONLY {} one")
-        selects = [select.format(index, table.identifier) for index, table in enumerate(tables)]
-        await cursor.execute(SQL(" UNION ALL ").join(selects))
+        await cursor.execute(_select_all(tuple(tables)).encode())
         for index, row in await cursor.fetchall():
             rows[tables[index]].append(row)
-    return rows
+    return {table: sorted(found) for table, found in rows.items()}

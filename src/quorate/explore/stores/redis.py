@@ -3,13 +3,13 @@
 import re
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
 from quorate.common.time_units import SECOND
 from quorate.explore import payloads
 from quorate.explore.data import DataEntry, EntryKind
-from quorate.explore.stores.store import Store
+from quorate.explore.stores.store import Contents, Store
 from quorate.inspection.sentinel import SentinelInspector
 
 # Scripts are atomic, so the application cannot move a job between two keys while they are read.
@@ -48,12 +48,6 @@ end
 _TIMEOUT: Final = 30 * SECOND
 
 
-class _Dump(NamedTuple):
-    ttl_ms: int
-    """It is -1 if the key does not expire."""
-    value: bytes
-
-
 class RedisStore(Store):
     """One server, given as ``host:port`` or as a URL."""
 
@@ -63,21 +57,27 @@ class RedisStore(Store):
         self._address = host if url.port else f"{host}:6379"
         user, password = unquote(url.username or ""), unquote(url.password or "")
         self._client = SentinelInspector(self._address, timeout=_TIMEOUT / SECOND, user=user, password=password)
-        self._seed: dict[tuple[str, bytes], _Dump] = {}
 
-    async def save_seed(self) -> None:
-        self._seed = await self._dump()
+    async def save(self) -> Contents:
+        """Return the TTL in milliseconds, which is -1 for none, and the dump of each ``database/key``."""
+        return {
+            f"{database}/{_argument(key)}": b"%d %s" % (ttl_ms, dump)
+            for database, keys in (await self._in_each_database(_DUMP)).items()
+            for key, ttl_ms, dump in keys
+        }
 
-    async def restore(self) -> None:
+    async def restore(self, contents: Contents) -> None:
         # FLUSHALL would fail the application's blocked XREADGROUP, so only keys that differ are touched.
-        present = await self._dump()
+        present = await self.save()
         commands: list[tuple[str, ...]] = []
-        for database, key in present.keys() - self._seed.keys():
-            commands += [("SELECT", database), ("DEL", _argument(key))]
-        for (database, key), dump in self._seed.items():
-            if present.get((database, key)) != dump:
-                ttl = "0" if dump.ttl_ms < 0 else str(dump.ttl_ms + 1)  # For RESTORE, 0 means no TTL.
-                commands += [("SELECT", database), ("RESTORE", _argument(key), ttl, _argument(dump.value), "REPLACE")]
+        for name in {**present, **contents}:
+            database, _, key = name.partition("/")
+            if name not in contents:
+                commands += [("SELECT", database), ("DEL", key)]
+            elif present.get(name) != contents[name]:
+                ttl_ms, _, dump = contents[name].partition(b" ")
+                ttl = str(int(ttl_ms) + 1)  # For RESTORE, 0 means no TTL.
+                commands += [("SELECT", database), ("RESTORE", key, ttl, _argument(dump), "REPLACE")]
         await self._execute(("MULTI",), *commands, ("EXEC",))
 
     async def read(self) -> list[DataEntry]:
@@ -93,10 +93,6 @@ class RedisStore(Store):
 
     async def age(self, seconds: float) -> None:
         await self._in_each_database(_AGE, str(round(seconds * 1000)))
-
-    async def _dump(self) -> dict[tuple[str, bytes], _Dump]:
-        databases = await self._in_each_database(_DUMP)
-        return {(database, key): _Dump(*dump) for database, keys in databases.items() for key, *dump in keys}
 
     async def _in_each_database(self, script: str, *arguments: str) -> dict[str, Any]:
         keyspace = await self._execute(("INFO", "keyspace"))

@@ -1,9 +1,13 @@
 """The interface between the search and the data on one service."""
 
 from abc import ABC, abstractmethod
+from collections.abc import Mapping
 
 from quorate.errors import QuorateError
 from quorate.explore.data import DataEntry
+
+Contents = Mapping[str, bytes]
+"""The saved data of a store, by table or key."""
 
 
 class StoreError(QuorateError):
@@ -21,13 +25,13 @@ class Store(ABC):
     change nothing.
     """
 
-    @abstractmethod
-    async def save_seed(self) -> None:
-        """Remember the present data. Call it once, after the set-up."""
+    async def save(self) -> Contents:
+        """Return the present data. A store of messages has none that a run could start from."""
+        return {}
 
-    @abstractmethod
-    async def restore(self) -> None:
-        """Put the seed back while the application is running, and ``mark``. Call it before every run."""
+    async def restore(self, contents: Contents) -> None:
+        """Put saved data back while the application is running. It may come from another server of this kind."""
+        return
 
     @abstractmethod
     async def read(self) -> list[DataEntry]:

@@ -7,7 +7,7 @@ from typing import Final
 
 from quorate.explore import payloads
 from quorate.explore.data import NEW_ID, DataEntry, EntryKind
-from quorate.explore.stores.store import Store
+from quorate.explore.stores.store import Contents, Store
 from quorate.inspection.errors import NotFoundError
 from quorate.inspection.zookeeper import Znode, ZooKeeperClient
 
@@ -24,14 +24,15 @@ class ZooKeeperStore(Store):
         if password := variables.get("ZOOKEEPER_PASSWORD"):
             credentials.append(("sasl", f"{variables['ZOOKEEPER_USERNAME']}:{password}".encode()))
         self._client = ZooKeeperClient(variables["ZOOKEEPER_HOSTS"], credentials=credentials)
-        self._seed: dict[str, bytes] = {}
+        self._seed: Contents = {}
         self._folders: set[str] = set()
         """The empty znodes that have had children. A recipe creates its folder once, and then relies on it."""
 
-    async def save_seed(self) -> None:
-        self._seed = {znode.path: znode.data for znode in await self._znodes()}
+    async def save(self) -> Contents:
+        return {znode.path: znode.data for znode in await self._znodes()}
 
-    async def restore(self) -> None:
+    async def restore(self, contents: Contents) -> None:
+        self._seed = contents
         present = {znode.path: znode.data for znode in await self._znodes()}
         for path in reversed(present):
             if path not in self._seed and path not in self._folders:

@@ -77,6 +77,17 @@ def without_times(text: str) -> str:
     return _ID_OR_TIME.sub(lambda match: match["id"] or TIME, text)
 
 
+@lru_cache(maxsize=8)
+def _normal_forms(ignore: Hashable, random_names: Hashable) -> dict[DataEntry, DataEntry | None]:
+    """Return the cache for some rules. The cases of a search share it, because most of their rows are the same."""
+    return {}
+
+
+@lru_cache(maxsize=1 << 16)
+def _ids_and_times(entry: DataEntry) -> tuple[str, ...]:
+    return tuple(match[0] for text in (entry.resource, *entry.fields.values()) for match in _ID_OR_TIME.finditer(text))
+
+
 def by_resource(entries: Iterable[DataEntry]) -> Groups:
     groups = defaultdict(list)
     for entry in entries:
@@ -103,10 +114,12 @@ class Noise:
         self._random_names: list[re.Pattern[str]] = []
         self._varying: set[str] = set()
         """The resources in which some repetitions differ."""
-        self._masks: dict[str, dict[str, _Mask]] = {}
+        self._chosen_masks: dict[str, dict[str, _Mask]] | None = {}
+        """None if they must be chosen again, because there is a new repetition."""
+        self._masked_forms: dict[DataEntry, DataEntry] = {}
         self._traces: set[DataEntry] = set()
         """The shapes of the entries that a mere restart adds to a resource that also has other data, or removes."""
-        self._normal_forms: dict[DataEntry, DataEntry | None] = {}
+        self._normal_forms = _normal_forms(tuple(ignore), ())
 
     # ---- Masking
 
@@ -164,8 +177,11 @@ class Noise:
         masks = self._masks.get(normal.resource)
         if not masks:
             return normal
-        fields = {name: masks[name].apply(value) if name in masks else value for name, value in normal.fields.items()}
-        return replace(normal, fields={name: value for name, value in fields.items() if value is not None})
+        if normal not in self._masked_forms or normal.ttl is not None:
+            values = {name: masks[name].apply(text) if name in masks else text for name, text in normal.fields.items()}
+            fields = {name: value for name, value in values.items() if value is not None}
+            self._masked_forms[normal] = replace(normal, fields=fields)
+        return self._masked_forms[normal]
 
     def _is_trace(self, masked: DataEntry) -> bool:
         return any(_shape(masked) == _shape(self._masked(trace)) for trace in self._traces)
@@ -189,19 +205,39 @@ class Noise:
     def learn_seed(self, seed: Sequence[DataEntry]) -> None:
         """Take the ids and times of a seed for constants, so that a write to the wrong row is a difference."""
         for entry in seed:
-            for text in (entry.resource, *entry.fields.values()):
-                self._seed_tokens.update(match[0] for match in _ID_OR_TIME.finditer(text))
+            self._seed_tokens.update(_ids_and_times(entry))
+        self._chosen_masks = None
 
     def learn(self, key: Hashable, data: Sequence[DataEntry]) -> None:
         """Learn from a fault-free run. Runs with the same ``key`` had the same seed and the same schedule."""
         self._repetitions[key].append(data)
         self._grouped[key].append(self._groups(data))
+        if len(self._repetitions[key]) == 1:
+            return
         if self._learn_names(self._grouped[key][0], self._grouped[key][-1]):
-            self._normal_forms.clear()
-            for known, runs in self._repetitions.items():
-                self._grouped[known] = [self._groups(run) for run in runs]
+            self._regroup()
         self._varying |= _differing_resources(self._grouped[key][0], self._grouped[key][-1])
-        self._choose_masks()
+        self._chosen_masks = None
+
+    def adopt(self, other: "Noise") -> None:
+        """Learn all that another instance has learned so far, on another seed."""
+        self.process_resources |= other.process_resources
+        self.housekeeping |= other.housekeeping
+        self._seed_tokens |= other._seed_tokens
+        self._traces |= other._traces
+        self._varying |= other._varying
+        for key, runs in other._repetitions.items():
+            if len(runs) > 1:
+                self._repetitions[other, key], self._grouped[other, key] = list(runs), list(other._grouped[key])
+        if self._random_names != other._random_names:
+            self._random_names = list(dict.fromkeys([*self._random_names, *other._random_names]))
+            self._regroup()
+        self._chosen_masks = None
+
+    def _regroup(self) -> None:
+        self._normal_forms = _normal_forms(tuple(self._ignore), tuple(self._random_names))
+        for key, runs in self._repetitions.items():
+            self._grouped[key] = [self._groups(run) for run in runs]
 
     def _learn_names(self, first: Groups, again: Groups) -> bool:
         """Learn the random part of names, such as ``session:V1StGXR8``. Return whether there is a new one."""
@@ -217,8 +253,14 @@ class Noise:
                     self._random_names.append(pattern)
         return len(self._random_names) > count
 
-    def _choose_masks(self) -> None:
-        self._masks = {}
+    @property
+    def _masks(self) -> dict[str, dict[str, _Mask]]:
+        if self._chosen_masks is None:
+            self._chosen_masks, self._masked_forms = self._choose_masks(), {}
+        return self._chosen_masks
+
+    def _choose_masks(self) -> dict[str, dict[str, _Mask]]:
+        masks = {}
         for resource in self._varying - self.process_resources:
             # Runs with different numbers of entries have different results, and say nothing about noise.
             comparable: dict[Hashable, list[list[DataEntry]]] = defaultdict(list)
@@ -227,10 +269,11 @@ class Noise:
                     comparable[key, len(groups[resource])].append(groups[resource])
             repeated = [runs for runs in comparable.values() if len(runs) > 1]
             names = {name for first, *others in repeated for run in others for name in _differing_fields(first, run)}
-            self._masks[resource] = {
+            masks[resource] = {
                 name: self._narrowest_mask([[_column(run, name) for run in runs] for runs in repeated])
                 for name in names
             }
+        return masks
 
     def _narrowest_mask(self, repeated: Sequence[Sequence[Counter[str | None]]]) -> _Mask:
         """Return the first mask under which a field agrees in all repetitions of each schedule."""
@@ -288,7 +331,6 @@ class Noise:
                 self.process_resources | {trace.resource for trace in self._traces}
             ),
             "Data that no action writes, and that periodic work changes": sorted(self.housekeeping),
-            "Ignored by the scenario": list(self._ignore),
         }
 
 

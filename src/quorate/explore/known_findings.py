@@ -1,0 +1,57 @@
+"""The file of ``--baseline``, which lists the wrong outcomes that a team already knows.
+
+A line names the rank, the requests and the damaged tables of an outcome. It has no values, ids or statements, so it
+survives a new recording, and most changes of the code. The lines are outcomes and not findings, because a new bug
+could otherwise hide in the finding of a known one.
+"""
+
+import re
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from quorate.errors import UsageError
+from quorate.explore.data import EntryKind
+from quorate.explore.footprints import stable_name
+from quorate.explore.verdict.findings import Severity, Trial
+
+_HEADER: Final = "# The known findings of `quorate explore`. Delete a line once its bug is fixed."
+
+
+def line_of(trial: Trial) -> str:
+    """Return the line that accepts a wrong outcome."""
+    entries = [change.entry for change in trial.difference.changes] if trial.difference else []
+    damaged = {"check"} if trial.failure else set()
+    for entry in entries:
+        if entry.kind is not EntryKind.RESPONSE:
+            damaged.add(entry.resource if entry.kind is EntryKind.ROW else stable_name(entry.resource))
+    cause = f"{'race of' if trial.race else 'fault in'} {' and '.join(sorted(trial.routes)) or trial.app}"
+    return " ".join(f"{trial.severity.label} | {cause} | {', '.join(sorted(damaged)) or 'responses'}".split())
+
+
+def has(lines: Iterable[str], trial: Trial) -> bool:
+    """Return whether a line accepts a wrong outcome. A masked secret in it stands for any word."""
+    outcome = line_of(trial)
+    return any(re.fullmatch(r"\S*".join(map(re.escape, line.split("***"))), outcome) for line in lines)
+
+
+def read(path: Path) -> frozenset[str]:
+    """Return the lines of a file. Raises UsageError."""
+    try:
+        lines = [line.strip() for line in path.read_text(encoding="utf-8-sig", errors="replace").splitlines()]
+    except OSError as error:
+        raise UsageError(f"--baseline {path}: {error.strerror}; add --update-baseline to create the file") from None
+    beginnings = ("#", *(f"{severity.label} | " for severity in Severity))
+    for number, line in enumerate(lines, 1):
+        if line and not line.startswith(beginnings):
+            raise UsageError(f"{path}:{number}: expected a comment, or a line that --update-baseline has written")
+    return frozenset(line for line in lines if line and not line.startswith("#"))
+
+
+def add(path: Path, lines: Iterable[str]) -> None:
+    """Append lines to a file, which keeps the team's comments, or create it. Raises UsageError."""
+    try:
+        text = path.read_text(encoding="utf-8").rstrip("\n") if path.exists() else _HEADER
+        path.write_text("\n".join([text, *sorted(lines), ""]), encoding="utf-8", errors="replace")
+    except (OSError, UnicodeError) as error:
+        raise UsageError(f"--baseline {path}: {error}") from None

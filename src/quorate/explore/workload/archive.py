@@ -1,0 +1,87 @@
+"""Keeps recorded traffic in a file, so that a finding can be replayed without running the traffic again.
+
+The file has the logins and the data of the tests, so only its owner can read it, and Git ignores its folder. It is
+MessagePack in gzip. Most tables are the same in many snapshots, so each content is stored once.
+"""
+
+import gzip
+import os
+import tempfile
+import zlib
+from pathlib import Path
+from typing import Any, Final
+
+import msgpack
+
+from quorate.errors import UsageError
+from quorate.explore.application.servers import Snapshot
+from quorate.explore.application.web_client import WebRequest
+from quorate.explore.plan import Point
+from quorate.explore.workload.kinds import RecordedTraffic, RequestKind, Sample
+from quorate.explore.workload.references import Column, Reference, Slot
+
+_FORMAT: Final = "quorate recording 1"
+
+
+def default_path(scenario: Path) -> Path:
+    return scenario.parent / ".quorate-recordings" / f"{scenario.stem}.recording"
+
+
+def write(path: Path, traffic: RecordedTraffic) -> None:
+    """Replace the file at a ``default_path``. Raises OSError."""
+    contents: dict[bytes, int] = {}
+
+    def plain(sample: Sample) -> object:
+        stores = {
+            service: {name: contents.setdefault(content, len(contents)) for name, content in store.items()}
+            for service, store in sample.snapshot.stores.items()
+        }
+        return sample._asdict() | {"snapshot": (stores, sample.snapshot.ports), "targets": [*sample.targets.items()]}
+
+    kinds = [
+        (kind.name, [*map(plain, kind.samples)], [*kind.ambient], [*kind.updated], kind.has_written)
+        for kind in traffic.kinds
+    ]
+    document = (_FORMAT, traffic._asdict() | {"kinds": kinds}, [*contents])
+    path.parent.mkdir(exist_ok=True)
+    (path.parent / ".gitignore").write_text("*\n")
+    with tempfile.NamedTemporaryFile(dir=path.parent, delete=False) as file:
+        file.write(gzip.compress(msgpack.packb(document, unicode_errors="surrogateescape"), compresslevel=1))
+    os.replace(file.name, path)
+
+
+def read(path: Path) -> RecordedTraffic:
+    """Return the traffic in a file. Raises UsageError."""
+    try:
+        data = gzip.decompress(path.read_bytes())
+        found_format, fields, contents = msgpack.unpackb(data, use_list=False, unicode_errors="surrogateescape")
+        if found_format != _FORMAT:
+            raise ValueError(found_format)
+        kinds = [
+            RequestKind(
+                name,
+                [_sample(sample, contents) for sample in samples],
+                frozenset(Point(*point) for point in ambient),
+                frozenset(updated),
+                has_written,
+            )
+            for name, samples, ambient, updated, has_written in fields["kinds"]
+        ]
+        return RecordedTraffic(**fields | {"kinds": kinds})
+    except (gzip.BadGzipFile, EOFError, zlib.error, ValueError, TypeError, LookupError, AttributeError):
+        raise UsageError(f"{path}: expected a recording from this version of quorate explore") from None
+    except OSError as error:
+        raise UsageError(f"{path}: {error.strerror}, expected the recording that a search has saved") from None
+
+
+def _sample(fields: dict[str, Any], contents: tuple[bytes, ...]) -> Sample:
+    indexes, ports = fields["snapshot"]
+    stores = {service: {name: contents[index] for name, index in store.items()} for service, store in indexes.items()}
+    return Sample(
+        fields["number"],
+        WebRequest(*fields["request"]),
+        fields["status"],
+        Snapshot(stores, ports),
+        [Reference(Slot(*slot), Column(*column)) for slot, column in fields["references"]],
+        {Column(*column): values for column, values in fields["targets"]},
+    )

@@ -1,0 +1,267 @@
+"""Groups the recorded requests that do the same thing, so that each kind is searched once. This module does no I/O.
+
+Requests are of one kind if they have the same route, send the same writes, and change the same columns. A write that
+changes nothing still counts, because saving a whole row is what undoes the change of a concurrent request.
+
+Most requests check a login, and some note its time, which would make all of them conflict. Such a statement is called
+ambient, and no race is planned around it, unless the request also names or changes a row of its table.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import cached_property
+from typing import Final, NamedTuple
+
+from quorate.explore.application.servers import Snapshot
+from quorate.explore.application.web_client import WebRequest
+from quorate.explore.data import DataEntry, EntryKind, differing_fields
+from quorate.explore.footprints import Footprint, stable_name, union
+from quorate.explore.plan import Point, Step
+from quorate.explore.verdict.noise import without_times
+from quorate.explore.workload.recorder import RecordedRequest
+from quorate.explore.workload.references import Column, Reference, columns_of, links_of, references, slots, substitute
+from quorate.faults.protocols.http import SAFE_METHODS
+
+_SAMPLES_MAX: Final = 12
+_TARGETS_MAX: Final = 4
+_ROUTES_MIN: Final = 3
+"""A statement of fewer routes is not ambient, even if there are hardly any others."""
+_ADDED: Final = "+"
+_REMOVED: Final = "-"
+
+_Identity = tuple[str | None, ...]
+
+
+class Sample(NamedTuple):
+    """One recorded request of a kind, with what is needed to replay it, and to combine it with another."""
+
+    number: int
+    """Its position in the traffic."""
+    request: WebRequest
+    status: int
+    snapshot: Snapshot
+    references: Sequence[Reference]
+    targets: Mapping[Column, Sequence[str]]
+    """The rows of its snapshot at which a concurrent request should aim, beginning with those that it uses itself."""
+
+
+class RequestKind(NamedTuple):
+    """The requests that do the same thing."""
+
+    name: str
+    """The route, such as ``PUT /notes/{id}``, with a number if the route has several kinds."""
+    samples: Sequence[Sample]
+    ambient: frozenset[Point]
+    updated: frozenset[str]
+    """The tables and keys in which it modifies entries."""
+    has_written: bool
+
+
+class RecordedTraffic(NamedTuple):
+    """All that the search needs from one run of the traffic."""
+
+    request_count: int
+    kinds: Sequence[RequestKind]
+    bookkeeping: Sequence[str]
+    """The columns and tables that the ambient statements change. They are not compared."""
+    gaps: Sequence[str]
+    limits: Sequence[str]
+
+
+class _Analysis:
+    """The facts about one recorded request."""
+
+    def __init__(self, number: int, recorded: RecordedRequest) -> None:
+        self.number = number
+        self.recorded = recorded
+        self.old = set(recorded.before).difference(recorded.after)
+        self.new = set(recorded.after).difference(recorded.before)
+        used = _names(union(step.footprint for step in recorded.steps)) | set(map(_footprint_name, self.old))
+        entries = [entry for entry in recorded.before if _footprint_name(entry) in used]
+        self.references = references(recorded.request, entries, self.old)
+
+    @cached_property
+    def route(self) -> str:
+        request = self.recorded.request
+        # A path can also name the row that the request creates.
+        named = {reference.slot for reference in [*self.references, *references(request, list(self.new), ())]}
+        segments = [slot for slot in slots(request) if slot.place == "path"]
+        ids = {slot: "{id}" for slot in segments if slot in named or stable_name(slot.value) != slot.value}
+        path = substitute(request, ids).target.decode().partition("?")[0]
+        operations = [slot.value for slot in slots(request) if slot.label == "operationName"]  # GraphQL has one path.
+        return " ".join([request.method, path, *operations])
+
+    @cached_property
+    def changes(self) -> dict[Column, bool]:
+        """The changed columns, each with whether more than a time has changed. A whole entry has a sign as its name."""
+        originals = {_identity(entry): entry for entry in self.old}
+        changes: dict[Column, bool] = {}
+        for entry in self.new:
+            original = originals.pop(_identity(entry), None)
+            if original is None:
+                changes[Column(_resource(entry), _ADDED)] = True
+                continue
+            for name in differing_fields(entry, original):
+                versions = {without_times(version.fields.get(name, "")) for version in (entry, original)}
+                column = Column(_resource(entry), stable_name(name) if "." in name else name)
+                changes[column] = changes.get(column, False) or len(versions) > 1
+        return changes | {Column(_resource(entry), _REMOVED): True for entry in originals.values()}
+
+
+def own_steps(steps: Iterable[Step], ambient: Collection[Point]) -> list[Step]:
+    """Return the steps without the ambient ones. A repetition of such a statement is the request's own."""
+    return [step for step in steps if step.point not in ambient or step.occurrence > 1]
+
+
+def classify(recorded: Sequence[RecordedRequest]) -> RecordedTraffic:
+    """Return the kinds of the requests that have succeeded, and have written something."""
+    analyses = [_Analysis(number, request) for number, request in enumerate(recorded, 1)]
+    successes = [analysis for analysis in analyses if analysis.recorded.status < 400]
+    ambient = _ambient_points(successes)
+    bookkeeping = _bookkeeping(successes, ambient)
+    groups: dict[str, dict[tuple[str, ...], list[_Analysis]]] = defaultdict(lambda: defaultdict(list))
+    pages: dict[tuple[Point, ...], str] = {}
+    for analysis in sorted(successes, key=lambda analysis: analysis.route):
+        steps = own_steps(analysis.recorded.steps, _ambient_for(analysis, ambient, bookkeeping))
+        route = analysis.route
+        # Other methods are kept even if they seem to do nothing, because a replay may show that they start work later.
+        if analysis.recorded.request.method in SAFE_METHODS:
+            if not any(step.is_effect for step in steps):
+                continue
+            # Many pages send exactly the same statements, for example to begin a session.
+            route = pages.setdefault(tuple(step.point for step in steps), route)
+        groups[route][_signature(analysis, steps, bookkeeping)].append(analysis)
+
+    ages = _first_appearances(recorded)
+    columns = {reference.column for analysis in successes for reference in analysis.references}
+    kinds = []
+    for route, variants in groups.items():
+        for number, (signature, members) in enumerate(sorted(variants.items()), 1):
+            members = sorted(members, key=lambda member: -len(member.changes))[:_SAMPLES_MAX]
+            changes = members[0].changes.keys() - bookkeeping
+            kind = RequestKind(
+                name=f"{route} #{number}" if len(variants) > 1 else route,
+                samples=[_sample(member, columns, ages) for member in members],
+                ambient=_ambient_for(members[0], ambient, bookkeeping),
+                updated=frozenset(column.table for column in changes if column.name not in (_ADDED, _REMOVED)),
+                has_written=bool(signature),
+            )
+            kinds.append(kind)
+    ignored = {table if name in (_ADDED, _REMOVED) else f"{table}.{name}" for table, name in bookkeeping}
+    return RecordedTraffic(len(recorded), kinds, sorted(ignored), (), _limits(analyses, groups.keys(), ambient))
+
+
+def _limits(analyses: Sequence[_Analysis], searched: Collection[str], ambient: Collection[Point]) -> list[str]:
+    limits = ["Requests that only read, and requests that got a status of 400 or more in the traffic."]
+    writers = {analysis.route for analysis in analyses if analysis.recorded.request.method not in SAFE_METHODS}
+    if writers.difference(searched):
+        limits.append(f"Routes that never succeeded in the traffic: {', '.join(sorted(writers.difference(searched)))}.")
+    if ambient:
+        points = "; ".join(sorted({str(point) for point in ambient}))
+        limits.append(f"Races and faults at the statements that most requests send, as for a login: {points}.")
+    return limits
+
+
+def _ambient_points(analyses: Sequence[_Analysis]) -> set[Point]:
+    """Return the reads of most routes, and the writes that even most of the reading routes send."""
+    active = [analysis for analysis in analyses if analysis.recorded.steps]
+    readers = [analysis for analysis in active if analysis.recorded.request.method in SAFE_METHODS]
+    writes = {step.point for analysis in active for step in analysis.recorded.steps if step.footprint.writes}
+    return (_sent_by_most(active) - writes) | (_sent_by_most(active) & _sent_by_most(readers))
+
+
+def _sent_by_most(analyses: Sequence[_Analysis]) -> set[Point]:
+    sent = {
+        (analysis.route, step.point) for analysis in analyses for step in analysis.recorded.steps if step.in_request
+    }
+    half = len({analysis.route for analysis in analyses}) / 2
+    return {
+        point for point, count in Counter(point for _, point in sent).items() if count > half and count >= _ROUTES_MIN
+    }
+
+
+def _bookkeeping(analyses: Sequence[_Analysis], ambient: Collection[Point]) -> set[Column]:
+    """Return the columns that most of the reading requests change with their ambient statements."""
+    readers = []
+    for analysis in analyses:
+        effects = [step for step in analysis.recorded.steps if step.is_effect]
+        if analysis.recorded.request.method in SAFE_METHODS and effects and not own_steps(effects, ambient):
+            readers.append(analysis)
+    counts = Counter(column for reader in readers for column in reader.changes)
+    return {column for column, count in counts.items() if count > len(readers) / 2}
+
+
+def _ambient_for(analysis: _Analysis, ambient: Collection[Point], bookkeeping: set[Column]) -> frozenset[Point]:
+    """Return the ambient statements that have nothing to do with a request's own work."""
+    steps = analysis.recorded.steps
+    written = {name for step in own_steps(steps, ambient) for _, name in step.footprint.writes}
+    named = {reference.column.table for reference in analysis.references}
+    # A framework may save the session in every request, including the one that puts something into it.
+    changed = {column.table for column, is_real in analysis.changes.items() if is_real and column not in bookkeeping}
+    relevant = set()
+    for step in steps:
+        tables = changed - written if step.footprint.writes else changed | written | named
+        if not _names(step.footprint).isdisjoint(tables):
+            relevant.add(step.point)
+    return frozenset(ambient).difference(relevant)
+
+
+def _signature(analysis: _Analysis, steps: Sequence[Step], bookkeeping: set[Column]) -> tuple[str, ...]:
+    changes = [column for column, is_real in analysis.changes.items() if is_real and column not in bookkeeping]
+    # The tables that a deletion reaches depend on the data, so only its sign counts.
+    names = {name if name in (_ADDED, _REMOVED) else f"{table}.{name}" for table, name in changes}
+    return tuple(
+        sorted(names | {str(step.point) for step in steps if step.is_effect and step.point.operation != "OffsetCommit"})
+    )
+
+
+def _first_appearances(recorded: Sequence[RecordedRequest]) -> dict[_Identity, int]:
+    ages: dict[_Identity, int] = {}
+    previous: Sequence[DataEntry] = ()
+    for number, request in enumerate(recorded):
+        for entry in set(request.before).difference(previous):
+            ages.setdefault(_identity(entry), number)
+        previous = request.before
+    return ages
+
+
+def _sample(analysis: _Analysis, columns: Collection[Column], ages: Mapping[_Identity, int]) -> Sample:
+    recorded = analysis.recorded
+    named = {(reference.column, reference.slot.value) for reference in analysis.references}
+    tables = {column.table for column in columns}
+    entries = [entry for entry in recorded.before if entry.resource in tables or entry.kind is not EntryKind.ROW]
+    used = [entry for entry in entries if not named.isdisjoint(columns_of(entry))]
+    links = {link for entry in [*used, *analysis.old, *analysis.new] for link in links_of(entry)}
+
+    def closeness(entry: DataEntry) -> tuple[bool, bool, int, int]:
+        # The rows of one test share an owner or a parent, and are usually the newest.
+        return entry in used, entry in analysis.old, len(links & links_of(entry)), ages[_identity(entry)]
+
+    targets: dict[Column, list[str]] = defaultdict(list)
+    for entry in sorted(entries, key=closeness, reverse=True):
+        for column, value in columns_of(entry):
+            if column in columns and len(targets[column]) < _TARGETS_MAX and value not in targets[column]:
+                targets[column].append(value)
+    return Sample(
+        analysis.number, recorded.request, recorded.status, recorded.snapshot, analysis.references, dict(targets)
+    )
+
+
+def _identity(entry: DataEntry) -> _Identity:
+    has_no_key = entry.kind is EntryKind.ROW and not entry.identity
+    return (entry.resource, *map(entry.fields.get, entry.fields if has_no_key else entry.identity))
+
+
+def _resource(entry: DataEntry) -> str:
+    return entry.resource if entry.kind is EntryKind.ROW else stable_name(entry.resource)
+
+
+def _footprint_name(entry: DataEntry) -> str:
+    """Return the name under which a footprint has an entry. That lacks a schema, or the number of a Redis database."""
+    if entry.kind is EntryKind.ROW:
+        return entry.resource.rpartition(".")[2]
+    return stable_name(entry.resource).removeprefix("*/")
+
+
+def _names(footprint: Footprint) -> set[str]:
+    return {name for _, name in footprint.reads | footprint.writes}

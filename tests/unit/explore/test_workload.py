@@ -1,0 +1,87 @@
+"""The grouping, transplanting and saving of recorded requests."""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from quorate.errors import UsageError
+from quorate.explore.application.servers import Snapshot
+from quorate.explore.application.web_client import WebRequest
+from quorate.explore.data import DataEntry, EntryKind
+from quorate.explore.footprints import Footprint
+from quorate.explore.plan import Point, Step
+from quorate.explore.selection import Selection
+from quorate.explore.workload import archive, pairs
+from quorate.explore.workload.kinds import classify
+from quorate.explore.workload.recorder import RecordedRequest
+
+
+def row(table: str, **fields: object) -> DataEntry:
+    return DataEntry(EntryKind.ROW, table, {name: str(value) for name, value in fields.items()}, ("id",))
+
+
+def step(operation: str, table: str) -> Step:
+    names, writes = frozenset([("postgres", table)]), operation != "SELECT"
+    return Step(
+        Point("web", "postgres", operation, table), 1, Footprint(names, names if writes else frozenset()), writes
+    )
+
+
+LOGIN = step("SELECT", "users")
+DATA = [
+    *(row("users", id=number, name="") for number in (1, 2)),
+    *(row("folders", id=number, user_id=3 - number) for number in (1, 2)),
+    *(row("notes", id=number, user_id=number, folder_id=3 - number, size=0) for number in (1, 2)),
+]
+
+
+def recorded(line: str, user: int = 1, body: str = "", written: Sequence[DataEntry] = ()) -> RecordedRequest:
+    method, target = line.split()
+    request = WebRequest("web", method, target.encode(), ((b"Cookie", b"user=%d" % user),), body.encode())
+    after = {(entry.resource, entry.fields["id"]): entry for entry in [*DATA, *written]}
+    steps = [LOGIN, step("SELECT", "folders"), *(step("UPDATE", entry.resource) for entry in written)]
+    return RecordedRequest(
+        request, 200, Snapshot({"postgres": {"notes": b"\xff"}}, {"WEB": 1}), DATA, [*after.values()], steps
+    )
+
+
+TRAFFIC = [
+    recorded("PUT /notes/1", 1, '{"size": 1}', [row("notes", id=1, user_id=1, folder_id=2, size=1)]),
+    recorded("PUT /notes/2", 2, '{"folderId": 1, "size": 2}', [row("notes", id=2, user_id=2, folder_id=1, size=0)]),
+    recorded("PUT /me", 1, "name=Ann", [row("users", id=1, name="Ann")]),
+    recorded("GET /notes"),
+]
+
+
+def test_a_login_is_ambient_unless_the_request_changes_the_user() -> None:
+    ambient = {kind.name: LOGIN.point in kind.ambient for kind in classify(TRAFFIC).kinds}
+    assert ambient == {"PUT /notes/{id} #1": True, "PUT /notes/{id} #2": True, "PUT /me": False}
+
+
+def test_nothing_is_ambient_in_a_few_routes() -> None:
+    assert not any(kind.ambient for kind in classify(TRAFFIC[:3]).kinds)
+
+
+def test_a_transplant_gets_the_login_and_the_rows_of_its_host_but_keeps_other_numbers() -> None:
+    host, guest = (kind.samples[0] for kind in classify(TRAFFIC).kinds[:2])
+    request = pairs.transplant(guest, host, pairs.Login.SAME)
+    assert (request.target, request.body) == (b"/notes/1", b'{"folderId": 2, "size": 2}')
+    assert request.header(b"cookie") == b"user=1"
+
+
+def test_a_saved_recording_is_private_and_complete(tmp_path: Path) -> None:
+    path, traffic = archive.default_path(tmp_path / "shop.toml"), classify(TRAFFIC)
+    archive.write(path, traffic)
+    assert (path.stat().st_mode & 0o077, path.with_name(".gitignore").read_text()) == (0, "*\n")
+    saved, original = (next(pairs.of_two_kinds(*found.kinds[:2])) for found in (archive.read(path), traffic))
+    assert (saved.request, saved.sample.snapshot) == (original.request, original.sample.snapshot)
+    path.write_bytes(path.read_bytes()[:-9])
+    with pytest.raises(UsageError, match="expected a recording"):
+        archive.read(path)
+
+
+def test_a_pair_has_one_shard_however_its_kinds_are_numbered() -> None:
+    shards = [Selection(shard=number, shard_count=8) for number in range(1, 9)]
+    (owner,) = [shard for shard in shards if shard.has_case(["PUT /a #1", "PUT /b"])]
+    assert owner.has_case(["PUT /b #3", "PUT /a"])
