@@ -15,6 +15,8 @@ from quorate.faults.protocols.redis import RedisRequest
 from quorate.faults.protocols.sql import Statement
 from quorate.faults.request import Request
 
+KEYS: Final = " (keys)"
+"""The suffix for the existence of a table's rows. A foreign key reads only that, which a deletion or a lock writes."""
 _EVERYTHING: Final = "*"
 _GENERATED: Final = re.compile(
     r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|(?<![^\W_])(?!v\d\b)[^\W_\d]*\d[^\W_]*", re.I
@@ -136,5 +138,7 @@ def _of_statement(statement: Statement, catalog: Catalog) -> Footprint:
         reached = _with_children(tables, catalog) if deletes else tables
         is_indirect = statement.calls or not catalog.indirect_writers.isdisjoint(reached)
         writes = {_EVERYTHING} if is_indirect or not tables else reached
-        reads |= {key.parent for key in catalog.foreign_keys if key.child in tables}
+        reads |= {key.parent + KEYS for key in catalog.foreign_keys if key.child in tables}
+    if statement.locks or "delete" in statement.names:
+        writes = writes | {key.parent + KEYS for key in catalog.foreign_keys if key.parent in writes}
     return _named("postgres", reads, writes)

@@ -103,6 +103,8 @@ class Step(NamedTuple):
     """Whether a server has sent it while the action was waiting for a response."""
     in_session: bool = False
     """Whether its sender had a session or a group membership."""
+    digest: int | None = None
+    """A checksum of its result, if it is SQL."""
 
 
 class Workload(NamedTuple):

@@ -58,7 +58,12 @@ async def survey(jobs: Sequence[Job], baseline: Baseline) -> Survey:
     async def record_share(job: Job) -> list[Repetition]:
         nonlocal start
         share = actions[recorders.index(job) :: len(recorders)] if job in recorders else []
-        repetitions = [await record_twice(job, action, baseline, partial(_require_success, job)) for action in share]
+        repetitions = [
+            await record_twice(
+                job, action, baseline, partial(_require_success, job), waits_long=not profile.is_synchronous
+            )
+            for action in share
+        ]
         # The restarts come last, or the actions would seem to add the new processes' registrations.
         if job is jobs[-1] and profile.recovering_apps:
             if share:
@@ -84,7 +89,7 @@ async def survey(jobs: Sequence[Job], baseline: Baseline) -> Survey:
 
 
 async def record_twice(
-    job: Job, action: str, baseline: Baseline, require_success: Callable[[Recording], None]
+    job: Job, action: str, baseline: Baseline, require_success: Callable[[Recording], None], *, waits_long: bool
 ) -> Repetition:
     """Record an action twice, and once on the second copies. Raises ApplicationError if it does not always work."""
     scenario, profile = job.scenario, job.profile
@@ -97,7 +102,7 @@ async def record_twice(
             raise ApplicationError(f"after {action}, without any fault, {failure}")
         return recording
 
-    first_silence = 0.0 if profile.is_synchronous else scenario.quiet or waits.TIMER_WAIT
+    first_silence = (scenario.quiet or waits.TIMER_WAIT) if waits_long else 0.0
     first = await record(first_silence)
     profile.effects[action] = effects_of(first.workload.steps)
     silence = 0.0 if profile.is_synchronous else profile.longest_sleep

@@ -54,7 +54,6 @@ class Profile:
     """The effects that each action always has when it runs alone."""
     spared_tables: Collection[str] = ()
     """The tables in which the processes register. A restore must not take its row from a running process."""
-    read_at_start: Footprint = field(default_factory=Footprint)
     polled: Footprint = field(default_factory=Footprint)
     """The data that the idle apps touch."""
     synchronous_actions: frozenset[str] = frozenset()
@@ -196,7 +195,6 @@ class Job:
         # The start and the set-up did work. Only what the application sends from now on is its background.
         traffic.background.clear()
         traffic.unprompted.clear()
-        self.profile.read_at_start = union([self.profile.read_at_start, *traffic.learned_footprints])
         traffic.learned_footprints.clear()
         await deployment.wait_at_most(self.timer_wait)
         self.profile.polled = union([self.profile.polled, *traffic.learned_footprints])
@@ -410,6 +408,8 @@ class Job:
                 failure = caller.failure
             workload = Workload(schedule[:length], list(run.steps), union(run.direct))
             recordings.append(Recording(workload, await self.observe(actions), failure))
+            if failure and length == 1:
+                break  # Each action must succeed alone, so the rest of this run would have no use.
         return recordings
 
     async def record_with_fast_clock(self, action: str) -> Observation:
@@ -684,7 +684,7 @@ class _Replay:
         self.exchanges.append(exchange)
         self.status = int(exchange.status >= 400)
         self._deployment.open_requests.discard(id(self))
-        self._deployment.wake()
+        self._deployment.traffic.changed.set()
 
     def close(self) -> None:
         self._task.cancel()

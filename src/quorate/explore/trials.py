@@ -105,7 +105,8 @@ class Examination:
             if self._is_wrong() and not is_explained(self.verdict()):
                 if not await self._replay():
                     return replace(self.verdict(), verdict=Verdict.UNCONFIRMED)
-                if self.experiment.kind.is_race:
+                # A race causes no restart, so only work that runs by itself could repair it.
+                if self.experiment.kind.is_race and self._job.profile.background_apps:
                     await self._recover()
         except RUN_ERRORS as error:
             self._job.replace_processes()

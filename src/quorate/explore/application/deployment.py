@@ -9,7 +9,7 @@ import os
 import re
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AsyncExitStack, closing, contextmanager
+from contextlib import AsyncExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from string import Template
@@ -93,7 +93,6 @@ class Deployment:
         """The ids of the recorded requests that wait for their responses."""
         self.recorder_ports: dict[str, int] = {}
         """While the traffic is recorded, the port to which each server's URL leads."""
-        self._woken = asyncio.Event()
         self._scenario = scenario
         self._servers = servers
         self._cleanup = cleanup
@@ -315,16 +314,16 @@ class Deployment:
     def is_starting(self) -> bool:
         return any(copy.is_starting for copy in self.running)
 
-    def wake(self) -> None:
-        """End the present ``tick`` at once, because a condition may have become true."""
-        self._woken.set()
-
     async def tick(self) -> None:
-        interval = LONG_TICK if self.is_starting or self.silence > waits.BACKOFF else TICK
-        timer = asyncio.get_running_loop().call_later(interval, self.wake)
-        await self._woken.wait()
-        timer.cancel()
-        self._woken.clear()
+        # The response to a recorded request ends the wait by itself, unless a pause blocks that request.
+        awaits_response = self.open_requests and not self.traffic.run.pauses
+        interval = LONG_TICK if awaits_response or self.is_starting or self.silence > waits.BACKOFF else TICK
+        with suppress(TimeoutError):
+            async with asyncio.timeout(interval):
+                await self.traffic.changed.wait()
+            self.traffic.changed.clear()
+            self.clock.skip()
+            return
         status = self._fake.tree.poll() if self._fake.tree else None
         if status is not None:
             raise UsageError(with_output(f"http.fake exited with status {status}", self._fake.output()))

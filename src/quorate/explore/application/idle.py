@@ -92,6 +92,10 @@ class IdleClock:
         self._sampled_at = time.monotonic()
         self._seen_idle: set[int] = set()
 
+    def skip(self) -> None:
+        """Leave out the time since the previous sample, in which the application is known to have worked."""
+        self._sampled_at = time.monotonic()
+
     def sample(self, roots: Iterable[int], interval: float, *, has_polled: bool) -> None:
         """Account for the time since the previous sample, which was meant to be ``interval``."""
         previous, self._sampled_at = self._sampled_at, time.monotonic()

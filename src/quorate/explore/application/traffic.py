@@ -4,6 +4,7 @@ It tells work from polling, records the work as steps, and injects the one fault
 polling if the idle application has sent it too, and has got a response of the same form.
 """
 
+import asyncio
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -122,10 +123,14 @@ class Traffic:
         self.clock = clock
         self.messages = messages
         self.has_open_request = has_open_request
+        self.changed = asyncio.Event()
+        """Set when a fault has been injected, or a recorded request has moved on, to end the present wait at once."""
         self.catalog = Catalog()
         self.run = Trace()
         self.pending: dict[Call, float] = {}
         """The arrival of each request to which a server should respond at once."""
+        self.step_count = 0
+        """The number of steps in all runs, and between them."""
         self.active_at = 0.0
         self.has_polled = False
         self.background: dict[Signature, list[float]] = {}
@@ -251,6 +256,7 @@ class Traffic:
         is_repeated_by_client = outcome.error == "NOSCRIPT" or point.service == "kafka"
         if is_effect or (call.footprint and not is_repeated_by_client):
             run.occurrences[point] += 1
+            self.step_count += 1
             run.steps.append(self._step(call, is_effect=is_effect))
             if injection := self._injection(call, run.occurrences[point], at_response=True):
                 return injection
@@ -280,6 +286,7 @@ class Traffic:
             is_transaction=_is_transaction(call.request),
             in_request=call.in_request and not is_poll,
             in_session=bool(call.tap.sessions),
+            digest=_digest(call.request),
         )
 
     def _label(self, call: Call) -> str:
@@ -318,7 +325,14 @@ class Traffic:
     def _hit(self, call: Call, label: str) -> None:
         self.run.hit, self.run.experiment = call, None
         self.run.events.append(call.event(fault=label))
+        self.changed.set()
         self.touch()
+
+
+def _digest(request: Request) -> int | None:
+    if not isinstance(request, PostgresRequest):
+        return None
+    return hash(request.outcome) if request.operation == "INSERT" else request.digest  # Each run returns a new id.
 
 
 def _is_transaction(request: Request) -> bool:

@@ -234,12 +234,14 @@ def remarks(result: Result, limit: int | None = None) -> dict[str, list[str]]:
         "Wrong once, but not confirmed by a replay": _abridged(_explained(result.having(Verdict.UNCONFIRMED)), limit),
         "Undecided": _abridged(_explained(result.having(Verdict.UNDECIDED)), limit),
         "Not tested, so the search is incomplete": _untested(result, limit),
-        "Not tested, by design": [_wrapped(line, "  ") for line in result.limits],
-        "Not compared": [
-            _wrapped(", ".join(_abridged(line.split(", "), limit and 3 * limit)), "  ") for line in result.not_compared
-        ],
+        "Not tested, by design": [_short_list(line, limit) for line in result.limits],
+        "Not compared": [_short_list(line, limit) for line in result.not_compared],
     }
     return {heading: lines for heading, lines in sections.items() if lines}
+
+
+def _short_list(line: str, limit: int | None) -> str:
+    return _wrapped(", ".join(_abridged(line.split(", "), limit and 3 * limit)), "  ")
 
 
 def _untested(result: Result, limit: int | None) -> list[str]:

@@ -20,7 +20,7 @@ from quorate.explore import plan, recording, timers
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.baseline import Baseline
-from quorate.explore.plan import AppTraits, Experiment, Kind, Workload
+from quorate.explore.plan import AppTraits, Experiment, Workload
 from quorate.explore.recording import Survey
 from quorate.explore.runner import Case, Job, Profile, Recording, effects_of
 from quorate.explore.scheduler import Batch, Source
@@ -29,10 +29,12 @@ from quorate.explore.tasks import together
 from quorate.explore.trials import RUN_ERRORS
 from quorate.explore.verdict.findings import Result, route_of
 from quorate.explore.verdict.noise import Noise, Writes
-from quorate.explore.workload import pairs
+from quorate.explore.workload import pairs, reduction
 from quorate.explore.workload.kinds import RecordedTraffic, RequestKind, Sample, own_steps
 from quorate.explore.workload.pairs import Login, Pair
 
+_REFUSED_LOGIN: Final = (200, 302, 303, 401, 403, 419)
+"""The statuses with which applications refuse a login. Some do that with an error in the body, or with a redirect."""
 _SAMPLES_TRIED: Final = 3
 _JWT_CLAIMS: Final = re.compile(rb"eyJ[\w-]+\.(eyJ[\w-]+)\.")
 
@@ -44,6 +46,12 @@ class _Replayed(NamedTuple):
     baseline: Baseline
     workload: Workload
     writes: Writes
+    step_count: int
+    """The number of its steps, including the ambient ones."""
+
+    @property
+    def has_written(self) -> bool:
+        return bool(effects_of(self.workload.steps) or self.workload.irregular)
 
 
 class TrafficCases:
@@ -61,6 +69,8 @@ class TrafficCases:
         """What restarts and slow timers change by themselves."""
         self._start = Workload((), ())
         self._replayed: dict[str, _Replayed] = {}
+        self._problems: dict[str, str] = {}
+        """For each kind that cannot be replayed, the reason."""
         self._uncombined: list[str] = []
         self.apps: dict[str, AppTraits] = {}
 
@@ -70,11 +80,12 @@ class TrafficCases:
 
     def limits(self) -> Iterator[str]:
         yield from self._traffic.limits
+        yield "Races after the first round of a loop of three or more rounds."
         if self._scenario.skip:
             yield f"The requests that the scenario skips: {', '.join(self._scenario.skip)}."
         if self._uncombined:
-            names = "; ".join(sorted(self._uncombined))
-            yield f"Pairs for which no saved data let both requests succeed alone: {names}."
+            names = ", ".join(sorted(self._uncombined))
+            yield f"Pairs for which no saved data let both requests succeed alone: {names}"
 
     # ---- Each kind alone
 
@@ -84,69 +95,73 @@ class TrafficCases:
         waiting = [kind for kind in reversed(kinds) if self._selection.may_need(kind.name)]
         if self._selection.replay and not waiting:
             return
-        problems: list[str] = []
-
-        async def serve(job: Job) -> None:
-            job.replace_processes()
-            while waiting:
-                kind = waiting.pop()
-                try:
-                    await self._replay_kind(job, kind)
-                except RUN_ERRORS as error:
-                    problems.append(
-                        f'{kind.name}, because {error}\nTo do without it, set skip = ["{route_of(kind.name)}"].'
-                    )
-
-        await together(map(serve, self._jobs))
-        self._result.gaps += problems
+        await together(self._replay_share(job, waiting) for job in self._jobs)
+        for name, problem in sorted(self._problems.items()):
+            self._result.gaps.append(f'{name}, because {problem}\nTo do without it, set skip = ["{route_of(name)}"].')
+        self._replayed = {name: replayed for name, replayed in sorted(self._replayed.items()) if replayed.has_written}
         if not self._replayed:
-            reason = "can be replayed" if problems else "has succeeded and has written any data"
+            reason = "can be replayed" if self._problems else "has succeeded and has written any data"
             raise ApplicationError(f"none of the {self._traffic.request_count} recorded requests {reason}")
-        self._replayed = dict(sorted(self._replayed.items()))
         self.apps = recording.traits(self._jobs[0])
         await self._learn_idle_noise()
 
-    async def _replay_kind(self, job: Job, kind: RequestKind) -> None:
-        *first_samples, last_sample = kind.samples[:_SAMPLES_TRIED]
-        for sample in first_samples:
-            with suppress(ApplicationError):
-                return await self._replay_sample(job, kind, sample)
-        return await self._replay_sample(job, kind, last_sample)
+    async def _replay_share(self, job: Job, waiting: list[RequestKind]) -> None:
+        """Replay some kinds. Without workers, one wait for late work serves them all, unless it finds any."""
+        job.replace_processes()
+        has_workers = bool(self._profile.background_apps)
+        share = []
+        while waiting:
+            share.append(waiting.pop())
+            await self._replay_kind(job, share[-1], waits_long=has_workers)
+        if share and not has_workers and await self._has_late_work(job, share):
+            for kind in share:
+                await self._replay_kind(job, kind, waits_long=True)
 
-    async def _replay_sample(self, job: Job, kind: RequestKind, sample: Sample) -> None:
+    async def _has_late_work(self, job: Job, kinds: Sequence[RequestKind]) -> bool:
+        """Run each kind once more, and wait. Return whether there were more steps than the kinds have had so far."""
+        expected = job.deployment.traffic.step_count
+        for replayed in [self._replayed[kind.name] for kind in kinds if kind.name in self._replayed]:
+            await replayed.baseline.load(job)
+            await job.record(replayed.workload.schedule)
+            expected += replayed.step_count
+        await job.deployment.wait_at_most(job.timer_wait)
+        return job.deployment.traffic.step_count != expected
+
+    async def _replay_kind(self, job: Job, kind: RequestKind, *, waits_long: bool) -> None:
+        self._replayed.pop(kind.name, None)
+        for sample in kind.samples[:_SAMPLES_TRIED]:
+            try:
+                self._replayed[kind.name] = await self._replay_sample(job, kind, sample, waits_long=waits_long)
+            except RUN_ERRORS as error:
+                self._problems[kind.name] = str(error)
+            else:
+                self._problems.pop(kind.name, None)
+                return
+
+    async def _replay_sample(self, job: Job, kind: RequestKind, sample: Sample, *, waits_long: bool) -> _Replayed:
         profile = replace(self._profile, effects={}, ambient=kind.ambient)
         case = Case({kind.name: sample.request}, profile, sample.snapshot, case_id([kind.name]))
         baseline = Baseline(case, Noise(self._ignore))
         await baseline.load(job)
-
-        def require_success(replay: Recording) -> None:
-            if not _works(replay, sample.status, must_write=kind.has_written):
-                raise ApplicationError(_explain_failure(replay, sample))
-
-        repetition = await recording.record_twice(job, kind.name, baseline, require_success)
+        require_success = partial(_require_success, sample, must_write=kind.has_written)
+        repetition = await recording.record_twice(job, kind.name, baseline, require_success, waits_long=waits_long)
         workload = recording.common_steps(repetition.first.workload, repetition.second.workload)
-        if not effects_of(workload.steps) and not workload.irregular:
-            return
+        step_count = len(workload.steps)
         recording.require_stable_data(repetition, baseline)
         steps = [*repetition.first.workload.steps, *repetition.second.workload.steps]
         wakes_worker = workload.footprint.conflicts_with(profile.polled)
         if all(step.in_request for step in steps) and not wakes_worker and sample.status != 202:
             profile.is_synchronous, profile.synchronous_actions = True, frozenset([kind.name])
         workload = workload._replace(steps=own_steps(workload.steps, kind.ambient))
-        if profile.is_synchronous and not workload.footprint.conflicts_with(profile.read_at_start):
-            profile.recovering_apps = set()
         writes = Writes(job.seed, repetition.second.observation.data)
-        self._replayed[kind.name] = _Replayed(kind, baseline, workload, writes)
+        return _Replayed(kind, baseline, workload, writes, step_count)
 
     async def _learn_idle_noise(self) -> None:
-        recovering = [
-            replayed for replayed in self._replayed.values() if replayed.baseline.case.profile.recovering_apps
-        ]
-        if not recovering:
+        if not self._profile.recovering_apps:
             return
-        writes = [replayed.writes for replayed in [*recovering, *self._replayed.values()]]
-        for job in self._jobs:
-            await recovering[0].baseline.load(job)
+        replays = sorted(self._replayed.values(), key=lambda replayed: replayed.baseline.case.profile.is_synchronous)
+        writes = [replayed.writes for replayed in replays]
+        await together(map(replays[0].baseline.load, self._jobs))
         restarts: list[Writes] = []
         self._start = await recording.record_restarts(self._jobs[0], restarts)
         for restart in restarts:
@@ -154,7 +169,10 @@ class TrafficCases:
         await timers.learn_housekeeping(self._jobs, self._idle_noise, Survey((), self.apps, writes, self._start))
         for replayed in self._replayed.values():
             replayed.baseline.noise.adopt(self._idle_noise)
-            replayed.baseline.case.profile.spared_tables = self._idle_noise.process_resources
+            profile = replayed.baseline.case.profile
+            profile.spared_tables = self._idle_noise.process_resources
+            if profile.is_synchronous and not replayed.workload.footprint.conflicts_with(self._start.footprint):
+                profile.recovering_apps = set()
 
     # ---- The sources of experiments
 
@@ -186,7 +204,12 @@ class TrafficCases:
     def _races(self, first: Workload, second: Workload) -> list[Experiment]:
         if not self._scenario.races:
             return []
-        return [race for race in plan.races_between(first, second, self.apps) if _is_needed(race)]
+        races = []
+        for race in plan.races_between(first, second, self.apps):
+            paused, competitor = (first, second) if race.schedule == first.schedule else (second, first)
+            if reduction.is_needed(race, paused.steps, competitor.footprint):
+                races.append(race)
+        return races
 
     async def _repeat(self, replayed: _Replayed, job: Job) -> Batch:
         await replayed.baseline.load(job)
@@ -200,6 +223,12 @@ class TrafficCases:
             workloads += filter(None, [await probe.probe_without_seed(job, replayed.workload.schedule)])
         experiments = plan.experiments(workloads, self.apps, races=self._scenario.races)
         others = set(plan.races_between(replayed.workload, replayed.workload, self.apps))
+        if (
+            not job.profile.recovering_apps
+            and job.profile.is_synchronous
+            and not self._scenario.retries(route_of(replayed.kind.name))
+        ):
+            others.update(reduction.needless_kills(experiments, replayed.workload))
         return Batch(baseline, [experiment for experiment in experiments if experiment not in others], workloads[1:])
 
     async def _combine(self, candidates: Iterable[Pair], names: Sequence[str], job: Job) -> Batch | None:
@@ -215,19 +244,20 @@ class TrafficCases:
             await baseline.load(job)
             guest_first = await job.record((guest_name, host_name))
             if not _works(guest_first[0], pair.status, must_write=True):
-                # The guest has done nothing, so the host must work. Otherwise every pair would be skipped in silence.
-                if not effects_of(guest_first[0].workload.steps) and not _works(guest_first[1], pair.sample.status):
-                    raise ApplicationError(_explain_failure(guest_first[1], pair.sample))
+                # If the logins have expired meanwhile, every pair would be skipped in silence.
+                if guest_first[0].observation.actions[0].status in _REFUSED_LOGIN:
+                    _require_success(pair.sample, (await job.record((host_name,)))[0], must_write=True)
                 continue
             host_first = await job.record((host_name, guest_name))
-            if not _works(host_first[0], pair.sample.status, must_write=True):
-                raise ApplicationError(_explain_failure(host_first[0], pair.sample))
+            _require_success(pair.sample, host_first[0], must_write=True)
             for serial in [*guest_first, *host_first]:
                 baseline.add(job, serial)
             workloads = [_regular_steps(host_first[0].workload, host), _regular_steps(guest_first[0].workload, guest)]
             for workload in workloads:
                 profile.effects[str(workload.schedule[0])] = effects_of(workload.steps)
-            return Batch(baseline, self._races(*workloads))
+            host_runs = reduction.SerialRuns(workloads[0], guest_first[1].workload.steps)
+            guest_runs = reduction.SerialRuns(workloads[1], host_first[1].workload.steps)
+            return Batch(baseline, self._races(*reduction.dependent_steps(host_runs, guest_runs)))
         self._uncombined.append(" and ".join(names))
         return None
 
@@ -255,23 +285,15 @@ def _regular_steps(workload: Workload, usual: _Replayed) -> Workload:
     )
 
 
-def _is_needed(race: Experiment) -> bool:
-    """Return whether a race can end differently from the others of its pair.
-
-    A pause before the commit of a statement that reads nothing is like a pause of the competitor before its own write.
-    """
-    step = race.step
-    is_blind_write = step.point.operation != "SELECT" and "select" not in step.point.variant.split()
-    return not (race.kind is Kind.PAUSE_COMMIT and is_blind_write and step.footprint.is_exact)
-
-
-def _works(replay: Recording, status: int, *, must_write: bool = False) -> bool:
+def _works(replay: Recording, status: int, *, must_write: bool) -> bool:
     """Return whether the last request of a run has succeeded. A redirect to the login page writes nothing."""
     action = replay.observation.actions[-1]
     return action.status // 100 == status // 100 and (action.has_written or not must_write)
 
 
-def _explain_failure(replay: Recording, sample: Sample) -> str:
+def _require_success(sample: Sample, replay: Recording, *, must_write: bool) -> None:
+    if _works(replay, sample.status, must_write=must_write):
+        return
     action = replay.observation.actions[-1]
     result = f"got status {action.status}, expected {sample.status}"
     if action.status == sample.status:
@@ -284,7 +306,7 @@ def _explain_failure(replay: Recording, sample: Sample) -> str:
             "or keeps its sessions in memory: set a fixed secret and a long lifetime under [env]. Otherwise it may "
             "depend on a file, or on a cache in the process"
         )
-    return f"the replay of request {sample.number} on its saved data {result}. {cause}."
+    raise ApplicationError(f"the replay of request {sample.number} on its saved data {result}. {cause}.")
 
 
 def _has_expired_token(request: WebRequest) -> bool:

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from quorate.explore.application.servers import Snapshot
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.data import DataEntry, EntryKind, differing_fields
-from quorate.explore.footprints import Footprint, stable_name, union
+from quorate.explore.footprints import KEYS, Footprint, stable_name, union
 from quorate.explore.plan import Point, Step
 from quorate.explore.verdict.noise import without_times
 from quorate.explore.workload.recorder import RecordedRequest
@@ -264,4 +264,4 @@ def _footprint_name(entry: DataEntry) -> str:
 
 
 def _names(footprint: Footprint) -> set[str]:
-    return {name for _, name in footprint.reads | footprint.writes}
+    return {name.removesuffix(KEYS) for _, name in footprint.reads | footprint.writes}

@@ -7,7 +7,7 @@ A request that stays open while the application is idle would stop all others. I
 """
 
 import asyncio
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
@@ -27,6 +27,8 @@ from quorate.explore.plan import Step
 from quorate.explore.runner import Job
 from quorate.faults.protocols.http import SAFE_METHODS
 
+_FAMILIAR: Final = 3
+"""The number of requests after which a route is expected to behave as before."""
 _BODY_MAX: Final = 64 << 20
 _CONNECTION_HEADERS: Final = (b"connection", b"keep-alive")
 
@@ -71,6 +73,7 @@ class Recorder:
         self._deployment = job.deployment
         self._on_request = on_request
         self._queue: deque[_Waiting] = deque()
+        self._silences: dict[str, list[float]] = defaultdict(list)
         self._stalled: set[str] = set()
         self._connections: set[asyncio.Task[None]] = set()
         self._last_request_at = job.deployment.clock.fair_time
@@ -150,13 +153,24 @@ class Recorder:
         if waiting.has_ended:
             has_written = any(step.footprint.writes for step in run.steps)
             if request.method not in SAFE_METHODS or (has_written and self._job.profile.background_apps):
-                await self._job.wait_for_unknown_work()
+                await self._wait_for_work(_name(request))
             after = await servers.read() if has_written or request.method not in SAFE_METHODS else before
             status = waiting.response.status
             self.requests.append(RecordedRequest(request, status, snapshot, before, after, list(run.steps)))
         else:
             self._set_aside(waiting)
         waiting.may_respond.set()
+
+    async def _wait_for_work(self, name: str) -> None:
+        """Wait for a request's background work. A route that has often been seen needs only its usual silence."""
+        run, silences = self._deployment.traffic.run, self._silences[name]
+        if len(silences) < _FAMILIAR or self._job.profile.background_apps:
+            await self._job.wait_for_unknown_work()
+        else:
+            await self._deployment.wait_until_idle(max(silences))
+        longest_sleep = max((sleep.seconds for sleep, _ in run.sleeps), default=0.0)
+        is_synchronous = all(step.in_request for step in run.steps)
+        silences.append(0.0 if is_synchronous else waits.SETTLE + waits.SLEEP_MARGIN * longest_sleep)
 
     def _is_stalled(self, waiting: _Waiting) -> bool:
         if _is_stream(waiting) or _name(waiting.request) in self._stalled:
@@ -231,7 +245,7 @@ class Recorder:
             waiting.may_respond.set()
         else:
             self._queue.append(waiting)
-            self._deployment.wake()
+            self._deployment.traffic.changed.set()
             await waiting.may_start.wait()
         held = bytearray()
 
@@ -255,7 +269,7 @@ class Recorder:
         finally:
             waiting.has_ended = True
             self._deployment.open_requests.discard(id(waiting))
-            self._deployment.wake()
+            self._deployment.traffic.changed.set()
         await releasing
         writer.write(parser.send(h11.EndOfMessage()))
 

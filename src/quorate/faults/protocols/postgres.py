@@ -7,6 +7,7 @@ Sync, so a fault at the Sync still decides on all of it.
 Whether a request may write is predicted from its SQL. Whether it did is taken from the command tags.
 """
 
+import zlib
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -73,6 +74,8 @@ class PostgresRequest(Request):
     on_progress: Callable[[Sequence[str], str], None] | None = None
     """Called after each of its statements, with the command tags so far, and the name of the error or ""."""
     outcome: RequestOutcome = field(default_factory=RequestOutcome)
+    digest: int | None = None
+    """A checksum of its rows and command tags, if the adapter ``keeps_values`` and has seen them whole."""
 
 
 @dataclass(slots=True)
@@ -82,6 +85,7 @@ class _Results:
     tags: list[str] = field(default_factory=list)
     """The command tag of each statement that has succeeded. That of an unfinished or empty one is empty."""
     error: str = ""
+    digest: int | None = 0
 
 
 class PostgresAdapter(Adapter[PostgresRequest]):
@@ -259,11 +263,17 @@ class PostgresAdapter(Adapter[PostgresRequest]):
                 is_last = kind == wire.READY or kind in _PROMPTS or (kind in _ASYNCHRONOUS and not at)
             if self.keeps_values:
                 self._tracker.received(kind, buffer, at + wire.HEAD, end)
+                self._add_to_digest(kind, buffer, at, end)
             if is_last or not self._awaited:
                 self._response_end = 0
                 return end
             self._response_end = end
         return 0
+
+    def _add_to_digest(self, kind: int, buffer: bytearray, start: int, end: int) -> None:
+        results = self._results
+        if results.digest is not None and kind in (wire.ROW, wire.COPY_DATA, wire.COMPLETE, wire.ERROR):
+            results.digest = zlib.crc32(buffer[start:end], results.digest) if end <= len(buffer) else None
 
     def _note(self, kind: int, body: bytes) -> None:
         if kind in (wire.COMPLETE, wire.EMPTY, wire.SUSPENDED):
@@ -278,6 +288,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         elif kind == wire.READY and self._awaited:
             is_idle = body[0] == wire.IDLE
             self._completed = self._awaited.popleft()
+            self._completed.digest = self._results.digest if self.keeps_values else None
             self._completed.outcome = self._conclude(self._completed.statements, is_idle)
             if not self._awaited:  # The server's word replaces the prediction.
                 self._block = None if is_idle else self._block or []

@@ -1,0 +1,119 @@
+"""Leaves out the races of a pair that cannot end differently from a serial run or another race. It does no I/O.
+
+Footprints name whole tables, so most of their conflicts are between different rows or columns. The two serial runs of a
+pair show which are real: if a statement returns the same result with and without the other request before it, that
+request does not affect it. The rule is applied only to SQL, and not to a table whose intermediate states a serial run
+would hide.
+
+Prior art: Flanagan and Godefroid, "Dynamic Partial-Order Reduction for Model Checking Software" (2005).
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from quorate.explore.footprints import Footprint, union
+from quorate.explore.plan import Experiment, Kind, Step, Workload
+
+_LOOP_MIN: Final = 3
+"""A statement that is sent this often is paused only once. Two occurrences are often the two sides of a transfer."""
+
+
+class SerialRuns(NamedTuple):
+    """The steps of a request when it runs first, and when it follows the other request."""
+
+    alone: Workload
+    following: Sequence[Step]
+
+
+def dependent_steps(first: SerialRuns, second: SerialRuns) -> tuple[Workload, Workload]:
+    """Return the workloads of a pair, in which the independent steps have no footprints."""
+    unsettled = union([_rewritten(first.alone.steps), _rewritten(second.alone.steps)])
+    steps = [_without_unaffected(runs, unsettled) for runs in (first, second)]
+    # A new row matters only to a statement that reads or changes it.
+    contested = [union(step.footprint for step in own if not _only_publishes(step)) for own in steps]
+    workloads = []
+    for runs, own, other in zip((first, second), steps, reversed(contested), strict=True):
+        kept = []
+        for step in own:
+            is_unseen = _only_publishes(step) and not step.footprint.conflicts_with(union([other, unsettled]))
+            kept.append(_without_footprint(step) if is_unseen and _is_unaffected(step, runs) else step)
+        workloads.append(runs.alone._replace(steps=kept))
+    return workloads[0], workloads[1]
+
+
+def _without_unaffected(runs: SerialRuns, unsettled: Footprint) -> list[Step]:
+    steps: list[Step] = []
+    for step in runs.alone.steps:
+        # After its own update, a request reads the same in both serial runs, but not if the other comes between.
+        own_updates = union(earlier.footprint for earlier in steps if not _only_publishes(earlier))
+        is_plain_read = not step.footprint.writes and not step.footprint.conflicts_with(union([unsettled, own_updates]))
+        steps.append(_without_footprint(step) if is_plain_read and _is_unaffected(step, runs) else step)
+    return steps
+
+
+def _is_unaffected(step: Step, runs: SerialRuns) -> bool:
+    results = [
+        other.digest for other in runs.following if (other.point, other.occurrence) == (step.point, step.occurrence)
+    ]
+    return step.digest is not None and results == [step.digest] and step.in_request and step.footprint.is_exact
+
+
+def _rewritten(steps: Sequence[Step]) -> Footprint:
+    """Return the tables whose rows a request may change and then change back, as it does with a lock or a status."""
+    committed: set[tuple[str, str]] = set()
+    deleted: set[tuple[str, str]] = set()
+    rewritten: set[tuple[str, str]] = set()
+    for step in steps:
+        rewritten |= step.footprint.writes & (committed & deleted if _only_publishes(step) else committed)
+        if step.point.operation == "DELETE":
+            deleted |= step.footprint.writes
+        if step.is_effect:
+            committed |= step.footprint.writes
+    return Footprint(writes=frozenset(rewritten))
+
+
+def _only_publishes(step: Step) -> bool:
+    """Return whether a step adds rows without using others, or commits the earlier steps."""
+    uses_rows = not {"select", "update", "delete"}.isdisjoint(step.point.variant.split())
+    return step.point.operation in ("INSERT", "COMMIT") and not uses_rows
+
+
+def _without_footprint(step: Step) -> Step:
+    return step._replace(footprint=Footprint())
+
+
+def is_needed(race: Experiment, paused: Sequence[Step], competitor: Footprint) -> bool:
+    """Return whether a race can end differently from the others of its pair. ``paused`` has its request's steps.
+
+    A competitor sees the same data before a write that reads nothing, and between that write and its commit. It may
+    then have to wait for the write's lock, which is like a pause of the competitor itself.
+    """
+    step = race.step
+    if step.occurrence > 1 and Counter(other.point for other in paused)[step.point] >= _LOOP_MIN:
+        return False
+    if race.kind is Kind.PAUSE_COMMIT:
+        return not _is_blind_write(step)
+    is_bare_commit = step.point.operation == "COMMIT" and not step.point.variant
+    if not is_bare_commit:
+        return True
+    conflicting = [other for other in paused[: paused.index(step)] if other.footprint.conflicts_with(competitor)]
+    return not (conflicting and _is_blind_write(conflicting[-1]))
+
+
+def needless_kills(experiments: Sequence[Experiment], workload: Workload) -> Iterator[Experiment]:
+    """Yield the kills that show nothing new, for a request that is not retried and has no background work.
+
+    Such a request can be left half done only between two effects, and one kill in each of these gaps is enough.
+    """
+    effects = [step for step in workload.steps if step.is_effect]
+    for experiment in experiments:
+        is_after_last = experiment.kind is Kind.KILL_AFTER and experiment.step == effects[-1]
+        has_no_gap = experiment.kind is Kind.SIGTERM and len(effects) == 1
+        if experiment.kind is Kind.KILL_BEFORE or is_after_last or has_no_gap:
+            yield experiment
+
+
+def _is_blind_write(step: Step) -> bool:
+    is_write = step.point.service == "postgres" and step.point.operation in ("INSERT", "UPDATE", "DELETE")
+    return is_write and "select" not in step.point.variant.split() and step.footprint.is_exact
