@@ -127,6 +127,8 @@ class Job:
         """The silence after which no timer of the application is expected to fire any more."""
         self.knows_background = False
         """Whether it has watched the idle application, which is needless for a synchronous one."""
+        self.has_had_fault = False
+        """Whether a fault has been injected into the present processes."""
         self._settings = settings
         self.servers = servers
         self._traffic = deployment.traffic
@@ -262,7 +264,7 @@ class Job:
                 copy.clock_variables = {}
             await deployment.start(*deployment.first_copies.values())
             await deployment.wait_until_idle(self.profile.quiet)
-            self._needs_restart = False
+            self._needs_restart = self.has_had_fault = False
         else:
             try:
                 await self._restore(self.profile.spared_tables)
@@ -492,6 +494,7 @@ class Job:
         run = await self._begin({*self.standing_copies, *experiment.second_copies} if starts_first else ())
         results = [(await self._act(str(action))).result for action in earlier]
         self._traffic.begin_task(experiment)
+        self.has_had_fault |= not experiment.kind.is_race
         with ExitStack() as stack:
             callers = []
             if isinstance(task, Later):

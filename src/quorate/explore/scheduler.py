@@ -44,6 +44,7 @@ class Source(NamedTuple):
 
     name: str
     prepare: Callable[[Job], Awaitable[Batch | None]]
+    has_faults: bool = False
 
 
 class _Entry(NamedTuple):
@@ -114,7 +115,7 @@ class Scheduler:
                 continue
             self._busy_jobs += 1
             entry = self._take(job)
-            await (self._examine(job, entry) if entry else self._prepare(job, self.sources.popleft()))
+            await (self._examine(job, entry) if entry else self._prepare(job, self._take_source(job)))
             self._busy_jobs -= 1
             self._changed.set()
 
@@ -152,6 +153,13 @@ class Scheduler:
         chosen = min(equals, key=lambda entry: entry.baseline.cost(job, entry.experiment))
         self._queue.remove(chosen)
         return chosen
+
+    def _take_source(self, job: Job) -> Source:
+        """Remove the next source. Faults mostly wait, so one job begins with them while the others compute races."""
+        prefers_faults = job is self._first_job and self._busy_jobs > 2
+        source = next((source for source in self.sources if source.has_faults and prefers_faults), self.sources[0])
+        self.sources.remove(source)
+        return source
 
     async def _prepare(self, job: Job, source: Source) -> None:
         try:

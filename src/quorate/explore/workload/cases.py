@@ -193,7 +193,7 @@ class TrafficCases:
             if self._selection.has_case([name]):
                 if has_races:
                     ranked.append((1, Source(f"{name}, sent twice", partial(self._repeat, replayed))))
-                ranked.append((4, Source(f"Faults in {name}", partial(self._faults, replayed))))
+                ranked.append((4, Source(f"Faults in {name}", partial(self._faults, replayed), has_faults=True)))
             for login, letter in (Login.SAME, "b"), (Login.OWN, "c"):
                 names = [name, f"{name}{letter}" if "#" in name else f"{name} #1{letter}"]
                 candidates = list(pairs.of_one_kind(replayed.kind, login))
@@ -233,6 +233,8 @@ class TrafficCases:
 
     async def _combine(self, candidates: Iterable[Pair], names: Sequence[str], job: Job) -> Batch | None:
         """Return the races of the first pair whose requests both work alone."""
+        if job.has_had_fault:
+            job.replace_processes()  # Their failures would otherwise be blamed on the pair.
         for pair in candidates:
             host, guest = self._replayed[pair.host.name], self._replayed[pair.guest.name]
             host_name, guest_name = names if pair.host.name == names[0] else reversed(names)
