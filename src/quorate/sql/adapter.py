@@ -65,6 +65,12 @@ class Adapter(ABC):
     async def fetch(self, sql: str, *parameters: object) -> list[Columns]:
         """Run a statement, and return its rows."""
 
+    async def execute_two(self, first: str, parameters: Sequence[object], second: str) -> int:
+        """Run two statements, in one round trip if the driver can. The parameters and the count are the first one's."""
+        count = await self.execute(first, *parameters)
+        await self.execute(second)
+        return count
+
     def quoted(self, name: str) -> str:
         """Quote an identifier, which may come from a request. Raises UsageError."""
         if _UNQUOTABLE.search(name):

@@ -1,6 +1,7 @@
 """The adapter for psycopg 3, blocking and for asyncio."""
 
 from asyncio import CancelledError
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import cached_property
 from typing import Any
@@ -33,6 +34,16 @@ class Psycopg(BlockAdapter):
     async def fetch(self, sql: str, *parameters: object) -> list[Columns]:
         await self.execute(sql, *parameters)
         return list(await resolved(self._cursor.fetchall()))
+
+    async def execute_two(self, first: str, parameters: Sequence[object], second: str) -> int:
+        # The server binds parameters only for a single statement.
+        await resolved(self._client_cursor.execute(f"{first}; {second}", parameters))
+        return int(self._client_cursor.rowcount)
+
+    @cached_property
+    def _client_cursor(self) -> Any:
+        factory: Any = psycopg.AsyncClientCursor if self.is_async else psycopg.ClientCursor
+        return factory(self.connection, row_factory=dict_row)
 
     @cached_property
     def _cursor(self) -> Any:

@@ -66,7 +66,7 @@ class TrafficCases:
         self._result = result
         self._ignore = [*self._scenario.ignore, *traffic.bookkeeping]
         self._idle_noise = Noise(self._ignore)
-        """What restarts and slow timers change by themselves."""
+        """The data that restarts and slow timers change by themselves."""
         self._start = Workload((), ())
         self._replayed: dict[str, _Replayed] = {}
         self._problems: dict[str, str] = {}

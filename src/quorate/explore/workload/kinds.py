@@ -85,7 +85,7 @@ class _Analysis:
         request = self.recorded.request
         # A path can also name the row that the request creates.
         named = {reference.slot for reference in [*self.references, *references(request, list(self.new), ())]}
-        segments = [slot for slot in slots(request) if slot.place == "path"]
+        segments = [slot for slot in slots(request) if slot.section == "path"]
         ids = {slot: "{id}" for slot in segments if slot in named or stable_name(slot.value) != slot.value}
         path = substitute(request, ids).target.decode().partition("?")[0]
         operations = [slot.value for slot in slots(request) if slot.label == "operationName"]  # GraphQL has one path.

@@ -104,7 +104,7 @@ def _named_values(sample: Sample) -> dict[Column, list[str]]:
 
 def _fits(guest: Sample, host: Sample) -> bool:
     """Return whether the host's snapshot has a row in each table that the guest's path names."""
-    return all(column in host.targets for slot, column in guest.references if slot.place == "path" and column.name)
+    return all(column in host.targets for slot, column in guest.references if slot.section == "path" and column.name)
 
 
 def _distance(samples: Sequence[Sample]) -> tuple[int, bool, int]:

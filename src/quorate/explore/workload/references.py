@@ -25,8 +25,8 @@ _KEY_SEPARATOR: Final = re.compile(r"([:/])")
 class Slot(NamedTuple):
     """A value in a request, with its position."""
 
-    place: str
-    """``path``, ``query`` or ``body``."""
+    section: str
+    """The section of the request: ``path``, ``query`` or ``body``."""
     start: int
     end: int
     label: str
@@ -75,7 +75,7 @@ def substitute(request: WebRequest, values: Mapping[Slot, str]) -> WebRequest:
     for slot in sorted(values, key=lambda slot: -slot.start):
         if values[slot] != slot.value:
             text = quote(values[slot], safe="{}") if slot.is_url_encoded else values[slot]
-            (body if slot.place == "body" else target)[slot.start : slot.end] = text.encode()
+            (body if slot.section == "body" else target)[slot.start : slot.end] = text.encode()
     return request._replace(target=bytes(target), body=bytes(body))
 
 
@@ -119,12 +119,12 @@ def _may_name(slot: Slot, column: Column, entry: DataEntry) -> bool:
     is_named = _resembles(slot.label, column.table)
     if _is_key(column, entry):
         is_id = bool(_ID_NAME.search(slot.label)) or len(slot.value) >= _UNMISTAKABLE_LENGTH
-        return slot.place == "path" or is_named or is_id or slot.label == column.name
+        return slot.section == "path" or is_named or is_id or slot.label == column.name
     if slot.value.isdigit():
-        return slot.place == "path" and column.name in (*entry.identity, "number", "index")
+        return slot.section == "path" and column.name in (*entry.identity, "number", "index")
     # A slug or a user's name identifies a row in a path. In a body, it is usually the new content.
     is_identifier = column.name.lower() in ("slug", "username", "uuid", "code", "sku")
-    return slot.place == "path" and (is_named or is_identifier or not slot.value.isalpha())
+    return slot.section == "path" and (is_named or is_identifier or not slot.value.isalpha())
 
 
 def _resembles(label: str, table: str) -> bool:

@@ -20,6 +20,9 @@ with saved as materialized (select current_setting('lock_timeout') as timeout)
 insert into quorate_inbox (consumer, id) select %s, %s from saved where set_config('lock_timeout', '1s', true) <> ''
 on conflict do nothing returning set_config('lock_timeout', (select timeout from saved), true)"""
 """Limits the wait, inserts, and restores the limit for the handler, all in one round trip."""
+_FORBID_COMMIT: Final = (
+    "declare quorate_claim cursor with hold for select current_setting('the handler must not commit')"
+)
 _DEAD_LETTER: Final = "from quorate_dead_letters where consumer = %s and id = %s"
 _UNCONFIRMED: Final = "'9999-01-01'"
 _UNCONFIRMED_ROW: Final = f"consumer = %s and id = %s and received_at = {_UNCONFIRMED}"
@@ -75,13 +78,11 @@ class _PostgresClaim(Claim):
     """
 
     async def _insert(self) -> bool:
-        if not await self._adapter.execute(_INSERT_WITH_TIMEOUT, *self._key):
+        if not await self._adapter.execute_two(_INSERT_WITH_TIMEOUT, self._key, _FORBID_COMMIT):
+            await self.confirm()
             return False
         if self._is_replay:
             await self.delete_dead_letter()
-        await self._adapter.execute(
-            "declare quorate_claim cursor with hold for select current_setting('the handler must not commit')"
-        )
         return True
 
     async def confirm(self) -> None:
