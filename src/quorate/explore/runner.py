@@ -206,6 +206,21 @@ class Job:
                 self.profile.background_apps.add(name)
                 self.profile.recovering_apps.add(name)
 
+    async def learn_polls(self) -> None:
+        """Watch the idle apps on the present seed. A poll may send further queries once its tables have rows."""
+        traffic = self._traffic
+        await self.deployment.wait_at_most(waits.START_QUIET)
+        known, traffic.is_learning = dict(traffic.background), True
+        traffic.background = {}
+        await self.deployment.wait_at_most(self.timer_wait)
+        traffic.is_learning = False
+        # A job that was still waiting in the seed is not a poll.
+        polls = {
+            poll: times for poll, times in traffic.background.items() if len(times) > 1 and not poll.outcome.effect
+        }
+        # The times of one period suffice, and a mixture of two would look like a long sleep.
+        traffic.background = {poll: [] for poll in polls} | known
+
     async def _require(self, key: str, command: str) -> None:
         failure = await self.deployment.execute(key, command)
         if failure:
@@ -302,13 +317,13 @@ class Job:
         deployment, profile, steps = self.deployment, self.profile, self._traffic.run.steps
 
         def has_begun() -> bool:
-            return not all(step.in_request for step in steps)
+            return any(step.is_effect and not step.in_request for step in steps)
 
         await deployment.wait_until_idle(waits.QUIET_MIN if profile.background_apps else waits.SETTLE)
         if any(step.is_effect and step.footprint.conflicts_with(profile.polled) for step in steps):
             polling = max(map(self.poll_interval, profile.background_apps), default=0.0)
             await deployment.wait_at_most(waits.SLEEP_MARGIN * polling, has_begun)
-        if has_begun():
+        if has_begun() or any(not step.in_request and not step.is_poll for step in steps[-1:]):
             await deployment.wait_until_idle(
                 self.scenario.quiet or (waits.START_QUIET if profile.background_apps else waits.QUIET_MIN)
             )

@@ -109,6 +109,11 @@ class TrafficCases:
         """Replay some kinds. Without workers, one wait for late work serves them all, unless it finds any."""
         job.replace_processes()
         has_workers = bool(self._profile.background_apps)
+        if self._profile.polled and waiting:
+            snapshots = [sample.snapshot for kind in self._traffic.kinds for sample in kind.samples]
+            fullest = max(snapshots, key=lambda snapshot: sum(map(len, snapshot.stores.values())))
+            await job.load(Case({}, self._profile, fullest))
+            await job.learn_polls()
         share = []
         while waiting:
             share.append(waiting.pop())

@@ -23,12 +23,12 @@ from quorate.explore.application.servers import Snapshot
 from quorate.explore.application.web_client import HEAD_MAX, READ_BYTES, WebRequest, response_to
 from quorate.explore.data import DataEntry
 from quorate.explore.footprints import stable_name
-from quorate.explore.plan import Step
-from quorate.explore.runner import Job
+from quorate.explore.plan import Point, Step
+from quorate.explore.runner import Job, effects_of
 from quorate.faults.protocols.http import SAFE_METHODS
 
-_FAMILIAR: Final = 3
-"""The number of requests after which a route is expected to behave as before."""
+_FAMILIAR: Final = 2
+"""The number of requests with the same route and writes after which the next is expected to behave as before."""
 _BODY_MAX: Final = 64 << 20
 _CONNECTION_HEADERS: Final = (b"connection", b"keep-alive")
 
@@ -73,7 +73,7 @@ class Recorder:
         self._deployment = job.deployment
         self._on_request = on_request
         self._queue: deque[_Waiting] = deque()
-        self._silences: dict[str, list[float]] = defaultdict(list)
+        self._silences: dict[tuple[str, frozenset[Point]], list[float]] = defaultdict(list)
         self._stalled: set[str] = set()
         self._connections: set[asyncio.Task[None]] = set()
         self._last_request_at = job.deployment.clock.fair_time
@@ -162,15 +162,17 @@ class Recorder:
         waiting.may_respond.set()
 
     async def _wait_for_work(self, name: str) -> None:
-        """Wait for a request's background work. A route that has often been seen needs only its usual silence."""
-        run, silences = self._deployment.traffic.run, self._silences[name]
-        if len(silences) < _FAMILIAR or self._job.profile.background_apps:
+        """Wait for a request's background work. After a familiar request, only the usual silence is needed."""
+        run = self._deployment.traffic.run
+        silences = self._silences[name, frozenset(effects_of(step for step in run.steps if step.in_request))]
+        starts_jobs = self._job.profile.background_apps and any(silences)
+        if len(silences) < _FAMILIAR or starts_jobs:
             await self._job.wait_for_unknown_work()
         else:
             await self._deployment.wait_until_idle(max(silences))
         longest_sleep = max((sleep.seconds for sleep, _ in run.sleeps), default=0.0)
-        is_synchronous = all(step.in_request for step in run.steps)
-        silences.append(0.0 if is_synchronous else waits.SETTLE + waits.SLEEP_MARGIN * longest_sleep)
+        has_late_effect = any(step.is_effect and not step.in_request for step in run.steps)
+        silences.append(waits.SETTLE + waits.SLEEP_MARGIN * longest_sleep if has_late_effect else 0.0)
 
     def _is_stalled(self, waiting: _Waiting) -> bool:
         if _is_stream(waiting) or _name(waiting.request) in self._stalled:
