@@ -1,9 +1,11 @@
-"""Measure whole searches of three buggy applications, with the default settings of ``quorate explore``.
+"""Measure whole searches of buggy applications, with the default settings of ``quorate explore``.
 
     python -m benchmarks.explore [NAME …] [--rounds N] [--baseline DIR]
 
 The baseline is another checkout, which runs with this Python and searches this checkout's applications. Both run
 interpreted, and take turns to go first. A search that misses one of the known bugs ends the benchmark.
+
+Miniflux, with its own API tests as the traffic, is searched only if it is named. Its build needs Go.
 """
 
 import argparse
@@ -31,6 +33,7 @@ APPLICATIONS = {
     "shop": Application("examples/shop/shop.toml", ("stock", "sales")),
     "django": Application("benchmarks/scenarios/django_store.toml", ("store_stock", "auth_user")),
     "write_skew": Application("benchmarks/scenarios/write_skew.toml", ("doctors",)),
+    "miniflux": Application("benchmarks/scenarios/miniflux/explore.toml", ("(categories)", "(users)", "(feeds)")),
 }
 
 
@@ -44,7 +47,7 @@ def _search(checkout: Path, application: Application) -> float:
         done = subprocess.run(command, cwd=ROOT, env=variables, capture_output=True, text=True)
         seconds = time.monotonic() - started
         if done.returncode != 1 or not report.exists() or not _has_found(report, application):
-            expected = f"expected a search without errors, with findings in {', '.join(application.damaged)}"
+            expected = f"expected a complete search, with findings in {', '.join(application.damaged)}"
             sys.exit(f"{checkout}: {application.scenario}: {expected}:\n{done.stderr}{done.stdout}")
     print(f"# {checkout}: {seconds:.1f} s; {done.stdout.splitlines()[-1]}", file=sys.stderr)
     return seconds
@@ -53,7 +56,11 @@ def _search(checkout: Path, application: Application) -> float:
 def _has_found(report: Path, application: Application) -> bool:
     tree = ElementTree.parse(report)
     titles = " ".join(failure.attrib["message"] for failure in tree.iter("failure"))
-    return tree.find(".//error") is None and all(name in titles for name in application.damaged)
+    return (
+        tree.find(".//error") is None
+        and tree.find(".//skipped") is None
+        and all(name in titles for name in application.damaged)
+    )
 
 
 def _spread(values: list[float]) -> str:
@@ -75,7 +82,9 @@ def _measure(name: str, checkouts: list[Path], rounds: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.explore", description=__doc__)
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"any of {', '.join(APPLICATIONS)} (default: all)")
+    parser.add_argument(
+        "names", nargs="*", metavar="NAME", help=f"any of {', '.join(APPLICATIONS)} (default: all but miniflux)"
+    )
     parser.add_argument("--rounds", type=int, default=3, help="the searches of each application (default: 3)")
     parser.add_argument("--baseline", type=Path, metavar="DIR", help="another checkout of Quorate to compare with")
     arguments = parser.parse_args()
@@ -88,7 +97,9 @@ def main() -> None:
             parser.error(f"--baseline {checkout}: expected a checkout with src/quorate")
         # Without bytecode, each process of a search would compile its modules again.
         subprocess.run([sys.executable, "-m", "compileall", "-q", str(checkout / "src/quorate")], check=True)
-    for name in arguments.names or APPLICATIONS:
+    if "miniflux" in arguments.names:
+        subprocess.run([ROOT / "benchmarks/scenarios/miniflux/build.sh"], check=True)
+    for name in arguments.names or [name for name in APPLICATIONS if name != "miniflux"]:
         _measure(name, checkouts, arguments.rounds)
 
 

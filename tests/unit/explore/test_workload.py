@@ -64,7 +64,7 @@ def test_nothing_is_ambient_in_a_few_routes() -> None:
 
 
 def test_a_transplant_gets_the_login_and_the_rows_of_its_host_but_keeps_other_numbers() -> None:
-    host, guest = (kind.samples[0] for kind in classify(TRAFFIC).kinds[:2])
+    host, guest = (kind.samples[0] for kind in classify(TRAFFIC).kinds[1:])
     request = pairs.transplant(guest, host, pairs.Login.SAME)
     assert (request.target, request.body) == (b"/notes/1", b'{"folderId": 2, "size": 2}')
     assert request.header(b"cookie") == b"user=1"
@@ -74,7 +74,7 @@ def test_a_saved_recording_is_private_and_complete(tmp_path: Path) -> None:
     path, traffic = archive.default_path(tmp_path / "shop.toml"), classify(TRAFFIC)
     archive.write(path, traffic)
     assert (path.stat().st_mode & 0o077, path.with_name(".gitignore").read_text()) == (0, "*\n")
-    saved, original = (next(pairs.of_two_kinds(*found.kinds[:2])) for found in (archive.read(path), traffic))
+    saved, original = (next(pairs.of_two_kinds(*found.kinds[1:])) for found in (archive.read(path), traffic))
     assert (saved.request, saved.sample.snapshot) == (original.request, original.sample.snapshot)
     path.write_bytes(path.read_bytes()[:-9])
     with pytest.raises(UsageError, match="expected a recording"):

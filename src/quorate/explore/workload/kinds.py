@@ -116,6 +116,8 @@ def own_steps(steps: Iterable[Step], ambient: Collection[Point]) -> list[Step]:
 def classify(recorded: Sequence[RecordedRequest]) -> RecordedTraffic:
     """Return the kinds of the requests that have succeeded, and have written something."""
     analyses = [_Analysis(number, request) for number, request in enumerate(recorded, 1)]
+    # After these two redirects, the client sends the same request again.
+    analyses = [analysis for analysis in analyses if analysis.recorded.status not in (307, 308)]
     successes = [analysis for analysis in analyses if analysis.recorded.status < 400]
     ambient = _ambient_points(successes)
     bookkeeping = _bookkeeping(successes, ambient)

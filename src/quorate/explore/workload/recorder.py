@@ -106,7 +106,7 @@ class Recorder:
                 "The requests that a successful run of traffic would send. Check that it passes outside the search, "
                 f"and that its timeouts allow for one request at a time. It {ending}"
             )
-            self.gaps.append(with_output(problem, command.output))
+            self.gaps.append(self._deployment.with_outputs(with_output(problem, command.output)))
 
     async def record_user(self, on_ready: Callable[[], None], has_ended: Callable[[], bool]) -> None:
         """Record what the user does in a browser. Raises ApplicationError if there is no request."""
