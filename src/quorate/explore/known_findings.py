@@ -1,38 +1,41 @@
 """The file of ``--baseline``, which lists the wrong outcomes that a team already knows.
 
-A line names the rank, the requests and the damaged tables of an outcome. It has no values, ids or statements, so it
-survives a new recording, and most changes of the code. The lines are outcomes and not findings, because a new bug
-could otherwise hide in the finding of a known one.
+A line names the rank, the requests and one damaged table or column of an outcome. It has no values, ids or statements,
+so it survives a new recording, and most changes of the code. The lines are not whole findings, because a new bug could
+otherwise hide in the finding of a known one.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Final
 
 from quorate.errors import UsageError
 from quorate.explore.data import EntryKind
 from quorate.explore.footprints import stable_name
+from quorate.explore.secrets import MASK
 from quorate.explore.verdict.findings import Severity, Trial
 
 _HEADER: Final = "# The known findings of `quorate explore`. Delete a line once its bug is fixed."
 
 
-def line_of(trial: Trial) -> str:
-    """Return the line that accepts a wrong outcome."""
-    entries = [change.entry for change in trial.difference.changes] if trial.difference else []
-    damaged = {"check"} if trial.failure else set()
-    for entry in entries:
+def lines_of(trial: Trial) -> set[str]:
+    """Return the lines that together accept a wrong outcome."""
+    damage = {"a failed check"} if trial.failure else set()
+    for change in trial.difference.changes if trial.difference else ():
+        entry = change.entry
         if entry.kind is not EntryKind.RESPONSE:
-            damaged.add(entry.resource if entry.kind is EntryKind.ROW else stable_name(entry.resource))
+            resource = entry.resource if entry.kind is EntryKind.ROW else stable_name(entry.resource)
+            columns = [f".{stable_name(name) if '.' in name else name}" for name in change.columns] or [""]
+            damage |= {f"{change.kind.value} {resource}{column}" for column in columns}
     cause = f"{'race of' if trial.race else 'fault in'} {' and '.join(sorted(trial.routes)) or trial.app}"
-    return " ".join(f"{trial.severity.label} | {cause} | {', '.join(sorted(damaged)) or 'responses'}".split())
+    return {" ".join(f"{trial.severity.label} | {cause} | {item}".split()) for item in damage or ["responses"]}
 
 
-def has(lines: Iterable[str], trial: Trial) -> bool:
-    """Return whether a line accepts a wrong outcome. A masked secret in it stands for any word."""
-    outcome = line_of(trial)
-    return any(re.fullmatch(r"\S*".join(map(re.escape, line.split("***"))), outcome) for line in lines)
+def has(known: Collection[str], trial: Trial) -> bool:
+    """Return whether the known lines accept a wrong outcome. A masked secret in a line stands for any word."""
+    patterns = [r"\S*".join(map(re.escape, line.split(MASK))) for line in known if MASK in line]
+    return all(line in known or any(re.fullmatch(pattern, line) for pattern in patterns) for line in lines_of(trial))
 
 
 def read(path: Path) -> frozenset[str]:

@@ -14,8 +14,8 @@ _DIGITS: Final = 4
 
 
 def case_id(names: Sequence[str]) -> str:
-    """Return the beginning of the ids of a case's experiments. It shows which kinds of request a replay needs."""
-    return "".join(f"{_hash(name)[:_DIGITS]}-" for name in names)
+    """Return the beginning of the ids of a case's experiments. It shows which routes a replay needs."""
+    return "".join(f"{_hash(route_of(name))[:_DIGITS]}-" for name in names)
 
 
 class Selection(NamedTuple):

@@ -13,7 +13,10 @@ def test_a_race_between_two_tests_is_found_accepted_and_replayed(tmp_path: Path)
     scenario, baseline = with_traffic(tmp_path), f"--baseline={tmp_path}/known.txt"
     output = explore(scenario, 0, "--jobs=2", baseline, "--update-baseline", SECRET="fixed")
     assert re.findall(r"FINDING \d", output) == ["FINDING 1"]
-    assert "race of POST /notes/{id}/pin and POST /notes/{id}/star | note:*" in (tmp_path / "known.txt").read_text()
+    assert (
+        "race of POST /notes/{id}/pin and POST /notes/{id}/star | changed note:*.value.pin"
+        in (tmp_path / "known.txt").read_text()
+    )
 
     (replay,) = re.findall(r"--replay (\S+)", output)
     with_traffic(tmp_path, "traffic = 'false'")

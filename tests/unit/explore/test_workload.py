@@ -1,18 +1,22 @@
 """The grouping, transplanting and saving of recorded requests."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from quorate.errors import UsageError
+from quorate.explore import known_findings
 from quorate.explore.application.servers import Snapshot
 from quorate.explore.application.web_client import WebRequest
-from quorate.explore.data import DataEntry, EntryKind
+from quorate.explore.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
 from quorate.explore.footprints import Footprint
-from quorate.explore.plan import Point, Step
+from quorate.explore.plan import AppTraits, Experiment, Kind, Point, Step, Workload, races_between
 from quorate.explore.selection import Selection
-from quorate.explore.workload import archive, pairs
+from quorate.explore.verdict.findings import Result, Trial, Verdict
+from quorate.explore.verdict.ranking import severity_of
+from quorate.explore.workload import archive, pairs, reduction
 from quorate.explore.workload.kinds import classify
 from quorate.explore.workload.recorder import RecordedRequest
 
@@ -85,3 +89,56 @@ def test_a_pair_has_one_shard_however_its_kinds_are_numbered() -> None:
     shards = [Selection(shard=number, shard_count=8) for number in range(1, 9)]
     (owner,) = [shard for shard in shards if shard.has_case(["PUT /a #1", "PUT /b"])]
     assert owner.has_case(["PUT /b #3", "PUT /a"])
+
+
+def test_a_rejected_request_contends_with_the_write_before_it() -> None:
+    rejected = recorded("PUT /notes/1", 2)._replace(status=409, steps=[step("SELECT", "notes")])
+    (kind,) = classify([TRAFFIC[0], rejected]).kinds
+    assert [(contender.sample.number, contender.request) for contender in kind.contenders] == [(1, rejected.request)]
+
+
+def test_a_route_whose_login_is_always_refused_is_not_covered() -> None:
+    assert classify([TRAFFIC[0], recorded("POST /pay")._replace(status=401)]).unreached == {"POST /pay": 401}
+
+
+def test_credits_that_each_request_uses_are_not_bookkeeping() -> None:
+    metered = [row("users", id=1, name="", credits=9)]
+    traffic = classify([recorded(f"GET /{page}", written=metered) for page in ("a", "b", "c")])
+    assert (traffic.bookkeeping, [kind.updated for kind in traffic.kinds]) == ([], [{"users"}])
+
+
+@pytest.mark.parametrize(("later_digest", "has_races"), [(1, False), (2, True), (None, True)])
+def test_a_read_is_raced_only_if_the_other_request_affects_it(later_digest: int | None, has_races: bool) -> None:
+    read, write = step("SELECT", "notes")._replace(digest=1), step("UPDATE", "notes")
+    editor = reduction.SerialRuns(Workload(("edit",), [read, write]), [read._replace(digest=later_digest), write])
+    other = reduction.SerialRuns(Workload(("star",), [write]), [write])
+    assert bool(races_between(*reduction.dependent_steps(editor, other), {"web": AppTraits()})) == has_races
+
+
+@pytest.mark.parametrize(("operations", "is_needed"), [("SELECT UPDATE", False), ("INSERT UPDATE", True)])
+def test_the_commit_of_two_writes_is_paused(operations: str, is_needed: bool) -> None:
+    steps = [step(operation, "addresses") for operation in [*operations.split(), "COMMIT"]]
+    race = Experiment(("add",), Kind.PAUSE, steps[-1], "add")
+    assert reduction.is_needed(race, steps, steps[-1].footprint) == is_needed
+
+
+def lost_update(column: str, *names: str) -> Trial:
+    change = Change(ChangeKind.STALE, row("accounts", id=1, **{column: 0}), row("accounts", id=1, **{column: 1}))
+    actions = [ActionResult(name, True) for name in names]
+    trial = Trial("pause", "UPDATE", Verdict.WRONG, actions, race=True, difference=Difference((change,), names))
+    return replace(trial, severity=severity_of(trial))
+
+
+def test_a_baseline_accepts_no_other_damage() -> None:
+    known = known_findings.lines_of(lost_update("views", "PUT /a #1", "PUT /b"))
+    assert known_findings.has(known, lost_update("views", "PUT /b", "PUT /a #2"))
+    assert not known_findings.has(known, lost_update("money", "PUT /a #1", "PUT /b"))
+
+
+def test_a_finding_shows_its_worst_outcome_whatever_the_order() -> None:
+    mild, worst = lost_update("views", "GET /a", "GET /a"), lost_update("views", "GET /a", "PUT /a")
+    for order in (mild, worst), (worst, mild):
+        result = Result("shop")
+        for trial in order:
+            result.add(trial)
+        assert [finding.trials for finding in result.findings] == [[worst, mild]]

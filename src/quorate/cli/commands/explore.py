@@ -110,9 +110,9 @@ def run(arguments: argparse.Namespace) -> int:
         return interrupts.INTERRUPTED
     if arguments.update_baseline:
         wrong = search.result.having(Verdict.WRONG)
-        lines = {search.secrets.mask(known_findings.line_of(trial)) for trial in wrong}
+        lines = {search.secrets.mask(line) for trial in wrong for line in known_findings.lines_of(trial)}
         known_findings.add(Path(arguments.baseline), lines - options.known)
-        report(f"added {len(lines - options.known)} outcomes to {arguments.baseline}")
+        report(f"added {len(lines - options.known)} lines to {arguments.baseline}")
         result = replace(result, findings=[])
     return exit_status(result, has_budget=bool(arguments.budget))
 

@@ -211,7 +211,7 @@ class Result:
 
 def route_of(name: str) -> str:
     """Return ``PUT /notes/{id}`` for ``PUT /notes/{id} #2``, also inside a longer text."""
-    return re.sub(r" #\d+[bc]?", "", name)
+    return re.sub(r" #\d+[bcd]?", "", name)
 
 
 def same_cause(trial: Trial, other: Trial) -> bool:

@@ -26,9 +26,11 @@ def _of_race(trial: Trial, difference: Difference) -> Severity:
         # Two callers were promised what only one can have. A caller that has sent one request twice may not mind.
         is_double_submission = len(set(difference.impossible)) == 1
         return Severity.WRONG_DATA if is_double_submission else Severity.DATA_LOSS
-    kinds = {change.kind for change in difference.changes if not _is_only_a_time(change)}
+    kinds = {change.kind for change in difference.changes if not is_only_a_time(change)}
     if ChangeKind.DOUBLED in kinds:
         return Severity.DATA_LOSS
+    if trial.actions and all(action.name.startswith("GET ") for action in trial.actions):
+        return Severity.WRONG_DATA  # Such requests write caches and statistics.
     if has_deletion:
         kinds &= {ChangeKind.STALE, ChangeKind.CHANGED}
     have_all_succeeded = all(action.succeeded for action in trial.actions)
@@ -42,13 +44,14 @@ def _of_failure(trial: Trial, difference: Difference) -> Severity:
     if diagnosis is Diagnosis.PARTIAL:
         return Severity.NOT_ATOMIC
     has_succeeded = all(action.succeeded for action in trial.actions)
-    if not has_succeeded or diagnosis is Diagnosis.LEFTOVER or all(map(_is_only_a_time, difference.changes)):
+    if not has_succeeded or diagnosis is Diagnosis.LEFTOVER or all(map(is_only_a_time, difference.changes)):
         return Severity.WRONG_DATA
-    is_best_effort = diagnosis is Diagnosis.LOST_WORK and trial.may_be_optional
+    has_lost_message = any(change.entry.kind.is_message for change in difference.changes)
+    is_best_effort = diagnosis is Diagnosis.LOST_WORK and trial.may_be_optional and not has_lost_message
     return Severity.WRONG_DATA if is_best_effort else Severity.DATA_LOSS
 
 
-def _is_only_a_time(change: Change) -> bool:
+def is_only_a_time(change: Change) -> bool:
     """Return whether an entry differs only in when something has happened, as in ``updated_at``."""
     if change.expected is None:
         return False

@@ -17,7 +17,7 @@ from quorate.errors import UsageError
 from quorate.explore.application.servers import Snapshot
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.plan import Point
-from quorate.explore.workload.kinds import RecordedTraffic, RequestKind, Sample
+from quorate.explore.workload.kinds import Contender, RecordedTraffic, RequestKind, Sample
 from quorate.explore.workload.references import Column, Reference, Slot
 
 _FORMAT: Final = "quorate recording 1"
@@ -38,11 +38,15 @@ def write(path: Path, traffic: RecordedTraffic) -> None:
         }
         return sample._asdict() | {"snapshot": (stores, sample.snapshot.ports), "targets": [*sample.targets.items()]}
 
-    kinds = [
-        (kind.name, [*map(plain, kind.samples)], [*kind.ambient], [*kind.updated], kind.has_written)
-        for kind in traffic.kinds
-    ]
-    document = (_FORMAT, traffic._asdict() | {"kinds": kinds}, [*contents])
+    def plain_kind(kind: RequestKind) -> object:
+        return kind._asdict() | {
+            "samples": [*map(plain, kind.samples)],
+            "ambient": [*kind.ambient],
+            "updated": [*kind.updated],
+            "contenders": [(plain(sample), route, request) for sample, route, request in kind.contenders],
+        }
+
+    document = (_FORMAT, traffic._asdict() | {"kinds": [*map(plain_kind, traffic.kinds)]}, [*contents])
     path.parent.mkdir(exist_ok=True)
     (path.parent / ".gitignore").write_text("*\n")
     with tempfile.NamedTemporaryFile(dir=path.parent, delete=False) as file:
@@ -57,21 +61,26 @@ def read(path: Path) -> RecordedTraffic:
         found_format, fields, contents = msgpack.unpackb(data, use_list=False, unicode_errors="surrogateescape")
         if found_format != _FORMAT:
             raise ValueError(found_format)
-        kinds = [
-            RequestKind(
-                name,
-                [_sample(sample, contents) for sample in samples],
-                frozenset(Point(*point) for point in ambient),
-                frozenset(updated),
-                has_written,
-            )
-            for name, samples, ambient, updated, has_written in fields["kinds"]
-        ]
+        kinds = [_kind(kind, contents) for kind in fields["kinds"]]
         return RecordedTraffic(**fields | {"kinds": kinds})
     except (gzip.BadGzipFile, EOFError, zlib.error, ValueError, TypeError, LookupError, AttributeError):
         raise UsageError(f"{path}: expected a recording from this version of quorate explore") from None
     except OSError as error:
         raise UsageError(f"{path}: {error.strerror}, expected the recording that a search has saved") from None
+
+
+def _kind(fields: dict[str, Any], contents: tuple[bytes, ...]) -> RequestKind:
+    return RequestKind(
+        fields["name"],
+        [_sample(sample, contents) for sample in fields["samples"]],
+        frozenset(Point(*point) for point in fields["ambient"]),
+        frozenset(fields["updated"]),
+        fields["has_written"],
+        [
+            Contender(_sample(sample, contents), route, WebRequest(*request))
+            for sample, route, request in fields["contenders"]
+        ],
+    )
 
 
 def _sample(fields: dict[str, Any], contents: tuple[bytes, ...]) -> Sample:

@@ -27,8 +27,10 @@ from quorate.explore.scheduler import Batch, Source
 from quorate.explore.selection import Selection, case_id
 from quorate.explore.tasks import together
 from quorate.explore.trials import RUN_ERRORS
+from quorate.explore.verdict.comparison import changes_between
 from quorate.explore.verdict.findings import Result, route_of
 from quorate.explore.verdict.noise import Noise, Writes
+from quorate.explore.verdict.ranking import is_only_a_time
 from quorate.explore.workload import pairs, reduction
 from quorate.explore.workload.kinds import RecordedTraffic, RequestKind, Sample, own_steps
 from quorate.explore.workload.pairs import Login, Pair
@@ -54,6 +56,16 @@ class _Replayed(NamedTuple):
         return bool(effects_of(self.workload.steps) or self.workload.irregular)
 
 
+class _WorkingPair(NamedTuple):
+    """A pair whose guest works on the host's data."""
+
+    pair: Pair
+    baseline: Baseline
+    guest_first: Sequence[Recording]
+    guest_changes_data: bool
+    """False if an update has only written the values that the row already had, which no race could lose."""
+
+
 class TrafficCases:
     """The cases of some recorded traffic. Call ``replay``, and then give ``sources`` to the scheduler."""
 
@@ -71,6 +83,7 @@ class TrafficCases:
         self._replayed: dict[str, _Replayed] = {}
         self._problems: dict[str, str] = {}
         """For each kind that cannot be replayed, the reason."""
+        self._idle_routes: set[str] = set()
         self._uncombined: list[str] = []
         self.apps: dict[str, AppTraits] = {}
 
@@ -83,6 +96,8 @@ class TrafficCases:
         yield "Races after the first round of a loop of three or more rounds."
         if self._scenario.skip:
             yield f"The requests that the scenario skips: {', '.join(self._scenario.skip)}."
+        if self._idle_routes:
+            yield f"Routes that wrote nothing, as after a refused login: {', '.join(sorted(self._idle_routes))}."
         if self._uncombined:
             names = ", ".join(sorted(self._uncombined))
             yield f"Pairs for which no saved data let both requests succeed alone: {names}"
@@ -95,12 +110,24 @@ class TrafficCases:
         waiting = [kind for kind in reversed(kinds) if self._selection.may_need(kind.name)]
         if self._selection.replay and not waiting:
             return
+        for route, status in self._traffic.unreached.items():
+            if not self._scenario.skips(route) and not self._selection.replay:
+                self._problems[route] = (
+                    f"the traffic only got status {status} from it. Check that its login works, and that its token "
+                    "has not expired."
+                )
         await together(self._replay_share(job, waiting) for job in self._jobs)
         for name, problem in sorted(self._problems.items()):
             self._result.gaps.append(f'{name}, because {problem}\nTo do without it, set skip = ["{route_of(name)}"].')
+        self._idle_routes = set(map(route_of, self._replayed))
         self._replayed = {name: replayed for name, replayed in sorted(self._replayed.items()) if replayed.has_written}
+        self._idle_routes -= set(map(route_of, self._replayed))
         if not self._replayed:
-            reason = "can be replayed" if self._problems else "has succeeded and has written any data"
+            reason = (
+                "can be replayed"
+                if self._problems.keys() - self._traffic.unreached.keys()
+                else "has succeeded and has written any data"
+            )
             raise ApplicationError(f"none of the {self._traffic.request_count} recorded requests {reason}")
         self.apps = recording.traits(self._jobs[0])
         await self._learn_idle_noise()
@@ -200,11 +227,25 @@ class TrafficCases:
                     ranked.append((1, Source(f"{name}, sent twice", partial(self._repeat, replayed))))
                 ranked.append((4, Source(f"Faults in {name}", partial(self._faults, replayed), has_faults=True)))
             for login, letter in (Login.SAME, "b"), (Login.OWN, "c"):
-                names = [name, f"{name}{letter}" if "#" in name else f"{name} #1{letter}"]
+                names = [name, _variant(name, letter)]
                 candidates = list(pairs.of_one_kind(replayed.kind, login))
                 if has_races and candidates and self._selection.has_case(names):
                     ranked.append((2, Source(" and ".join(names), partial(self._combine, candidates, names))))
+            ranked += [(1, source) for source in self._contests(replayed)]
         return [source for _, source in sorted(ranked, key=lambda entry: entry[0])]
+
+    def _contests(self, host: _Replayed) -> Iterator[Source]:
+        """Yield the races of a write with the requests that were rejected after it."""
+        guests = {route_of(replayed.kind.name): replayed for replayed in [*self._replayed.values(), host]}
+        for route, guest in guests.items():
+            names = [host.kind.name, _variant(guest.kind.name, "d")]
+            candidates = [
+                Pair(host.kind, contender.sample, guest.kind, contender.request, guest.kind.samples[0].status)
+                for contender in host.kind.contenders
+                if contender.route == route
+            ]
+            if candidates and self._selection.has_case(names) and self._races(host.workload, guest.workload):
+                yield Source(" and ".join(names), partial(self._combine, candidates, names))
 
     def _races(self, first: Workload, second: Workload) -> list[Experiment]:
         if not self._scenario.races:
@@ -240,33 +281,54 @@ class TrafficCases:
         """Return the races of the first pair whose requests both work alone."""
         if job.has_had_fault:
             job.replace_processes()  # Their failures would otherwise be blamed on the pair.
+        fallback = None
         for pair in candidates:
-            host, guest = self._replayed[pair.host.name], self._replayed[pair.guest.name]
-            host_name, guest_name = names if pair.host.name == names[0] else reversed(names)
-            requests = {host_name: pair.sample.request, guest_name: pair.request}
-            profile = _joint_profile({host_name: host.baseline.case.profile, guest_name: guest.baseline.case.profile})
-            baseline = Baseline(Case(requests, profile, pair.sample.snapshot, case_id(names)), Noise(self._ignore))
-            baseline.noise.adopt(host.baseline.noise)
-            baseline.noise.adopt(guest.baseline.noise)
-            await baseline.load(job)
-            guest_first = await job.record((guest_name, host_name))
-            if not _works(guest_first[0], pair.status, must_write=True):
-                # If the logins have expired meanwhile, every pair would be skipped in silence.
-                if guest_first[0].observation.actions[0].status in _REFUSED_LOGIN:
-                    _require_success(pair.sample, (await job.record((host_name,)))[0], must_write=True)
-                continue
-            host_first = await job.record((host_name, guest_name))
-            _require_success(pair.sample, host_first[0], must_write=True)
-            for serial in [*guest_first, *host_first]:
-                baseline.add(job, serial)
-            workloads = [_regular_steps(host_first[0].workload, host), _regular_steps(guest_first[0].workload, guest)]
-            for workload in workloads:
-                profile.effects[str(workload.schedule[0])] = effects_of(workload.steps)
-            host_runs = reduction.SerialRuns(workloads[0], guest_first[1].workload.steps)
-            guest_runs = reduction.SerialRuns(workloads[1], host_first[1].workload.steps)
-            return Batch(baseline, self._races(*reduction.dependent_steps(host_runs, guest_runs)))
+            working = await self._try_pair(job, pair, names)
+            if working and working.guest_changes_data:
+                return await self._plan_pair(job, working)
+            fallback = fallback or working
+        if fallback:
+            return await self._plan_pair(job, fallback)
         self._uncombined.append(" and ".join(names))
         return None
+
+    async def _try_pair(self, job: Job, pair: Pair, names: Sequence[str]) -> _WorkingPair | None:
+        """Run the guest and then the host. Return None if the guest does not work on the host's data."""
+        host, guest = self._replayed[pair.host.name], self._replayed[pair.guest.name]
+        host_name, guest_name = names if pair.host.name == names[0] else reversed(names)
+        requests = {host_name: pair.sample.request, guest_name: pair.request}
+        profile = _joint_profile({host_name: host.baseline.case.profile, guest_name: guest.baseline.case.profile})
+        baseline = Baseline(Case(requests, profile, pair.sample.snapshot, case_id(names)), Noise(self._ignore))
+        baseline.noise.adopt(host.baseline.noise)
+        baseline.noise.adopt(guest.baseline.noise)
+        await baseline.load(job)
+        guest_first = await job.record((guest_name, host_name))
+        alone = guest_first[0].observation
+        if not _works(guest_first[0], pair.status, must_write=True):
+            # If the logins have expired meanwhile, every pair would be skipped in silence.
+            if alone.actions[0].status in _REFUSED_LOGIN:
+                _require_success(pair.sample, (await job.record((host_name,)))[0], must_write=True)
+            return None
+        has_changed = not all(map(is_only_a_time, changes_between(baseline.noise, job.seed, alone.data)))
+        return _WorkingPair(pair, baseline, guest_first, has_changed or not pair.guest.updated)
+
+    async def _plan_pair(self, job: Job, working: _WorkingPair) -> Batch:
+        pair, baseline, guest_first, _ = working
+        await baseline.load(job)
+        host_first = await job.record(tuple(baseline.case.actions))
+        _require_success(pair.sample, host_first[0], must_write=True)
+        for serial in [*guest_first, *host_first]:
+            baseline.add(job, serial)
+        host = _serial_runs(host_first[0], guest_first[1], self._replayed[pair.host.name])
+        guest = _serial_runs(guest_first[0], host_first[1], self._replayed[pair.guest.name])
+        for name, runs in zip(baseline.case.actions, (host, guest), strict=True):
+            baseline.case.profile.effects[name] = effects_of(runs.alone.steps)
+        return Batch(baseline, self._races(*reduction.dependent_steps(host, guest)))
+
+
+def _variant(name: str, letter: str) -> str:
+    """Return the name for another request of a kind."""
+    return f"{name}{letter}" if "#" in name else f"{name} #1{letter}"
 
 
 def _joint_profile(profiles: dict[str, Profile]) -> Profile:
@@ -283,13 +345,12 @@ def _joint_profile(profiles: dict[str, Profile]) -> Profile:
     )
 
 
-def _regular_steps(workload: Workload, usual: _Replayed) -> Workload:
-    """Drop the steps that the kind's own replays lacked, as for a cold cache, but keep the request's writes."""
-    known = {step.point for step in usual.workload.steps}
-    steps = own_steps(workload.steps, usual.kind.ambient)
-    return workload._replace(
-        steps=[step for step in steps if step.point in known or (step.in_request and step.footprint.writes)]
-    )
+def _serial_runs(alone: Recording, following: Recording, usual: _Replayed) -> reduction.SerialRuns:
+    """Drop the steps that no other run has had, as for a cold cache, but keep the request's writes."""
+    known = {step.point for step in [*usual.workload.steps, *following.workload.steps]}
+    steps = own_steps(alone.workload.steps, usual.kind.ambient)
+    regular = [step for step in steps if step.point in known or (step.in_request and step.footprint.writes)]
+    return reduction.SerialRuns(alone.workload._replace(steps=regular), following.workload.steps)
 
 
 def _works(replay: Recording, status: int, *, must_write: bool) -> bool:

@@ -45,6 +45,14 @@ class Sample(NamedTuple):
     """The rows of its snapshot at which a concurrent request should aim, beginning with those that it uses itself."""
 
 
+class Contender(NamedTuple):
+    """A request that may succeed just before a sample, but not after it, such as the next order for the last item."""
+
+    sample: Sample
+    route: str
+    request: WebRequest
+
+
 class RequestKind(NamedTuple):
     """The requests that do the same thing."""
 
@@ -55,6 +63,7 @@ class RequestKind(NamedTuple):
     updated: frozenset[str]
     """The tables and keys in which it modifies entries."""
     has_written: bool
+    contenders: Sequence[Contender]
 
 
 class RecordedTraffic(NamedTuple):
@@ -64,6 +73,8 @@ class RecordedTraffic(NamedTuple):
     kinds: Sequence[RequestKind]
     bookkeeping: Sequence[str]
     """The columns and tables that the ambient statements change. They are not compared."""
+    unreached: Mapping[str, int]
+    """The writing routes whose logins were always refused, or that always failed, each with a status."""
     gaps: Sequence[str]
     limits: Sequence[str]
 
@@ -86,7 +97,7 @@ class _Analysis:
         # A path can also name the row that the request creates.
         named = {reference.slot for reference in [*self.references, *references(request, list(self.new), ())]}
         segments = [slot for slot in slots(request) if slot.section == "path"]
-        ids = {slot: "{id}" for slot in segments if slot in named or stable_name(slot.value) != slot.value}
+        ids = {slot: "{id}" for slot in segments if slot in named or slot.is_id_in_path}
         path = substitute(request, ids).target.decode().partition("?")[0]
         operations = [slot.value for slot in slots(request) if slot.label == "operationName"]  # GraphQL has one path.
         return " ".join([request.method, path, *operations])
@@ -119,8 +130,7 @@ def classify(recorded: Sequence[RecordedRequest]) -> RecordedTraffic:
     # After these two redirects, the client sends the same request again.
     analyses = [analysis for analysis in analyses if analysis.recorded.status not in (307, 308)]
     successes = [analysis for analysis in analyses if analysis.recorded.status < 400]
-    ambient = _ambient_points(successes)
-    bookkeeping = _bookkeeping(successes, ambient)
+    ambient, bookkeeping = _without_real_writes(successes, _ambient_points(successes))
     groups: dict[str, dict[tuple[str, ...], list[_Analysis]]] = defaultdict(lambda: defaultdict(list))
     pages: dict[tuple[Point, ...], str] = {}
     for analysis in sorted(successes, key=lambda analysis: analysis.route):
@@ -136,9 +146,15 @@ def classify(recorded: Sequence[RecordedRequest]) -> RecordedTraffic:
 
     ages = _first_appearances(recorded)
     columns = {reference.column for analysis in successes for reference in analysis.references}
+    rejected = _rejected_after(analyses, ambient)
     kinds = []
     for route, variants in groups.items():
         for number, (signature, members) in enumerate(sorted(variants.items()), 1):
+            contests = [(member, other) for member in members for other in rejected[member]][-_SAMPLES_MAX:]
+            if len(members) > 1 and any(
+                column.name not in (_ADDED, _REMOVED) for column in members[-1].changes.keys() - bookkeeping
+            ):
+                contests.append((members[-1], members[-1]))  # The last of several updates is the nearest to a limit.
             members = sorted(members, key=lambda member: -len(member.changes))[:_SAMPLES_MAX]
             changes = members[0].changes.keys() - bookkeeping
             kind = RequestKind(
@@ -147,17 +163,46 @@ def classify(recorded: Sequence[RecordedRequest]) -> RecordedTraffic:
                 ambient=_ambient_for(members[0], ambient, bookkeeping),
                 updated=frozenset(column.table for column in changes if column.name not in (_ADDED, _REMOVED)),
                 has_written=bool(signature),
+                contenders=[
+                    Contender(_sample(member, (), ages), other.route, other.recorded.request)
+                    for member, other in contests
+                ],
             )
             kinds.append(kind)
     ignored = {table if name in (_ADDED, _REMOVED) else f"{table}.{name}" for table, name in bookkeeping}
-    return RecordedTraffic(len(recorded), kinds, sorted(ignored), (), _limits(analyses, groups.keys(), ambient))
+    statuses: dict[str, list[int]] = defaultdict(list)
+    for analysis in analyses:
+        if analysis.recorded.request.method not in SAFE_METHODS and analysis.route not in groups:
+            statuses[analysis.route].append(analysis.recorded.status)
+    unreached = {route: found[-1] for route, found in statuses.items() if all(map(_is_unreached, found))}
+    limits = _limits(statuses.keys() - unreached.keys(), ambient)
+    return RecordedTraffic(len(recorded), kinds, sorted(ignored), unreached, (), limits)
 
 
-def _limits(analyses: Sequence[_Analysis], searched: Collection[str], ambient: Collection[Point]) -> list[str]:
-    limits = ["Requests that only read, and requests that got a status of 400 or more in the traffic."]
-    writers = {analysis.route for analysis in analyses if analysis.recorded.request.method not in SAFE_METHODS}
-    if writers.difference(searched):
-        limits.append(f"Routes that never succeeded in the traffic: {', '.join(sorted(writers.difference(searched)))}.")
+def _is_unreached(status: int) -> bool:
+    return status in (401, 403, 419) or status >= 500
+
+
+def _rejected_after(analyses: Sequence[_Analysis], ambient: Collection[Point]) -> dict[_Analysis, list[_Analysis]]:
+    """Return, for each write, the rejected requests that have read what it wrote, before any later write of that."""
+    rejected: dict[_Analysis, list[_Analysis]] = defaultdict(list)
+    last_writers: dict[tuple[str, str], _Analysis] = {}
+    for analysis in analyses:
+        recorded = analysis.recorded
+        footprint = union(step.footprint for step in own_steps(recorded.steps, ambient))
+        writers = [last_writers[name] for name in footprint.reads | footprint.writes if name in last_writers]
+        if recorded.status < 400 and (analysis.old or analysis.new):
+            last_writers |= dict.fromkeys(footprint.writes, analysis)
+        elif writers and recorded.request.method not in SAFE_METHODS and recorded.status not in (401, 404):
+            # Many APIs reject a request with status 200, so any request that has changed nothing counts.
+            rejected[max(writers, key=lambda writer: writer.number)].append(analysis)
+    return rejected
+
+
+def _limits(rejected_routes: Collection[str], ambient: Collection[Point]) -> list[str]:
+    limits = ["Requests that only read."]
+    if rejected_routes:
+        limits.append(f"Routes that never succeeded in the traffic: {', '.join(sorted(rejected_routes))}.")
     if ambient:
         points = "; ".join(sorted({str(point) for point in ambient}))
         limits.append(f"Races and faults at the statements that most requests send, as for a login: {points}.")
@@ -182,15 +227,24 @@ def _sent_by_most(analyses: Sequence[_Analysis]) -> set[Point]:
     }
 
 
-def _bookkeeping(analyses: Sequence[_Analysis], ambient: Collection[Point]) -> set[Column]:
-    """Return the columns that most of the reading requests change with their ambient statements."""
+def _without_real_writes(analyses: Sequence[_Analysis], ambient: set[Point]) -> tuple[set[Point], set[Column]]:
+    """Return the statements that remain ambient, and their bookkeeping: times, new log entries, and expiring keys.
+
+    Any other data that most of the reading requests change, such as metered credits, must be searched and compared.
+    """
     readers = []
     for analysis in analyses:
         effects = [step for step in analysis.recorded.steps if step.is_effect]
         if analysis.recorded.request.method in SAFE_METHODS and effects and not own_steps(effects, ambient):
             readers.append(analysis)
     counts = Counter(column for reader in readers for column in reader.changes)
-    return {column for column, count in counts.items() if count > len(readers) / 2}
+    usual = {column for column, count in counts.items() if count > len(readers) / 2}
+    times = {column for reader in readers for column, is_real in reader.changes.items() if not is_real}
+    expiring = {_resource(entry) for reader in readers for entry in reader.new if entry.ttl is not None}
+    bookkeeping = {column for column in usual if column in times or column.name == _ADDED or column.table in expiring}
+    real = {column.table.rpartition(".")[2] for column in usual - bookkeeping}
+    steps = [step for reader in readers for step in reader.recorded.steps]
+    return ambient - {step.point for step in steps if not real.isdisjoint(_names(step.footprint))}, bookkeeping
 
 
 def _ambient_for(analysis: _Analysis, ambient: Collection[Point], bookkeeping: set[Column]) -> frozenset[Point]:

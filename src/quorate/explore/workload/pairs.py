@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from quorate.explore.application.web_client import Headers, WebRequest
 from quorate.explore.workload.kinds import RequestKind, Sample
-from quorate.explore.workload.references import Column, Slot, slots, substitute
+from quorate.explore.workload.references import Column, slots, substitute
 
 _LOGIN_HEADER: Final = re.compile(rb"auth|cookie|token|api-?key|[cx]srf|session|user(?!-agent)|tenant|account", re.I)
 _LOGIN_FIELD: Final = re.compile(r"[cx]srf|(^|_)token$|verificationtoken|api_?key", re.I)
@@ -78,7 +78,10 @@ def of_one_kind(kind: RequestKind, login: Login) -> Iterator[Pair]:
 
 def transplant(guest: Sample, host: Sample, login: Login) -> WebRequest:
     """Return the guest's request, aimed at the rows that the host uses. Different ids stay different."""
-    values: dict[Slot, str] = {}
+    # An id in the path may name something that does not exist yet, such as an empty cart.
+    host_ids = {slot.label: slot.value for slot in slots(host.request) if slot.is_id_in_path}
+    unknown = set(slots(guest.request)).difference(reference.slot for reference in guest.references)
+    values = {slot: host_ids[slot.label] for slot in unknown if slot.is_id_in_path and slot.label in host_ids}
     for column, named in _named_values(guest).items():
         targets = host.targets.get(column, ())[: len(named)]
         free = [target for target in targets if target not in named]

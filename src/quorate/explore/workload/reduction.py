@@ -10,6 +10,7 @@ Prior art: Flanagan and Godefroid, "Dynamic Partial-Order Reduction for Model Ch
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 from quorate.explore.footprints import Footprint, union
@@ -97,8 +98,12 @@ def is_needed(race: Experiment, paused: Sequence[Step], competitor: Footprint) -
     is_bare_commit = step.point.operation == "COMMIT" and not step.point.variant
     if not is_bare_commit:
         return True
-    conflicting = [other for other in paused[: paused.index(step)] if other.footprint.conflicts_with(competitor)]
-    return not (conflicting and _is_blind_write(conflicting[-1]))
+    transaction = takewhile(lambda other: other.point.operation != "COMMIT", reversed(paused[: paused.index(step)]))
+    conflicting = [other for other in transaction if other.footprint.conflicts_with(competitor)]
+    writes = [other for other in conflicting if other.footprint.writes]
+    # The condition of an UPDATE or DELETE misses the competitor's new rows, which matters if there is a second write.
+    has_condition = len(writes) > 1 and not all(map(_only_publishes, writes))
+    return has_condition or not (conflicting and _is_blind_write(conflicting[0]))
 
 
 def needless_kills(experiments: Sequence[Experiment], workload: Workload) -> Iterator[Experiment]:

@@ -11,12 +11,14 @@ from urllib.parse import quote, unquote
 
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.data import DataEntry, EntryKind
+from quorate.explore.footprints import stable_name
 
 _SEGMENT: Final = re.compile(rb"(?<=/)[^/]+?(?=(?:\.json|\.xml)?(?:/|$))")
 _PARAMETER: Final = re.compile(rb"(?:^|[?&])([\w%.\[\]-]+)=([^&\s]+)")
 _JSON_FIELD: Final = re.compile(rb'"([\w-]+)"\s*:\s*("[^"\\]*"|\d+|\[[^\[\]{}]*\])')
 _JSON_ITEM: Final = re.compile(rb'"([^"\\]*)"|(\d+)')
 _MULTIPART_FIELD: Final = re.compile(rb'name="([^"]+)"\r\n\r\n([^\r\n]+)(?=\r\n--)')
+_API_VERSION: Final = re.compile(r"api|v\d")
 _ID_NAME: Final = re.compile(r"(^|[_-])(id|pk|uuid)s?\W*$|I[dD]s?$|^(from|to)$")
 _UNMISTAKABLE_LENGTH: Final = 16
 _KEY_SEPARATOR: Final = re.compile(r"([:/])")
@@ -33,6 +35,10 @@ class Slot(NamedTuple):
     """The name of the field, or the previous segment of the path."""
     value: str
     is_url_encoded: bool
+
+    @property
+    def is_id_in_path(self) -> bool:
+        return self.section == "path" and stable_name(self.value) != self.value
 
 
 class Column(NamedTuple):
@@ -92,7 +98,7 @@ def columns_of(entry: DataEntry) -> Iterator[tuple[Column, str]]:
 
 def references(request: WebRequest, entries: Sequence[DataEntry], changed: Collection[DataEntry]) -> list[Reference]:
     """Return the values that name one of ``entries``, which are those of the tables and keys that a request uses."""
-    values = list(slots(request))
+    values = [slot for slot in slots(request) if not _API_VERSION.fullmatch(slot.value)]
     holders: dict[str, list[tuple[Column, DataEntry]]] = {slot.value: [] for slot in values}
     for entry in entries:
         for column, value in columns_of(entry):
@@ -104,7 +110,7 @@ def references(request: WebRequest, entries: Sequence[DataEntry], changed: Colle
         scores = [
             (_resembles(slot.label, column.table), _is_key(column, entry), entry in changed, column)
             for column, entry in holders[slot.value]
-            if _may_name(slot, column, entry)
+            if _may_name(slot, column, entry) or (entry in changed and _repeats_column(slot, column))
         ]
         if scores:
             found.append(Reference(slot, max(scores)[-1]))
@@ -125,6 +131,11 @@ def _may_name(slot: Slot, column: Column, entry: DataEntry) -> bool:
     # A slug or a user's name identifies a row in a path. In a body, it is usually the new content.
     is_identifier = column.name.lower() in ("slug", "username", "uuid", "code", "sku")
     return slot.section == "path" and (is_named or is_identifier or not slot.value.isalpha())
+
+
+def _repeats_column(slot: Slot, column: Column) -> bool:
+    """Return whether a field may be a natural key, as in ``{"sku": "hat"}``. An amount can equal a column by chance."""
+    return _singular(slot.label) == _singular(column.name) and not slot.value.isdigit()
 
 
 def _resembles(label: str, table: str) -> bool:
