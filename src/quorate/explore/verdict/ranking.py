@@ -5,7 +5,7 @@ happens twice. Whatever an application may have accepted on purpose comes later,
 ignores, or a row that outlives a concurrent deletion.
 """
 
-from quorate.explore.data import TIME, Change, ChangeKind, Difference
+from quorate.explore.data import NEW_ID, TIME, Change, ChangeKind, Difference
 from quorate.explore.verdict.advice import Diagnosis, diagnose
 from quorate.explore.verdict.findings import Severity, Trial
 from quorate.explore.verdict.noise import without_times
@@ -32,7 +32,8 @@ def _of_race(trial: Trial, difference: Difference) -> Severity:
     if trial.actions and all(action.name.startswith("GET ") for action in trial.actions):
         return Severity.WRONG_DATA  # Such requests write caches and statistics.
     if has_deletion:
-        kinds &= {ChangeKind.STALE, ChangeKind.CHANGED}
+        # A new row, such as one of a history, may still describe what was deleted meanwhile.
+        kinds &= {change.kind for change in difference.changes if _is_in_old_entry(change)}
     have_all_succeeded = all(action.succeeded for action in trial.actions)
     return Severity.DATA_LOSS if kinds and have_all_succeeded else Severity.WRONG_DATA
 
@@ -49,6 +50,10 @@ def _of_failure(trial: Trial, difference: Difference) -> Severity:
     has_lost_message = any(change.entry.kind.is_message for change in difference.changes)
     is_best_effort = diagnosis is Diagnosis.LOST_WORK and trial.may_be_optional and not has_lost_message
     return Severity.WRONG_DATA if is_best_effort else Severity.DATA_LOSS
+
+
+def _is_in_old_entry(change: Change) -> bool:
+    return change.expected is not None and NEW_ID not in map(change.entry.fields.get, change.entry.identity)
 
 
 def is_only_a_time(change: Change) -> bool:

@@ -55,6 +55,12 @@ class _Replayed(NamedTuple):
     def has_written(self) -> bool:
         return bool(effects_of(self.workload.steps) or self.workload.irregular)
 
+    def includes(self, other: "_Replayed") -> bool:
+        """Return whether it is of the same route as a kind that updates nothing, and sends all of its statements."""
+        points = {step.point for step in self.workload.steps}
+        has_all = all(step.point in points or step.point.operation == "COMMIT" for step in other.workload.steps)
+        return has_all and not other.kind.updated and route_of(self.kind.name) == route_of(other.kind.name)
+
 
 class _WorkingPair(NamedTuple):
     """A pair whose guest works on the host's data."""
@@ -73,6 +79,7 @@ class TrafficCases:
         self._scenario = jobs[0].scenario
         self._profile = jobs[0].profile
         self._traffic = traffic
+        self._ambient = {point for kind in traffic.kinds for point in kind.ambient}
         self._jobs = jobs
         self._selection = selection
         self._result = result
@@ -212,7 +219,12 @@ class TrafficCases:
         """Return the cases in the order in which races are most likely: updates of one table come first."""
         ranked: list[tuple[int, Source]] = []
         replays = list(self._replayed.values())
-        for first, second in combinations(replays, 2):
+        # If a route sometimes adds or deletes more rows, only its largest kind is raced with the other routes.
+        largest: list[_Replayed] = []
+        for replayed in sorted(replays, key=lambda replayed: -len(replayed.workload.steps)):
+            if not any(other.includes(replayed) for other in largest):
+                largest.append(replayed)
+        for first, second in combinations(sorted(largest, key=lambda replayed: replayed.kind.name), 2):
             names = [first.kind.name, second.kind.name]
             if self._selection.has_case(names) and self._races(first.workload, second.workload):
                 prepare = partial(self._combine, pairs.of_two_kinds(first.kind, second.kind), names)
@@ -253,7 +265,11 @@ class TrafficCases:
         races = []
         for race in plan.races_between(first, second, self.apps):
             paused, competitor = (first, second) if race.schedule == first.schedule else (second, first)
-            if reduction.is_needed(race, paused.steps, competitor.footprint):
+            is_in_login = all(
+                step.point in self._ambient and step.occurrence == 1 and not step.footprint.writes
+                for step in paused.steps[: paused.steps.index(race.step) + 1]
+            )
+            if not is_in_login and reduction.is_needed(race, paused.steps, competitor.footprint):
                 races.append(race)
         return races
 
