@@ -169,7 +169,9 @@ class Table(ABC):
 
     def long_poll(self, poll: LongPoll) -> None:
         arguments = "select set_config('quorate.after', %s, true), set_config('quorate.timeout', %s, true)"
-        self.execute(f"{arguments}; {_LONG_POLL}", str(poll.after), f"{poll.timeout // MILLISECOND} ms")
+        # The mode tells a proxy, such as that of `quorate explore`, that the block only waits.
+        sql = f"set transaction read only; {arguments}; {_LONG_POLL}"
+        self.execute(sql, str(poll.after), f"{poll.timeout // MILLISECOND} ms")
 
     def survey(self, survey: Survey) -> SurveyResult:
         writers = self._writers(survey.after, survey.until) if survey.until > survey.after else frozenset()

@@ -3,7 +3,8 @@
 import pytest
 
 from quorate.explore.footprints import Catalog, ForeignKey, footprint_of
-from quorate.faults.protocols.postgres import PostgresRequest
+from quorate.faults.protocols import postgres_wire as wire
+from quorate.faults.protocols.postgres import PostgresAdapter, PostgresRequest
 from quorate.faults.protocols.redis import RedisRequest
 from quorate.faults.protocols.sql import analyze
 
@@ -44,3 +45,12 @@ def test_sql(statement: str, other: str, conflicts: bool) -> None:
 def test_redis(command: RedisRequest, conflicts: bool) -> None:
     write = footprint_of("redis", RedisRequest("SET", {"key": ["job:17"]}, write=True), CATALOG)
     assert footprint_of("redis", command, CATALOG).conflicts_with(write) == conflicts
+
+
+def test_a_read_only_block_is_a_long_poll_and_not_a_write() -> None:
+    adapter = PostgresAdapter()
+    adapter.parse(b"\0\0\0\x09\0\3\0\0\0")
+    for prefix, waits in (b"set transaction read only; ", True), (b"", False):
+        request = adapter.parse(wire.message(wire.QUERY, prefix + b"do $$ begin perform pg_sleep(1); end $$\0"))
+        assert request is not None
+        assert (request.blocking, request.write) == (waits, not waits)

@@ -213,6 +213,9 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         statements = [self._resolve(one) for script in scripts for one in script.statements or [Statement()]]
         if not statements:
             return PostgresRequest("", {})
+        is_long_poll = _is_long_poll(statements)
+        if is_long_poll:
+            statements[-1] = statements[-1]._replace(writes=False)
         committed = self._predict(statements)
         main = max(statements, key=lambda one: (one.command in _ENDS, one.writes, one.command != "BEGIN"))
         named = committed or [one for one in statements if one.writes] or statements
@@ -223,6 +226,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
                 "function": sorted({function for one in named for function in one.calls}),
             },
             write=bool(committed),
+            blocking=is_long_poll,
             client=self._client or "",
             streams=any(one.command == "COPY" and one.writes for one in statements),
             statement="; ".join(dict.fromkeys(script.text for script in scripts))[:_TEXT_MAX],
@@ -348,6 +352,13 @@ class PostgresAdapter(Adapter[PostgresRequest]):
     def error(self, request: PostgresRequest, name: str, response: bytes) -> bytes:
         ready_for_query = response[-wire.HEAD - 1 :]
         return wire.error_response(ERRORS[name], f"{name}, injected by a fault rule") + ready_for_query
+
+
+def _is_long_poll(statements: Sequence[Statement]) -> bool:
+    """Return whether a request ends with a read-only DO block. That neither writes nor returns rows, so it waits."""
+    return statements[-1].command == "DO" and any(
+        statement.names == {"set", "transaction", "read", "only"} for statement in statements
+    )
 
 
 def _commits_last(request: PostgresRequest) -> bool:
