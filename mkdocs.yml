@@ -145,6 +145,7 @@ nav:
           - internals/verification/mutation-testing.md
           - internals/verification/bugs-found.md
           - internals/verification/public-projects.md
+          - internals/verification/traffic-of-public-projects.md
           - internals/verification/libraries-in-public-projects.md
       - Benchmarks:
           - Overview: internals/benchmarks.md

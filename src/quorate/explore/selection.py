@@ -1,7 +1,7 @@
 """Chooses the part of a search to run: one experiment for ``--replay``, or one share for ``--shard``.
 
 Each shard records the traffic by itself, so the shards agree only on the routes. A case belongs to the shard that a
-hash of its routes selects, and so no case can fall between two shards.
+hash of its routes selects. That needs routes whose random parts are all recognized as ids.
 """
 
 import hashlib

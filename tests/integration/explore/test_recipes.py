@@ -112,7 +112,7 @@ def test_each_scenario_has_a_diagnosis_and_a_page() -> None:
 @pytest.mark.parametrize(
     ("name", "page", "first", "last"),
     [
-        ("optimistic", "optimistic.md", "class Seat(Base)", "optimistic.update("),
+        ("optimistic", "optimistic.md", "class Seat(Base)", "seat.taken_by = who"),
         ("outbox", "outbox.md", "with psycopg.connect(", "outbox.add("),
         ("consumer", "outbox.md", "def ship(", "database, kafka ="),
         ("consumer", "outbox.md", "outbox.Consumer(", ".run()"),

@@ -43,7 +43,7 @@ def write(path: Path, traffic: RecordedTraffic) -> None:
             "samples": [*map(plain, kind.samples)],
             "ambient": [*kind.ambient],
             "updated": [*kind.updated],
-            "contenders": [(plain(sample), route, request) for sample, route, request in kind.contenders],
+            "contenders": [(plain(sample), *rest) for sample, *rest in kind.contenders],
         }
 
     document = (_FORMAT, traffic._asdict() | {"kinds": [*map(plain_kind, traffic.kinds)]}, [*contents])
@@ -77,8 +77,8 @@ def _kind(fields: dict[str, Any], contents: tuple[bytes, ...]) -> RequestKind:
         frozenset(fields["updated"]),
         fields["has_written"],
         [
-            Contender(_sample(sample, contents), route, WebRequest(*request))
-            for sample, route, request in fields["contenders"]
+            Contender(_sample(sample, contents), route, rule, WebRequest(*request))
+            for sample, route, rule, request in fields["contenders"]
         ],
     )
 

@@ -9,11 +9,12 @@ import base64
 import json
 import re
 import time
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from itertools import combinations
+from itertools import combinations, cycle
 from typing import Final, NamedTuple
 
 from quorate.explore import plan, recording, timers
@@ -32,11 +33,13 @@ from quorate.explore.verdict.findings import Result, route_of
 from quorate.explore.verdict.noise import Noise, Writes
 from quorate.explore.verdict.ranking import is_only_a_time
 from quorate.explore.workload import pairs, reduction
-from quorate.explore.workload.kinds import RecordedTraffic, RequestKind, Sample, own_steps
+from quorate.explore.workload.kinds import Contender, RecordedTraffic, RequestKind, Sample, own_steps
 from quorate.explore.workload.pairs import Login, Pair
 
 _REFUSED_LOGIN: Final = (200, 302, 303, 401, 403, 419)
 """The statuses with which applications refuse a login. Some do that with an error in the body, or with a redirect."""
+_CONTEST_LETTERS: Final = "defghijklmnopqrstuvwxyz"
+_CONTENDERS_TRIED: Final = 8
 _SAMPLES_TRIED: Final = 3
 _JWT_CLAIMS: Final = re.compile(rb"eyJ[\w-]+\.(eyJ[\w-]+)\.")
 
@@ -248,16 +251,18 @@ class TrafficCases:
 
     def _contests(self, host: _Replayed) -> Iterator[Source]:
         """Yield the races of a write with the requests that were rejected after it."""
-        guests = {route_of(replayed.kind.name): replayed for replayed in [*self._replayed.values(), host]}
-        for route, guest in guests.items():
-            names = [host.kind.name, _variant(guest.kind.name, "d")]
-            candidates = [
-                Pair(host.kind, contender.sample, guest.kind, contender.request, guest.kind.samples[0].status)
-                for contender in host.kind.contenders
-                if contender.route == route
-            ]
-            if candidates and self._selection.has_case(names) and self._races(host.workload, guest.workload):
-                yield Source(" and ".join(names), partial(self._combine, candidates, names))
+        groups: dict[tuple[str, tuple[int, int]], list[Contender]] = defaultdict(list)
+        for contender in host.kind.contenders:
+            groups[contender.route, contender.rule].append(contender)
+        for letter, ((route, _), contenders) in zip(cycle(_CONTEST_LETTERS), sorted(groups.items())):
+            guests = [other for other in [host, *self._replayed.values()] if route_of(other.kind.name) == route]
+            guest = next((other.kind for other in guests if self._races(host.workload, other.workload)), None)
+            if guest is None:
+                continue
+            names, status = [host.kind.name, _variant(guest.name, letter)], guest.samples[0].status
+            candidates = [Pair(host.kind, other.sample, guest, other.request, status) for other in contenders]
+            if self._selection.has_case(names):
+                yield Source(" and ".join(names), partial(self._combine, candidates[:_CONTENDERS_TRIED], names))
 
     def _races(self, first: Workload, second: Workload) -> list[Experiment]:
         if not self._scenario.races:
@@ -297,14 +302,15 @@ class TrafficCases:
         """Return the races of the first pair whose requests both work alone."""
         if job.has_had_fault:
             job.replace_processes()  # Their failures would otherwise be blamed on the pair.
-        fallback = None
+        fallbacks = []
         for pair in candidates:
             working = await self._try_pair(job, pair, names)
             if working and working.guest_changes_data:
                 return await self._plan_pair(job, working)
-            fallback = fallback or working
-        if fallback:
-            return await self._plan_pair(job, fallback)
+            fallbacks += [working] if working else []
+        if fallbacks:
+            # A guest that reads a row and saves it unchanged can still undo the host's update.
+            return await self._plan_pair(job, max(fallbacks, key=lambda pair: len(pair.guest_first[0].workload.steps)))
         self._uncombined.append(" and ".join(names))
         return None
 

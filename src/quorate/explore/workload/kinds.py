@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Final, NamedTuple
 
+from quorate.explore import waits
 from quorate.explore.application.servers import Snapshot
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.data import DataEntry, EntryKind, differing_fields
@@ -23,6 +24,7 @@ from quorate.explore.workload.references import Column, Reference, columns_of, l
 from quorate.faults.protocols.http import SAFE_METHODS
 
 _SAMPLES_MAX: Final = 12
+_SUSPECTS_MAX: Final = 4
 _TARGETS_MAX: Final = 4
 _ROUTES_MIN: Final = 3
 """A statement of fewer routes is not ambient, even if there are hardly any others."""
@@ -50,6 +52,8 @@ class Contender(NamedTuple):
 
     sample: Sample
     route: str
+    rule: tuple[int, int]
+    """Its status and its number of steps, which tell the reasons for a rejection apart."""
     request: WebRequest
 
 
@@ -85,6 +89,7 @@ class _Analysis:
     def __init__(self, number: int, recorded: RecordedRequest) -> None:
         self.number = number
         self.recorded = recorded
+        self.rule = recorded.status, len(recorded.steps)
         self.old = set(recorded.before).difference(recorded.after)
         self.new = set(recorded.after).difference(recorded.before)
         used = _names(union(step.footprint for step in recorded.steps)) | set(map(_footprint_name, self.old))
@@ -150,11 +155,9 @@ def classify(recorded: Sequence[RecordedRequest]) -> RecordedTraffic:
     kinds = []
     for route, variants in groups.items():
         for number, (signature, members) in enumerate(sorted(variants.items()), 1):
-            contests = [(member, other) for member in members for other in rejected[member]][-_SAMPLES_MAX:]
-            if len(members) > 1 and any(
-                column.name not in (_ADDED, _REMOVED) for column in members[-1].changes.keys() - bookkeeping
-            ):
-                contests.append((members[-1], members[-1]))  # The last of several updates is the nearest to a limit.
+            contests = [(member, other) for member in reversed(members) for other in rejected[member]]
+            if len(members) > 1 and _may_have_limit(members[-1], bookkeeping):
+                contests.append((members[-1], members[-1]))  # The last request is the nearest to that limit.
             members = sorted(members, key=lambda member: -len(member.changes))[:_SAMPLES_MAX]
             changes = members[0].changes.keys() - bookkeeping
             kind = RequestKind(
@@ -164,7 +167,7 @@ def classify(recorded: Sequence[RecordedRequest]) -> RecordedTraffic:
                 updated=frozenset(column.table for column in changes if column.name not in (_ADDED, _REMOVED)),
                 has_written=bool(signature),
                 contenders=[
-                    Contender(_sample(member, (), ages), other.route, other.recorded.request)
+                    Contender(_sample(member, (), ages), other.route, other.rule, other.recorded.request)
                     for member, other in contests
                 ],
             )
@@ -184,23 +187,30 @@ def _is_unreached(status: int) -> bool:
 
 
 def _rejected_after(analyses: Sequence[_Analysis], ambient: Collection[Point]) -> dict[_Analysis, list[_Analysis]]:
-    """Return, for each write, the rejected requests that have read what it wrote, before any later write of that."""
+    """Return, for each write, the requests that have soon afterwards read its tables, and were rejected."""
     rejected: dict[_Analysis, list[_Analysis]] = defaultdict(list)
-    last_writers: dict[tuple[str, str], _Analysis] = {}
+    writers: list[tuple[_Analysis, Footprint]] = []
     for analysis in analyses:
         recorded = analysis.recorded
         footprint = union(step.footprint for step in own_steps(recorded.steps, ambient))
-        writers = [last_writers[name] for name in footprint.reads | footprint.writes if name in last_writers]
         if recorded.status < 400 and (analysis.old or analysis.new):
-            last_writers |= dict.fromkeys(footprint.writes, analysis)
-        elif writers and recorded.request.method not in SAFE_METHODS and recorded.status not in (401, 404):
+            writers.append((analysis, Footprint(writes=footprint.writes)))
+        elif recorded.request.method not in SAFE_METHODS and recorded.status not in (401, 404):
             # Many APIs reject a request with status 200, so any request that has changed nothing counts.
-            rejected[max(writers, key=lambda writer: writer.number)].append(analysis)
+            suspects = [writer for writer, written in writers if written.conflicts_with(footprint)]
+            for writer in suspects[-_SUSPECTS_MAX:]:
+                rejected[writer].append(analysis)
     return rejected
 
 
+def _may_have_limit(analysis: _Analysis, bookkeeping: set[Column]) -> bool:
+    """Return whether a request updates a value, or adds up earlier rows."""
+    updates = any(column.name not in (_ADDED, _REMOVED) for column in analysis.changes.keys() - bookkeeping)
+    return updates or any({"sum", "count"}.intersection(step.point.variant.split()) for step in analysis.recorded.steps)
+
+
 def _limits(rejected_routes: Collection[str], ambient: Collection[Point]) -> list[str]:
-    limits = ["Requests that only read."]
+    limits = [f"Requests that only read, and a GET that writes over {waits.QUIET_MIN} s after its response."]
     if rejected_routes:
         limits.append(f"Routes that never succeeded in the traffic: {', '.join(sorted(rejected_routes))}.")
     if ambient:
@@ -241,7 +251,11 @@ def _without_real_writes(analyses: Sequence[_Analysis], ambient: set[Point]) -> 
     usual = {column for column, count in counts.items() if count > len(readers) / 2}
     times = {column for reader in readers for column, is_real in reader.changes.items() if not is_real}
     expiring = {_resource(entry) for reader in readers for entry in reader.new if entry.ttl is not None}
-    bookkeeping = {column for column in usual if column in times or column.name == _ADDED or column.table in expiring}
+    used = _names(
+        union(step.footprint for analysis in analyses for step in own_steps(analysis.recorded.steps, ambient))
+    )
+    logs = {column for column in usual if column.name == _ADDED and column.table.rpartition(".")[2] not in used}
+    bookkeeping = {column for column in usual if column in times | logs or column.table in expiring}
     real = {column.table.rpartition(".")[2] for column in usual - bookkeeping}
     steps = [step for reader in readers for step in reader.recorded.steps]
     return ambient - {step.point for step in steps if not real.isdisjoint(_names(step.footprint))}, bookkeeping

@@ -74,6 +74,7 @@ class Recorder:
         self._on_request = on_request
         self._queue: deque[_Waiting] = deque()
         self._silences: dict[tuple[str, frozenset[Point]], list[float]] = defaultdict(list)
+        self._seen: set[str] = set()
         self._stalled: set[str] = set()
         self._connections: set[asyncio.Task[None]] = set()
         self._last_request_at = job.deployment.clock.fair_time
@@ -151,9 +152,14 @@ class Recorder:
         await deployment.wait_until(lambda: waiting.has_ended or self._is_stalled(waiting))
         deployment.open_requests.discard(id(waiting))
         if waiting.has_ended:
+            name = _name(request)
+            is_file = "." in name.rpartition("/")[2]
+            if request.method in SAFE_METHODS and name not in self._seen and not is_file:
+                await deployment.wait_until_idle(waits.QUIET_MIN)  # A page may count its visit after the response.
+            self._seen.add(name)
             has_written = any(step.footprint.writes for step in run.steps)
             if request.method not in SAFE_METHODS or (has_written and self._job.profile.background_apps):
-                await self._wait_for_work(_name(request))
+                await self._wait_for_work(name)
             after = await servers.read() if has_written or request.method not in SAFE_METHODS else before
             status = waiting.response.status
             self.requests.append(RecordedRequest(request, status, snapshot, before, after, list(run.steps)))

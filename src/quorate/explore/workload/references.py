@@ -135,7 +135,8 @@ def _may_name(slot: Slot, column: Column, entry: DataEntry) -> bool:
 
 def _repeats_column(slot: Slot, column: Column) -> bool:
     """Return whether a field may be a natural key, as in ``{"sku": "hat"}``. An amount can equal a column by chance."""
-    return _singular(slot.label) == _singular(column.name) and bool(slot.value) and not slot.value.isdigit()
+    is_named = slot.section == "path" or _singular(slot.label) == _singular(column.name)
+    return is_named and bool(slot.value) and not slot.value.isdigit()
 
 
 def _resembles(label: str, table: str) -> bool:
