@@ -104,7 +104,7 @@ def test_a_route_whose_login_is_always_refused_is_not_covered() -> None:
 def test_credits_that_each_request_uses_are_not_bookkeeping() -> None:
     metered = [row("users", id=1, name="", credits=9)]
     traffic = classify([recorded(f"GET /{page}", written=metered) for page in ("a", "b", "c")])
-    assert (traffic.bookkeeping, [kind.updated for kind in traffic.kinds]) == ([], [{"users"}])
+    assert (traffic.bookkeeping, [kind.updated for kind in traffic.kinds]) == ([], [frozenset(["users"])])
 
 
 @pytest.mark.parametrize(("later_digest", "has_races"), [(1, False), (2, True), (None, True)])

@@ -242,11 +242,8 @@ def same_cause(trial: Trial, other: Trial) -> bool:
         both_undo = bool(_stale(trial.difference) & _stale(other.difference))
         same_write = trial.point == other.point and (both_undo or share_damage)
         same_pair = sorted(names) == sorted(other_names)
-        if (
-            same_pair
-            and same_app
-            and (both_undo or resources == other_resources or not trial.difference.has_wrong_data)
-        ):
+        is_mirrored = not same_action and resources == other_resources
+        if same_pair and same_app and (both_undo or is_mirrored or not trial.difference.has_wrong_data):
             return True
         same_code = same_app and (same_action or same_pair)
         share_action = same_pair or not set(names).isdisjoint(other_names)
