@@ -14,13 +14,6 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process import syscalls
 from quorate.runtime.process.sd_notify import FAULTS, ServiceManager
 
-_new_event_loop: Callable[[], asyncio.AbstractEventLoop]
-try:
-    from uvloop import new_event_loop as _new_event_loop
-except ImportError:
-    # Only the outbox's relay and the recovery daemon start without the servers' packages.
-    _new_event_loop = asyncio.new_event_loop
-
 _log = logging.getLogger(__name__)
 
 Stopped = Callable[[], None]
@@ -125,6 +118,15 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
         for number, handler in before.items():
             signal.signal(number, handler)
     return status
+
+
+def _new_event_loop() -> asyncio.AbstractEventLoop:
+    try:
+        import uvloop
+    except ImportError:
+        # Only the outbox's relay and the recovery daemon start without the servers' packages.
+        return asyncio.new_event_loop()
+    return uvloop.new_event_loop()
 
 
 def _end_tasks(loop: asyncio.AbstractEventLoop) -> None:
