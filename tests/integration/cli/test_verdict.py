@@ -44,7 +44,9 @@ def test_a_cut_off_leader_is_red_everywhere(name: str, metrics: str, capsys: pyt
         service.cut(leader)
         wait_until(lambda: leader.role == "electing", TIMEOUT_S, "the supervisor knows")
         assert serving(capsys, "--members-only", leader.address) == (1, [False])
-        assert serving(capsys, *WAIT, *others) == (0, [True] * 2)
+        # Once the broker is fenced, a Kafka client rightly fails, because the offsets topic needs three brokers.
+        scope = ["--members-only"] if name == "kafka" else []
+        assert serving(capsys, *WAIT, *scope, *others) == (0, [True] * 2)
         if metrics:
             assert "\nquorate_ready 0" in get(f"http://127.0.0.1:{leader.ports[metrics]}/metrics").text
         if name == "kafka":
