@@ -13,6 +13,7 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.cli.main import main
+from quorate.testing import Kafka
 from quorate.testing.members import Service
 
 pytestmark = pytest.mark.slow
@@ -36,7 +37,9 @@ def serving(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, l
     ],
 )
 def test_a_cut_off_leader_is_red_everywhere(name: str, metrics: str, capsys: pytest.CaptureFixture[str]) -> None:
-    with running_cluster(**{name: 3}) as cluster:
+    # With three copies of the offsets, a new client would rightly fail once the cut-off broker is fenced.
+    spec = Kafka(3, config={"offsets.topic.replication.factor": "2"}) if name == "kafka" else 3
+    with running_cluster(**{name: spec}) as cluster:
         service: Service = getattr(cluster, name)
         assert serving(capsys, *WAIT, *service.addresses) == (0, [True] * 3)
         leader = service.leader
@@ -44,9 +47,7 @@ def test_a_cut_off_leader_is_red_everywhere(name: str, metrics: str, capsys: pyt
         service.cut(leader)
         wait_until(lambda: leader.role == "electing", TIMEOUT_S, "the supervisor knows")
         assert serving(capsys, "--members-only", leader.address) == (1, [False])
-        # Once the broker is fenced, a Kafka client rightly fails, because the offsets topic needs three brokers.
-        scope = ["--members-only"] if name == "kafka" else []
-        assert serving(capsys, *WAIT, *scope, *others) == (0, [True] * 2)
+        assert serving(capsys, *WAIT, *others) == (0, [True] * 2)
         if metrics:
             assert "\nquorate_ready 0" in get(f"http://127.0.0.1:{leader.ports[metrics]}/metrics").text
         if name == "kafka":
