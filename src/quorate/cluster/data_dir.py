@@ -7,6 +7,7 @@ Layout, version 4::
     cluster.key      the key with which members authenticate each other
     .quorate.lock    locked while ``quorate up`` or one of its members runs; contains the supervisor's PID
     .quorate.seal/   the proof that the folder is the user's own (``cluster.ownership``)
+    .gitignore       makes Git ignore the whole folder, which has keys and passwords
     up.log           the output of a supervisor that was started with ``--detach``
     <service>/<n>/   a member's configuration, its data, and its log in the file ``log``
     <service>/@<c>/  the same for the container ``c``, whose number may change when its compose file is edited
@@ -23,6 +24,7 @@ import random
 import socket
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
@@ -42,6 +44,7 @@ KEY = "cluster.key"
 """The key file that all services with a cluster key share."""
 CONTROL = ".quorate.control"
 """The file that contains the path of the control socket of a running ``quorate up``."""
+GIT_IGNORE = ".gitignore"
 SUPERVISOR_LOG = "up.log"
 MAX_NODES = 5
 PORTS_SPANNED = max(offset for service in SERVICES.values() for offset in service.ports.values()) + MAX_NODES
@@ -92,7 +95,8 @@ class DataFolder:
             raise UsageError(f"{path} cannot be the data folder: it is a file") from None
         except OSError as error:
             raise UsageError(f"the data folder {path} cannot be used: {describe_access_error(path, error)}") from None
-        if MARKER not in entries and not _IGNORED_ENTRIES.issuperset(entries):
+        own_entries = _IGNORED_ENTRIES | {GIT_IGNORE} if ownership.SEAL in entries else _IGNORED_ENTRIES
+        if MARKER not in entries and not own_entries.issuperset(entries):
             raise UsageError(
                 f"the data folder {path} is not empty and was not made by quorate; name another with --data-dir"
             )
@@ -311,6 +315,8 @@ class DataFolder:
     def _lock(self) -> int:
         path = os.path.join(self.path, LOCK)
         try:
+            with suppress(FileExistsError), open(os.path.join(self.path, GIT_IGNORE), "xb") as patterns:
+                patterns.write(b"*\n")
             lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
         except OSError as error:
             raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None

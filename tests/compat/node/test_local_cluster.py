@@ -250,7 +250,7 @@ def test_an_invalid_setting_is_one_error_and_writes_nothing(shell: Shell, settin
     done = shell.try_up(shell.root / "data", "--set", setting)
     assert (done.returncode, done.stderr.count("\n")) == (2, 1)
     assert done.stderr.startswith(f"quorate: --set for {setting.partition('.')[0]}: {message}")
-    assert sorted(os.listdir(shell.root / "data")) == [LOCK, SEAL]
+    assert sorted(os.listdir(shell.root / "data")) == [".gitignore", LOCK, SEAL]
 
 
 def test_detach_reports_a_start_that_takes_too_long(shell: Shell) -> None:

@@ -93,7 +93,7 @@ def test_a_file_from_git_is_refused_in_an_own_folder(
     else:
         (data / name).parent.mkdir(parents=True, exist_ok=True)
         (data / name).touch()
-    git(tmp_path, "add", str(data / name))
+    git(tmp_path, "add", "--force", str(data / name))
     # Neither of these hides the repository.
     git(data, "init", "--bare")
     monkeypatch.setenv("GIT_INDEX_FILE", str(tmp_path / "missing"))
@@ -109,10 +109,18 @@ def test_a_folder_in_a_repository_is_usable_and_git_runs_no_program(tmp_path: Pa
     create(tmp_path / "data")
     for name in ("data/.gitignore", "data.txt"):
         (tmp_path / name).touch()
-        git(tmp_path, "add", name)
+        git(tmp_path, "add", "--force", name)
     git(tmp_path, "config", "core.fsmonitor", "touch ran")
     create(tmp_path / "data")
     assert not (tmp_path / "ran").exists()
+
+
+@needs_git
+def test_git_ignores_the_whole_folder(tmp_path: Path) -> None:
+    git(tmp_path, "init")
+    (create(tmp_path / "data") / "cluster.key").touch()
+    git(tmp_path, "add", ".")
+    create(tmp_path / "data")  # It would refuse a folder with a staged file.
 
 
 def test_a_copy_is_usable(tmp_path: Path) -> None:
