@@ -142,10 +142,10 @@ def add_compose_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--compose-allow",
-        choices=("files", "programs"),
+        choices=("files", "network", "programs"),
         action="append",
         default=[],
-        help="let the file read outside its project, or run programs",
+        help="let the file read outside its project, contact other hosts, or run programs",
     )
 
 

@@ -173,7 +173,9 @@ class Composition:
                     if owners.setdefault(address, member.container) != member.container:
                         raise ConfigError(f"{owners[address]} has the port {address[1]} too")
             members.append(member)
-        return members
+        if Permission.NETWORK in self._project.permissions:
+            return members
+        return [each._replace(network=each.network and each.network._replace(reachable=[*owners])) for each in members]
 
     def _report(self, servers: Sequence[Server], members: Sequence[MemberSpec]) -> Iterator[str]:
         notices: dict[str, list[str]] = {}

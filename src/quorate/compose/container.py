@@ -83,6 +83,15 @@ class Container:
         if permission not in self.project.permissions:
             raise origin.error(f"{what}; {permission.hint}")
 
+    def require_inside(self, host: str, setting: ConfigError) -> None:
+        """Raise ConfigError, at the place of ``setting``, for a host that is neither in the file nor allowed.
+
+        This only reports the problem early. ``runtime.net.container`` is what confines the server.
+        """
+        if self.network.address_of(host) not in self.network.hosts.values():
+            origin, _ = self.locate(setting)
+            self.require(Permission.NETWORK, f"it would contact {host}, which is not in the file", origin)
+
     def locate(self, error: ConfigError) -> tuple[Origin, str]:
         """Return the line to edit and the message, for an error that names a variable, an option or any file."""
         if isinstance(error, MissingFileError):

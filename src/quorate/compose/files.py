@@ -13,10 +13,12 @@ from enum import StrEnum
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
+from quorate.cluster import ownership
 from quorate.compose.text import Origin
 from quorate.errors import ConfigError
 
 _MAX_BYTES: Final = 256 << 20
+_NEVER: Final = "no compose file may read it, even with --compose-allow; mount a copy of what the server needs"
 
 
 class Permission(StrEnum):
@@ -24,6 +26,8 @@ class Permission(StrEnum):
 
     FILES = "files"
     """Read files outside the project."""
+    NETWORK = "network"
+    """Make servers contact other addresses than those of the file's members."""
     PROGRAMS = "programs"
     """Use settings and SQL that can run programs on this machine, or that are not known to be safe."""
 
@@ -41,6 +45,11 @@ class Project(NamedTuple):
     def check(self, path: Path, origin: Origin) -> None:
         """Raise ConfigError if the line at ``origin`` may not read ``path``."""
         real = Path(os.path.realpath(path))
+        if any(part.lower() == ".git" for part in (*path.parts, *real.parts)):
+            raise origin.error(f"{real} belongs to Git, so {_NEVER}")
+        is_data = any(os.path.lexists(folder / ownership.SEAL) for folder in (real, *real.parents))
+        if is_data or real.is_relative_to(ownership.state_folder().resolve()):
+            raise origin.error(f"{real} is Quorate's own data, so {_NEVER}")
         if Permission.FILES not in self.permissions and not any(map(real.is_relative_to, self.folders)):
             raise origin.error(f"{real} is outside the project; {Permission.FILES.hint}")
 

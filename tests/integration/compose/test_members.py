@@ -19,6 +19,8 @@ from quorate.errors import ConfigError
 
 Load = Callable[..., dict[str, MemberSpec]]
 MASTER = "master: {image: redis}\n"
+CONSUL = "a: {image: consul, volumes: ['./f:/consul/config/f.json']}"
+KAFKA = "a: {image: apache/kafka, env_file: f}"
 POSTGRES = "a: {image: postgres, environment: [POSTGRES_PASSWORD=x], "
 
 
@@ -177,6 +179,20 @@ def test_consuls_sources_are_merged(load: Load) -> None:
             "f:1",
             "programs",
         ),
+        (CONSUL, '{"check": {"name": "x", "interval": "1s", "HTTP": "http://example.com/"}}', "f:1", "network"),
+        (CONSUL, '{"service": {"name": "x", "check": {"interval": "1s", "tcp": "192.0.2.1:1"}}}', "f:1", "network"),
+        (CONSUL, '{"recursors": ["192.0.2.1"]}', "f:1", "network"),
+        (CONSUL, '{"zookeeper": {"ensemble": "a:2181,example.com:2181"}}', "f:1", "network"),
+        (KAFKA, "KAFKA_SASL_OAUTHBEARER_JWKS_ENDPOINT_URL=https://example.com/", "f:1", "network"),
+        (
+            KAFKA,
+            "KAFKA_CONTROLLER_QUORUM_VOTERS=2@example.com:9093\nKAFKA_PROCESS_ROLES=broker\nKAFKA_NODE_ID=1\n"
+            "KAFKA_CONTROLLER_LISTENER_NAMES=CONTROLLER\nKAFKA_LISTENERS=PLAINTEXT://:9092",
+            "f:1",
+            "network",
+        ),
+        ("a: {image: zookeeper, env_file: f}", "ZOO_SERVERS=server.1=a:1:2 server.2=example.com:1:2", "f:1", "network"),
+        ("a: {image: redis, command: --rename-command GET FETCH}", "", "compose.yml:2", "network"),
         (POSTGRES + "command: -c Archive-Command=true}", "", "compose.yml:2", "programs"),
         (POSTGRES + "command: -c config_file=/c, volumes: ['./f:/c']}", "jit_provider = 'x'", "f:1", "programs"),
         (POSTGRES + "volumes: ['./f:/docker-entrypoint-initdb.d/a.sql']}", "\nselect 1 \\! true", "f:2", "programs"),
@@ -186,6 +202,24 @@ def test_what_needs_a_permission(load: Load, services: str, content: str, place:
     with pytest.raises(ConfigError, match=f"/{place}: a: .*--compose-allow {permission}"):
         load(services, {"f": content})
     assert "a" in load(services, {"f": content}, Permission(permission))
+
+
+@pytest.mark.parametrize("path", [".git/config", "../data/.quorate.seal/proofs", "../data/quorate.json", "to-git"])
+def test_no_permission_opens_git_or_a_data_folder(load: Load, tmp_path: Path, path: str) -> None:
+    load(MASTER, {".git/config": ""})
+    (tmp_path / "project/to-git").symlink_to(".git/config")
+    for keys in (f"env_file: {path}", f"command: --include /p/project/{path}, volumes: ['..:/p']"):
+        with pytest.raises(ConfigError, match=r"compose\.yml:2: a: .*no compose file may read it"):
+            load(f"a: {{image: redis, {keys}}}", {}, *Permission)
+
+
+def test_members_reach_only_each_other_without_a_permission(load: Load) -> None:
+    services = "a: {image: redis, ports: ['7000:6379']}\napp: {image: own}"
+    confined, free = load(services)["a"], load(services, {}, Permission.NETWORK)["a"]
+    assert confined.network is not None
+    assert free.network is not None
+    assert confined.network.reachable == [(address(confined), 6379), ("127.0.0.1", 7000)]
+    assert free.network.reachable is None
 
 
 @pytest.mark.slow

@@ -10,8 +10,11 @@ from tests.support.processes import free_ports
 from quorate.common.environment import Connection
 from quorate.common.time_units import MINUTE
 from quorate.consul.config import sockaddr
+from quorate.errors import UsageError
 from quorate.runtime.net import container, resolver
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.net.udp import DatagramExchange
+from quorate.runtime.net.url_cache import UrlCache
 
 pytestmark = pytest.mark.slow
 
@@ -21,6 +24,7 @@ class Recorder:
 
     def __init__(self) -> None:
         self.addresses: asyncio.Queue[tuple[str, str]] = asyncio.Queue()
+        self.reasons: asyncio.Queue[str] = asyncio.Queue()
 
     def connected(self, connection: Connection) -> None:
         self.addresses.put_nowait((connection.local[0], connection.peer[0]))
@@ -32,7 +36,8 @@ class Recorder:
 
     def writing_resumed(self) -> None: ...
 
-    def closed(self, reason: str) -> None: ...
+    def closed(self, reason: str) -> None:
+        self.reasons.put_nowait(reason)
 
 
 @pytest.fixture
@@ -78,6 +83,35 @@ def test_connection_to_another_container_comes_from_the_own_address(
         assert (await resolver.resolve(host)).addresses == [other]
 
     asyncio.run(check())
+
+
+def test_a_confined_server_contacts_only_the_ports_of_members(
+    network: container.ContainerNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    other, hint = network.hosts["Two"], "--compose-allow network"
+
+    async def check(port: int, stranger: tuple[str, int]) -> None:
+        env, client = AsyncioEnvironment(asyncio.get_running_loop()), Recorder()
+        for address in (stranger, ("localhost", port), ("name.invalid", port)):
+            env.connect(*address, client, MINUTE)
+            assert hint in await client.reasons.get()
+        assert hint in str((await resolver.resolve("name.invalid")).error)
+        with pytest.raises(UsageError, match=hint):
+            UrlCache(env, "http://name.invalid/", 1)
+        response: asyncio.Future[bytes | None] = env.loop.create_future()
+        DatagramExchange(env.loop, stranger, b"query", 1, response.set_result)
+        await response
+        env.connect("two", port, client, MINUTE)
+        assert await client.addresses.get() == (network.address, other)
+
+    member_port, other_port = free_ports(2)
+    for name, value in network._replace(reachable=[(other, member_port)]).environment().items():
+        monkeypatch.setenv(name, value)
+    with socket.create_server((other, member_port)), socket.socket(type=socket.SOCK_DGRAM) as datagrams:
+        datagrams.bind((other, other_port))
+        asyncio.run(check(member_port, (other, other_port)))
+        with pytest.raises(BlockingIOError):
+            datagrams.recv(1, socket.MSG_DONTWAIT)
 
 
 def test_consul_sees_the_interface_and_name_of_the_container(network: container.ContainerNetwork) -> None:

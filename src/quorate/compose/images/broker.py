@@ -95,6 +95,9 @@ class Broker(Server):
         self._move_paths(home)
         environment = {"KAFKA_OPTS": self._java_options(home), WEAK_CERTIFICATES: "1"}
         config = self._check(environment)
+        for key in self.settings.keys() & {VOTERS, "controller.quorum.bootstrap.servers"}:
+            for host, _ in () if config.voters.keys() == {config.node_id} else config.voters.values():
+                self.container.require_inside(host, self.settings[key].error(""))
         self._advertise(config)
         self.container.notices += config.warnings
         file = home.write_properties("server.properties", {key: self.get(key) for key in self.settings})
@@ -136,6 +139,9 @@ class Broker(Server):
                 self.put(key, home.copy(value) if uses_tls else "")
             elif value and key.endswith(supported.URL_SETTINGS) and not re.match("https?://", value):
                 self.put(key, Path(home.copy(value.removeprefix("file:"))).as_uri())
+            elif value and key.endswith(supported.URL_SETTINGS):
+                origin, _ = self.container.locate(setting.error(""))
+                self.container.require(Permission.NETWORK, f"it would contact the URL in {key}", origin)
         folders = ["data", *(f"data-{number}" for number in range(2, count + 1))]
         self.put("log.dirs", ",".join(map(home.path, folders)))
 

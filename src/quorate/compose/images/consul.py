@@ -5,6 +5,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import ip_interface
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 from quorate.cluster import launcher
 from quorate.cluster.member import MemberSpec
@@ -97,6 +98,8 @@ class Consul(Server):
         container, values = self.container, self._settings.values
         may_run = Permission.PROGRAMS in container.project.permissions
         for key, value in list(values.items()):
+            for host in _contacted_hosts(key, value):
+                container.require_inside(host, value.error(""))
             if key in keys.OUTPUTS or _OWN_ADDRESSES.fullmatch(key):
                 del values[key]
             elif key in keys.FILES and value.value:
@@ -104,7 +107,7 @@ class Consul(Server):
             elif key in keys.PROGRAM_SWITCHES and value.value and not may_run:
                 del values[key]
                 container.notices.append(f"{key} is off, because scripts would run here; {Permission.PROGRAMS.hint}")
-            elif key in keys.DEFINITIONS and _names_program(_plain(value)):
+            elif key in keys.DEFINITIONS and any(_fields(_plain(value), keys.PROGRAM_FIELDS)):
                 origin, _ = container.locate(value.error(""))
                 container.require(Permission.PROGRAMS, f"one of the {key} would run a program on this machine", origin)
 
@@ -145,11 +148,28 @@ def _plain(value: Value) -> Any:
     return content
 
 
-def _names_program(value: Any) -> bool:
+def _fields(value: Any, names: Sequence[str]) -> Iterator[Any]:
+    """Yield the values of the fields with these names, at any depth. Metadata and headers have no fields."""
     if isinstance(value, dict):
-        own = any(item and name.lower().replace("_", "") in keys.PROGRAM_FIELDS for name, item in value.items())
-        return own or _names_program(list(value.values()))
-    return isinstance(value, list) and any(map(_names_program, value))
+        for name, item in value.items():
+            if name.lower().replace("_", "") in names:
+                yield item
+            elif name.lower() not in ("meta", "header"):
+                yield from _fields(item, names)
+    elif isinstance(value, list):
+        for item in value:
+            yield from _fields(item, names)
+
+
+def _contacted_hosts(key: str, value: Value) -> list[str]:
+    """Return the hosts to which a setting makes the agent connect."""
+    addresses = []
+    if key in keys.DEFINITIONS:
+        addresses = list(_fields(_plain(value), keys.ADDRESS_FIELDS))
+    elif key in keys.ADDRESSES:
+        addresses = value.value.split(",") if isinstance(value.value, str) else _plain(value)
+    urls = [each if "://" in each else f"//{each.strip()}" for each in addresses if isinstance(each, str)]
+    return [urlsplit(url).hostname or "" for url in urls]
 
 
 def _nested(values: Mapping[str, Value]) -> dict[str, Any]:

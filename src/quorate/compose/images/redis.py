@@ -153,6 +153,9 @@ class Redis(Server):
             return False
         if name in directives.PROGRAMS:
             container.require(Permission.PROGRAMS, f"{name} would run code on this machine", line.origin)
+        elif name.endswith("rename-command") and any(line.values[-1:]):
+            # The installed Redis is not confined, so the commands that members send to it must keep their meaning.
+            container.require(Permission.NETWORK, "a renamed command could make Redis contact any host", line.origin)
         elif name.split()[0] not in directives.KNOWN and name != "rename-command":
             container.require(Permission.PROGRAMS, f"the directive {name} is not known to be safe", line.origin)
         elif name in directives.PROGRAM_SWITCHES and Permission.PROGRAMS not in container.project.permissions:

@@ -42,6 +42,10 @@ class ZooKeeper(Server):
         self._settings = {_PREFIXES.sub("", each.key): each.value.strip() for each in settings}
         self.id = self._config.my_id
         container.notices += self._config.warnings
+        for server in self._config.ensemble.servers:
+            if server != self._config.myself:
+                line = next((each for each in settings if server.quorum.host in each.value), my_id)
+                container.require_inside(server.quorum.host, line.error(""))
 
     @property
     def ensemble(self) -> set[str]:

@@ -227,5 +227,8 @@ FILES: Final = frozenset(key for key in _CARRIED_OUT if key.endswith(("ca_file",
 OUTPUTS: Final = ("data_dir", "pid_file", "log_file", "enable_syslog")
 PROGRAM_SWITCHES: Final = ("enable_script_checks", "enable_local_script_checks")
 DEFINITIONS: Final = ("services", "checks", "watches")
+ADDRESSES: Final = ("recursors", "eureka.peers", "zookeeper.ensemble")
+ADDRESS_FIELDS: Final = ("http", "tcp", "udp", "grpc", "h2ping", "path")
+"""The fields of ``DEFINITIONS`` that name an address to contact. ``path`` is the URL of a watch's handler."""
 PROGRAM_FIELDS: Final = ("args", "scriptargs", "script", "handler")
 """The fields of ``DEFINITIONS`` that name a program, in lower case and without underscores."""

@@ -226,6 +226,7 @@ class AsyncioEnvironment:
         tls = self._connecting
         stream = Stream(lambda: handler) if tls is None else TlsStream(lambda: handler, tls, server=host)
         try:
+            container.require_reachable(container.address_of(host), port)
             async with asyncio.timeout(timeout / SECOND):
                 transport, _ = await resolver.connect(
                     host,

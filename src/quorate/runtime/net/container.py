@@ -6,6 +6,8 @@ Each member of a compose file has its own loopback address, so that its configur
 * A published port also listens on 127.0.0.1.
 * The names of the other containers resolve to their addresses, and ``localhost`` is the member itself.
 * Its connections come from its own address, which some protocols announce to their peers.
+* Unless the user allows more, it reaches only the ports of the other members, and looks up no name. This is checked
+  where connections are made, so it holds for every setting, redirect and request that names an address.
 
 Network namespaces would do the same, but need privileges. The supervisor passes the network in an environment
 variable. Source: Docker's documentation of user-defined bridge networks.
@@ -16,7 +18,7 @@ import json
 import os
 import socket
 import zlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Final, NamedTuple
 
@@ -44,11 +46,14 @@ class ContainerNetwork(NamedTuple):
     """The loopback address for each name, and for each static IP address, of the compose file."""
     published: Mapping[int, int]
     """For each published port of this machine, the container's port."""
+    reachable: Sequence[tuple[str, int]] | None = None
+    """The only addresses and ports that it may contact, or None for all."""
 
     def environment(self) -> dict[str, str]:
         """Return the variables that put one of Quorate's servers into this network."""
         hosts = {name.lower(): address for name, address in self.hosts.items()}
-        return {VARIABLE: json.dumps([self.address, self.hostname, hosts, list(self.published.items())])}
+        fields = [self.address, self.hostname, hosts, list(self.published.items()), self.reachable]
+        return {VARIABLE: json.dumps(fields)}
 
     def address_of(self, host: str) -> str:
         """Return the address that ``host`` has in the container, or ``host`` if it is outside the network."""
@@ -75,8 +80,8 @@ def current() -> ContainerNetwork | None:
 
 @cache
 def _parse(text: str) -> ContainerNetwork:
-    address, name, hosts, published = json.loads(text)
-    return ContainerNetwork(address, name, hosts, dict(published))
+    address, name, hosts, published, reachable = json.loads(text)
+    return ContainerNetwork(address, name, hosts, dict(published), reachable and list(map(tuple, reachable)))
 
 
 def hostname() -> str:
@@ -89,6 +94,29 @@ def address_of(host: str) -> str:
     """Return the address of ``host`` if this process's container network has it, or else ``host``."""
     network = current()
     return host if network is None else network.address_of(host)
+
+
+class OutsideError(OSError):
+    """A confined server was about to contact something else than a member of its compose file."""
+
+    def __init__(self, target: str) -> None:
+        super().__init__(f"{target} is no member of the compose file; if you trust it, pass --compose-allow network")
+
+
+def is_confined() -> bool:
+    """Return whether this process may contact only the members of its compose file."""
+    network = current()
+    return network is not None and network.reachable is not None
+
+
+def require_reachable(address: str, port: int) -> None:
+    """Raise OutsideError unless this process may contact a result of ``address_of``.
+
+    The port matters, because a program of this machine that listens on all addresses also has those of the members.
+    """
+    network = current()
+    if network is not None and network.reachable is not None and (address, port) not in network.reachable:
+        raise OutsideError(f"{address}:{port}")
 
 
 def source_for(address: str) -> tuple[str, int] | None:

@@ -7,6 +7,7 @@ import socket
 from collections.abc import Callable
 from functools import partial
 
+from quorate.runtime.net import container
 from quorate.runtime.net.asyncio_environment import cannot_listen
 from quorate.runtime.process import syscalls
 
@@ -89,6 +90,7 @@ class DatagramExchange(asyncio.DatagramProtocol):
     ) -> None:
         response = None
         with contextlib.suppress(OSError, UnicodeError):
+            container.require_reachable(*address)
             async with asyncio.timeout(timeout_s):
                 transport, _ = await loop.create_datagram_endpoint(lambda: self, remote_addr=address)
                 with contextlib.closing(transport):

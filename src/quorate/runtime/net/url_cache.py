@@ -6,6 +6,7 @@ from urllib.request import urlopen
 
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
+from quorate.runtime.net import container
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.worker import Worker
 
@@ -62,6 +63,8 @@ class UrlCache:
 
 def _read(url: str) -> bytes:
     """Read the URL. Raises OSError, HTTPException or ValueError."""
+    if container.is_confined() and not url.startswith("file:///"):
+        raise container.OutsideError(url)
     with urlopen(url, timeout=10.0) as response:
         data: bytes = response.read(_SIZE_MAX + 1)
     if len(data) > _SIZE_MAX:
