@@ -165,9 +165,8 @@ def empty_on_two_while_one_is_down(service: OperatedService) -> None:
     with service.given_up():
         service.start(1, 2)
         service.write(1, 20)
-    service.launch(3)
-    wait_until(lambda: not service.process(1).alive and not service.process(2).alive, TIMEOUT_S, "both refuse")
-    assert service.logged(1, service.conflict)
+    assert service.refusing() == [3]
+    service.stop(1, 2)
     service.mount(CURRENT, 1, 2)
     service.recover()
 
@@ -190,7 +189,7 @@ def old_on_two_while_one_is_down(service: OperatedService) -> None:
     with service.given_up():
         service.start(1, 2)
         service.write(1, 20)
-    assert service.refusing()
+    assert service.refusing() == [3]
     service.recover(1, 2)
 
 

@@ -57,13 +57,13 @@ def test_no_acknowledged_write_is_lost(prepared: OperatedZooKeeper, row: str) ->
 
 
 @pytest.mark.soak
-def test_empty_and_old_member_stop_when_the_third_returns(zookeeper: OperatedZooKeeper) -> None:
+def test_third_member_stops_beside_an_empty_and_an_old_one(zookeeper: OperatedZooKeeper) -> None:
     zookeeper.empty(1)
     zookeeper.mount(OLD, 2)
     with zookeeper.given_up():
         zookeeper.start(1, 2)
         zookeeper.write(1, 20)
-    assert zookeeper.refusing()
+    assert zookeeper.refusing() == [3]
     zookeeper.recover(1, 2)
 
 

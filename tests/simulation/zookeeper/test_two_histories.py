@@ -143,9 +143,13 @@ DISKS = ("empty", "of the same epoch", "of an earlier epoch")
 @pytest.mark.slow
 @pytest.mark.parametrize("disks", DISKS)
 @pytest.mark.parametrize(("writes", "epochs"), [(0, 1), (1, 1), (9, 1), (0, 3), (9, 3)])
-def test_majority_stops_when_the_owner_of_its_lost_writes_returns(disks: str, writes: int, epochs: int) -> None:
+def test_owner_of_the_writes_that_a_majority_has_lost_stops_only_itself(disks: str, writes: int, epochs: int) -> None:
     world = forked(disks, writes, epochs)
-    assert world.refused.keys() >= {1, 2}
+    assert world.refused.keys() == {3}
+    member = world.member(1)
+    assert member is not None
+    assert member.role.serving
+    assert "server.3 is left out" in member.left_out()[0]
     world.stop(1, 2, 3)
     world.rejoin(1)
     world.rejoin(2)
@@ -185,7 +189,7 @@ def test_snapshot_proves_a_commit_that_the_file_of_terms_has_missed(monkeypatch:
     world.run(1, 2)
     world.checker = original
     world.run(3)
-    assert "two histories" in world.refused[1]
+    assert "two histories" in world.refused[3]
 
 
 def test_disk_of_another_ensemble_stops_only_its_member() -> None:

@@ -115,8 +115,8 @@ def test_majority_with_wrong_volumes_does_not_change_the_third_node(mistake: str
         create(Client(nodes, 1), f"other-{number}", num_partitions=10)
         kill_all(nodes)
     run(nodes, *ALL)
-    for node in (1, 2):
-        assert_refuses(nodes, node, "controller")
+    assert_refuses(nodes, 3, "controller")
+    assert list(nodes.stopped) == [3]
     kill_all(nodes)
     for node in (1, 2):
         nodes.mount(node, current[node])

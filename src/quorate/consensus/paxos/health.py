@@ -17,4 +17,5 @@ def health_of(host: Host) -> Health:
     pending = ["a change of the members is not committed yet. Wait for that"] * (entries.members_at > entries.decided)
     if host.unapplied_edit:
         pending.append(host.unapplied_edit)
+    pending += host.left_out().values()
     return Health(host.problem or "", pending, view, internal_errors.repeated())

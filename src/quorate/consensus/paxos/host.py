@@ -211,8 +211,9 @@ class Host(Driver):
         self._connected: dict[int, None] = {}
         self.link_listeners: list[Callable[[], None]] = []
         """Called when a member has connected."""
-        self.conflicts: dict[int, bool] = {}
-        """The connected members with another history, each with whether it may keep running."""
+        self.conflicts: set[int] = set()
+        """The connected members with another history."""
+        self._left_out: dict[int, str] = {}
         self.unapplied_edit = ""
         """The owner's description of a configured change that the log lacks. It makes the cluster's status red."""
         self._unstored = False
@@ -467,7 +468,7 @@ class Host(Driver):
 
     def link_down(self, sid: int) -> None:
         self._connected.pop(sid, None)
-        self.conflicts.pop(sid, None)
+        self.conflicts.discard(sid)
         self._hints.pop(sid, None)
         self._changes.lost(sid)
         self.group.peer.tick(self.env.now())
@@ -529,25 +530,39 @@ class Host(Driver):
         entries = self.group.peer.acceptor.log
         ours, sids = entries.history, entries.sids
         fork = ours.fork(theirs)
-        if not fork or not self.linked(sid):
-            return fork > 0
+        if not fork:
+            self._left_out.pop(sid, None)
+            return False
+        if not self.linked(sid):
+            return True
         self._send_history(sid)  # Ours may have grown into the conflict since the connection began.
         self.link_down(sid)
-        self.conflicts[sid] = theirs.has_heard(self.settings.sid, fork)
-        left = sum(not self.conflicts.get(member) for member in sids)
+        self.conflicts.add(sid)
+        left = sum(member not in self.conflicts for member in sids)
         name = self.name_of(sid)
         problem = (
             f"{self.settings.folder}{snapshots.FOLDER}: the log has two histories from entry {fork} on:"
             f" {ours.describe(fork)} here, and {theirs.describe(fork)} on {name}"
         )
         remedy = f"Mount the right volumes, or run `{self.settings.rejoin}` on each member whose history you give up"
-        if (sid in sids or self.conflicts[sid]) and not ours.has_heard(sid, fork):
+        # A member that has founded a new cluster on an empty volume is its own quorum, but a minority of the real one.
+        began_again = fork == 1 and len(sids) == 1 and theirs.has_heard(self.settings.sid, fork)
+        if began_again and not ours.has_heard(sid, fork):
             self.failed(f"{problem}. This one was made without {name}, and may lack acknowledged writes. {remedy}")
         elif sids and left < max(self.group.peer.settings.quorums(len(sids))):
             self.failed(f"{problem}. This one has no quorum. {remedy}")
         else:
             log.error("%s, which is left out. %s", problem, remedy)
+            self._left_out[sid] = (
+                f"{name} is left out, because the log has two histories. From entry {fork} on, it has"
+                f" {theirs.describe(fork)}, which the others lack. Its files are intact, and its log has the remedy"
+            )
         return True
+
+    def left_out(self) -> dict[int, str]:
+        """Describe each member that had another history when it was last connected."""
+        sids = self.group.peer.acceptor.log.sids
+        return {sid: description for sid, description in self._left_out.items() if sid in sids}
 
     # ---- membership
 

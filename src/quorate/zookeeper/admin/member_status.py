@@ -112,6 +112,7 @@ class MemberStatus:
             return Health(
                 member.problem or "no quorum confirms it. Start the other members, and check the network between them"
             )
+        problems += member.left_out()
         terms = member.history.terms
         view = {
             LEADER: f"server.{member.role.leader}",

@@ -48,6 +48,10 @@ def _began_without(ensemble: TermHistory, alone: TermHistory, sid: int, fork: in
     return _is_standalone(alone) and not _is_standalone(ensemble) and not ensemble.has_heard(sid, fork)
 
 
+def _name(history: TermHistory, fork: int) -> str:
+    return f"{term_at(history.terms, fork)} (committed up to {history.end:#x})"
+
+
 def _decode(trailer: bytes) -> TermHistory | None:
     return TermHistory.unpack(trailer[len(MAGIC) :]) if trailer.startswith(MAGIC) else None
 
@@ -73,6 +77,8 @@ class HistoryGuard:
         """The zxid of the fork, for each connected member that has another history."""
         self.undecided: dict[int, str] = {}
         """The description of each conflict between a standalone server's history and an ensemble's."""
+        self.left_out: dict[int, str] = {}
+        """The description of each other member that had another history when it was last connected."""
 
     def recover(self, snapshot: int, last: int, current_epoch: int, written: Done) -> None:
         """Read the file, given the snapshot's zxid, the last durable one, and the epoch.
@@ -189,6 +195,7 @@ class HistoryGuard:
             if theirs is None or not fork:
                 self.conflicts.pop(sid, None)
                 self.undecided.pop(sid, None)
+                self.left_out.pop(sid, None)
                 if serving and sid in active.voters:
                     self._record_voter(sid, 0 if theirs is None else theirs.end)
                 continue
@@ -199,10 +206,14 @@ class HistoryGuard:
                 self.undecided[sid] = self._describe(sid, theirs, fork)
                 if not known:
                     log.error("%s", self.undecided[sid])
-            elif not active.is_quorum(left) or (sid in active.voters and not ours.has_heard(sid, fork)):
+            elif not active.is_quorum(left) or (_is_standalone(ours) and _is_standalone(theirs)):
                 reason = self._describe(sid, theirs, fork)
             elif not known:
                 log.warning("ignoring member %d, whose history differs from this member's from zxid %#x", sid, fork)
+                self.left_out[sid] = (
+                    f"server.{sid} is left out, because the ensemble has two histories. From zxid {fork:#x} on, it has"
+                    f" {_name(theirs, fork)}, which the others lack. Its files are intact, and its log has the remedy"
+                )
         return reason
 
     def _record_voter(self, sid: int, end: int) -> None:
@@ -213,7 +224,7 @@ class HistoryGuard:
             self._file.store(self._terms, self._end, self._written)
 
     def _describe(self, sid: int, theirs: TermHistory, fork: int) -> str:
-        own, other = (f"{term_at(h.terms, fork)} (committed up to {h.end:#x})" for h in (self.history, theirs))
+        own, other = _name(self.history, fork), _name(theirs, fork)
         rejoin = f"run `quorate rejoin zookeeper {self._config_file}`"
         advice = f"If a volume is not mounted, mount it. To give up this member's history, {rejoin}"
         if _began_without(theirs, self.history, self._my_id, fork):

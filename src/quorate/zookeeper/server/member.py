@@ -544,6 +544,11 @@ class ZooKeeperMember(Driver):
         """The established terms. There are none on a standalone server, and under an Apache leader."""
         return TermHistory() if self._histories is None else self._histories.history
 
+    def left_out(self) -> list[str]:
+        """Describe each voter that had another history when it was last connected."""
+        found = {} if self._histories is None else self._histories.left_out
+        return [description for sid, description in found.items() if sid in self.configuration.voters]
+
     def _compare_histories(self, histories: HistoryGuard, only: int = -1) -> None:
         """Compare our history with those of the peers, or ``only`` one. Show it to any that is newly in conflict."""
         known = set(histories.conflicts)

@@ -49,12 +49,15 @@ def test_restarted_member_applies_what_it_knew_to_be_chosen() -> None:
     assert restarted_with_log(1, 2).service.state == "ab"
 
 
-def test_history_that_was_made_without_the_other_member_stops() -> None:
+def test_late_member_is_reported_until_it_returns_with_this_history() -> None:
     node = restarted_with_log(1, 2)
     announce(node, 3, 1, 2, 3)
-    (reason,) = node.failures
-    assert "two histories from entry 1 on: 000000000000000a (committed up to 3) here, and 000000000000000b" in reason
-    assert "made without member 3" in reason
+    node.host.link_down(3)
+    assert node.failures == []
+    assert "From entry 1 on, it has 000000000000000b (committed up to 9)" in node.host.left_out()[3]
+    node.host.link_up(3)
+    node.deliver(3, wire.pack_item(wire.HISTORY, [TermHistory().pack()]))
+    assert node.host.left_out() == {}
 
 
 def test_member_with_another_history_is_ignored_while_a_quorum_remains() -> None:
@@ -66,11 +69,12 @@ def test_member_with_another_history_is_ignored_while_a_quorum_remains() -> None
     assert "no quorum" in node.failures[0]
 
 
-def test_member_waits_for_those_that_have_to_stop() -> None:
+def test_member_stops_for_a_majority_that_began_without_it() -> None:
     node = restarted_with_log(1, 2, 3)
     for sender in (2, 3):
         announce(node, sender, 2, 3)
-    assert node.failures == []
+    (reason,) = node.failures
+    assert "two histories from entry 1 on: 000000000000000a (committed up to 3) here, and 000000000000000b" in reason
 
 
 def test_non_member_cannot_stop_a_member() -> None:
@@ -80,7 +84,9 @@ def test_non_member_cannot_stop_a_member() -> None:
 
 
 def test_founder_that_began_again_stops_for_a_member_that_it_has_forgotten() -> None:
-    node = restarted_with_log(1, 2, 3)
+    node = Node()
+    alone = PaxosEntry(Kind.MEMBERS, pack([node.group.peer.announced[1]]))
+    node.follow(OLD, (PaxosEntry(Kind.NOOP, Term(0, OURS, OLD, 0, (1,)).pack()), alone), 2)
     announce(node, 4, 1, 4)
     assert "made without member 4" in node.failures[0]
 
