@@ -65,7 +65,7 @@ EXTENSIONS = {
     "BrokerRegistrationRequest": (
         "metadata_positions bytes #100",
         "replaced_broker_epoch i64 #101 =-2",
-        "has_unknown_logs bool #102",
+        "unverified_topics [uuid] #102",
         "min_leader_epoch i32 #103",
     ),
     "BrokerRegistrationResponse": ("conflict bytes #102",),
@@ -73,8 +73,8 @@ EXTENSIONS = {
     "BrokerHeartbeatResponse": ("metadata_offset i64 #100 =-1", "cluster_time_ms i64 #101 =-1", "conflict bytes #102"),
     "FetchRequest": ("metadata_positions bytes 12+ #100",),
     "FetchSnapshotRequest": ("metadata_positions bytes #100",),
-    "PartitionChangeRecord": ("accepted_epoch i32 #100 =-1", "crashed_elr [i32] #101"),
-    "PartitionRecord": ("accepted_epoch i32 #100 =-1", "crashed_elr [i32] #101"),
+    "PartitionChangeRecord": ("accepted_epoch i32 #100 =-1", "crashed_elr [i32] #101", "former_isr [i32] #102"),
+    "PartitionRecord": ("accepted_epoch i32 #100 =-1", "crashed_elr [i32] #101", "former_isr [i32] #102"),
 }
 """The tagged fields that Quorate appends to Kafka's messages."""
 EXTENSIONS_NOTE = (

@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 from tests.mutation.bugs import Patch, patched
 from tests.unit.kafka import test_histories as directed
+from tests.unit.kafka import test_outages as outages
 from tests.unit.kafka.quorum import test_initial_state as imports
 from tests.unit.kafka.quorum import test_voters as voters
 
@@ -16,6 +17,7 @@ from quorate.consensus.paxos.host import Host
 from quorate.consensus.terms import TermHistory
 from quorate.kafka.log.directory import LogDirectory
 from quorate.kafka.log.files.health import LogHealth
+from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.metadata.position import MetadataPosition
 from quorate.kafka.quorum import member, voter_changes
 from quorate.kafka.quorum.host import ControllerHost
@@ -39,12 +41,17 @@ BUGS: dict[str, tuple[Patch, Callable[[], None], str]] = {
     "controllers-compare-nothing": (
         Patch(TermHistory, "fork", lambda self, other: 0),
         partial(directed.test_majority_with_wrong_volumes_does_not_change_the_third_node, "empty"),
-        "1 runs on",
+        "3 runs on",
     ),
     "brokers-compare-offsets": (
         Patch(MetadataPosition, "is_in", lambda self, history, image: self.offset <= image.offset),
         partial(directed.test_broker_stops_under_a_restored_controller, grown=True, restarts=False),
         "the partition is gone",
+    ),
+    "leader-commits-without-confirming-its-isr": (
+        Patch(PartitionState, "fallbacks", ()),
+        outages.test_replica_that_has_missed_a_record_does_not_lead,
+        "without the last record",
     ),
     "position-not-synced": (
         Patch(LogDirectory, "sync_position", lambda self: None),

@@ -365,6 +365,7 @@ class Broker:
             [directory.identity.directory_id for directory in online],
             min(directory.broker_epoch for directory in online),
             self._node.folders.positions,
+            sorted(self.replicas.log_dirs.topic_ids()),
             self.replicas.log_dirs.min_leader_epoch(),
             config.command("rejoin kafka-broker"),
         )

@@ -156,7 +156,8 @@ def test_enabling_eligible_replicas_removes_a_brokers_own_min_isr() -> None:
 def test_partition_without_a_leader_gets_one_after_eligible_replicas_are_disabled() -> None:
     nodes = start_cluster(1, brokers=2)
     create_filled_topic(nodes, [2, 3])
-    nodes.stop(3)
+    nodes.kill(3)
+    nodes.until(lambda: partition_state(nodes).isr == (2,))
     nodes.stop(2)
     set_elr(nodes, 0)
     restart(nodes, 3)

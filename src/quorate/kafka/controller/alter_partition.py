@@ -1,6 +1,7 @@
 """AlterPartition (versions 2 and 3; KIP-497, KIP-903): the controller commits the ISR changes that leaders propose.
 
-Leaders decide to shrink or expand the ISR in ``kafka.replication.isr``.
+Leaders decide to shrink or expand the ISR in ``kafka.replication.isr``. A leader that proposes the current ISR
+confirms it (``partition_change``).
 """
 
 from quorate.kafka.controller.partition_change import Election
@@ -53,7 +54,12 @@ def _alter(builder: ResultBuilder, broker: int, topic: TopicImage, proposal: Mes
         new = _remove_damaged(builder, topic, number, broker, isr, lost)
     else:
         recovering = recovering or lost
-        new = builder.change(topic, number, state, builder.rules(topic, state), isr=isr, recovering=recovering) or state
+        confirmed = not recovering and set(isr) == set(state.isr)
+        rules = builder.rules(topic, state)
+        changed = builder.change(
+            topic, number, state, rules, isr=isr, recovering=recovering, proposed=True, confirmed=confirmed
+        )
+        new = changed or state
         if new.leader != broker:
             # The change completed a reassignment that moved the leadership. The broker has to learn the new leader.
             raise KafkaError(ErrorCode.NEW_LEADER_ELECTED)

@@ -8,9 +8,11 @@ entry if the broker leaves, and in the first if it returns. So after every entry
 that may serve.
 """
 
+from functools import partial
+
 from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.metadata.image import BrokerRegistration, TopicImage
-from quorate.kafka.metadata.partition_state import LOST, MIGRATING, UNASSIGNED
+from quorate.kafka.metadata.partition_state import LOST, MIGRATING, UNASSIGNED, PartitionState
 from quorate.kafka.metadata.replay import PROTOCOLS
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
@@ -59,7 +61,7 @@ def register(builder: ResultBuilder, request: Message) -> Message:
         if known.epoch == request["previous_broker_epoch"]:
             builder.update_leaders_and_isr(lambda state: id_ in state.isr, gone=id_)
         else:
-            builder.update_leaders_and_isr(lambda state: id_ in state.isr or id_ in state.elr, crashed=id_)
+            builder.update_leaders_and_isr(partial(_is_complete, id_), crashed=id_)
     epoch = known.epoch if known is not None and same else builder.next_offset
     builder.add(
         "RegisterBrokerRecord",
@@ -76,6 +78,11 @@ def register(builder: ResultBuilder, request: Message) -> Message:
         },
     )
     return {"error_code": ErrorCode.NONE, "broker_epoch": epoch}
+
+
+def _is_complete(broker: int, state: PartitionState) -> bool:
+    """Return whether the metadata says that the broker has all committed records of the partition."""
+    return broker in state.isr or broker in state.elr or broker in state.former_isr
 
 
 def _check_directories(builder: ResultBuilder, id_: int, directories: list[bytes]) -> None:
@@ -124,6 +131,20 @@ def unfence(builder: ResultBuilder, broker: BrokerRegistration) -> None:
     builder.update_leaders_and_isr(lambda state: state.leader < 0, back=broker.id)
 
 
+def stop_waiting_for(builder: ResultBuilder, broker: int) -> None:
+    """Let other replicas lead the partitions that wait for a broker which has returned with another history.
+
+    That broker cannot register, and keeps its files. Only replicas that were given every committed record replace it.
+    """
+
+    def waits(state: PartitionState) -> bool:
+        candidates = {*state.elr, *state.fallbacks}
+        return state.leader < 0 and broker in candidates and any(map(builder.is_active, candidates - {broker}))
+
+    for topic, number, state in builder.sweep(waits):
+        builder.change(topic, number, state, builder.rules(topic, state), damaged=(broker,))
+
+
 def begin_shutdown(builder: ResultBuilder, broker: BrokerRegistration) -> None:
     """Start a controlled shutdown. The broker serves until other brokers have taken over its leaderships."""
     builder.update_leaders_and_isr(lambda state: broker.id in state.isr, gone=broker.id)
@@ -151,7 +172,7 @@ def unregister(builder: ResultBuilder, request: Message) -> Message:
     if broker is None:
         raise KafkaError(ErrorCode.BROKER_ID_NOT_REGISTERED, f"Broker ID {id_} is not currently registered")
     # A broker that later registers with this id may have another disk.
-    builder.update_leaders_and_isr(lambda state: id_ in state.isr or id_ in state.elr, crashed=id_)
+    builder.update_leaders_and_isr(partial(_is_complete, id_), crashed=id_)
     builder.add("UnregisterBrokerRecord", {"broker_id": id_, "broker_epoch": broker.epoch})
     return {"error_code": ErrorCode.NONE}
 

@@ -12,6 +12,11 @@ They are those of ``PartitionChangeBuilder`` in Apache Kafka 4.4 (KIP-966):
 - A reassignment is complete when the new replicas are in the ISR, so a stopped broker that keeps its replica does not
   delay it. One that lowers the replication factor waits for all target replicas. Unlike Kafka's, it also waits while
   the remaining ISR would be smaller than ``min.insync.replicas``.
+
+Unlike Kafka's controller, this one also remembers the replicas that it removes from an ISR that stays large enough
+(``PartitionState.fallbacks``). The rest of that ISR may be dead already, for example when all brokers have crashed and
+return one by one. The leader commits no record until it has *confirmed* the smaller ISR, which clears the fallbacks. So
+they are known to have been given every committed record, and one that has not crashed may lead after the ELR.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -67,22 +72,27 @@ def change(
     directories: Mapping[int, bytes] | None = None,
     new_epoch: bool = False,
     accepts_loss: bool = False,
+    proposed: bool = False,
+    confirmed: bool = False,
 ) -> PartitionState | None:
     """Return the partition with these target values and all their consequences, or None if nothing changes.
 
     ``crashed`` are brokers that may have lost records, and ``damaged`` ones that have. Neither stay eligible.
     ``directories`` are the new directories of replicas that have moved on their broker. ``new_epoch`` bumps the leader
     epoch even if the leader stays. ``accepts_loss`` lets the resulting leader, if there is one, serve without records
-    that are lost.
+    that are lost. ``proposed`` says that the leader has asked for this change, and ``confirmed`` that it is about to
+    commit records with this ISR.
     """
     target = _Target(old, isr, replicas, adding, removing)
     target.complete_reassignment(rules.min_isr)
     if rules.elr:
         target.find_eligible(old, rules.min_isr, (*crashed, *damaged))
+        if not confirmed:
+            target.find_fallbacks(old, crashed, damaged, proposed=proposed)
     else:
         target.elr = ()
     leader, unclean = _elect(old, target, rules)
-    if leader != old.leader and not unclean and leader in target.elr:
+    if leader != old.leader and not unclean and leader in (*target.elr, *target.outside(target.complete)):
         target.isr = (leader,)
         target.elr = tuple(replica for replica in target.elr if replica != leader) if rules.min_isr > 1 else ()
     if unclean:
@@ -101,7 +111,8 @@ def change(
         adding=target.adding,
         removing=target.removing,
         elr=target.elr,
-        crashed_elr=_crashed_elr(old, target, rules, damaged),
+        former_isr=target.outside(target.complete),
+        crashed_elr=target.outside(target.crashed),
         recovering=unclean or (old.recovering if recovering is None else recovering),
         accepted_epoch=epoch if accepts_loss and leader != NO_LEADER else old.accepted_epoch,
         last_known_elr=_last_leader(old, leader, target, rules),
@@ -124,6 +135,10 @@ class _Target:
         self.adding = old.adding if adding is None else tuple(adding)
         self.removing = old.removing if removing is None else tuple(removing)
         self.elr = old.elr
+        self.complete: set[int] = set()
+        """The replicas that have all committed records, whether or not they are in the ISR or the ELR."""
+        self.crashed: set[int] = set()
+        """Those that had them before an unclean shutdown."""
 
     def complete_reassignment(self, min_isr: int) -> None:
         if not self.adding and not self.removing:
@@ -141,6 +156,18 @@ class _Target:
         found = (set(old.elr) | set(old.isr)).difference(self.isr, crashed)
         self.elr = tuple(sorted(found.intersection(self.replicas)))
 
+    def find_fallbacks(
+        self, old: PartitionState, crashed: Collection[int], damaged: Collection[int], *, proposed: bool
+    ) -> None:
+        # A leader acts on the response to its proposal, which has no fallbacks. So such a change must not add any.
+        complete = {*old.former_isr} if proposed else {*old.former_isr, *old.isr, *old.elr}
+        self.complete = complete.difference(crashed, damaged)
+        self.crashed = complete.intersection(crashed).union(old.crashed_elr).difference(damaged)
+
+    def outside(self, brokers: set[int]) -> tuple[int, ...]:
+        """Return those of the brokers that have a replica, but are neither in the ISR nor in the ELR."""
+        return tuple(sorted(brokers.intersection(self.replicas).difference(self.isr, self.elr)))
+
 
 def _elect(old: PartitionState, target: _Target, rules: ChangeRules) -> tuple[int, bool]:
     """Return the leader, and whether its election is unclean."""
@@ -152,23 +179,21 @@ def _elect(old: PartitionState, target: _Target, rules: ChangeRules) -> tuple[in
     for replica in (*first, old.leader, *target.replicas):
         if may_lead(replica):
             return replica, False
+    if not target.isr:
+        for replica in target.replicas:
+            if replica in target.complete and rules.acceptable(replica):
+                return replica, False
     if rules.elr and not target.isr and not target.elr and len(old.last_known_elr) == 1:
-        (last,) = old.last_known_elr
-        if last in target.replicas and rules.acceptable(last):
-            return last, True
+        # If the last leader is known to lack records, the replicas that have only crashed take its place.
+        is_ruled_out = bool(target.crashed) and target.crashed.isdisjoint(old.last_known_elr)
+        for replica in sorted(target.crashed) if is_ruled_out else old.last_known_elr:
+            if replica in target.replicas and rules.acceptable(replica):
+                return replica, True
     if rules.election is Election.UNCLEAN:
         for replica in target.replicas:
             if rules.acceptable(replica):
                 return replica, True
     return NO_LEADER, False
-
-
-def _crashed_elr(old: PartitionState, target: _Target, rules: ChangeRules, damaged: Collection[int]) -> tuple[int, ...]:
-    """Return the replicas that are no longer eligible, although no record was committed without them."""
-    if len(target.isr) >= rules.min_isr or not rules.elr:
-        return ()
-    found = {*old.isr, *old.elr, *old.crashed_elr}.difference(target.isr, target.elr, damaged)
-    return tuple(sorted(found.intersection(target.replicas)))
 
 
 def _last_leader(old: PartitionState, leader: int, target: _Target, rules: ChangeRules) -> tuple[int, ...]:

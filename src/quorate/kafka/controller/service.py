@@ -10,7 +10,7 @@ and nothing has to be rolled back.
 
 import logging
 from collections import deque
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -121,6 +121,8 @@ class QuorumController:
         self._clock = ClusterClock(env)
         self.leader_handlers: dict[Api, Callable[[Message, ResponseCallback], None]] = {}
         """The leader's handlers of requests that do not change the metadata."""
+        self.left_out: dict[int, MetadataPosition] = {}
+        """The known brokers that this leader has rejected, each with its position in another history."""
         self._delta = MetadataDelta()
         self._pending_image: MetadataImage | None = None
         self._records: list[MetadataRecord] = []
@@ -167,7 +169,7 @@ class QuorumController:
         if api in self.leader_handlers:
             self.leader_handlers[api](message, callback)
         elif (missing := self._find_missing(message)) is not None:
-            self.replica.read(_Read(partial(self._reject, missing, callback)))
+            self.replica.read(_Read(partial(self._reject, message["broker_id"], missing, callback)))
         elif api is Api.BROKER_HEARTBEAT:
             self._decide(self._heartbeat, message, callback)
         elif api is Api.BROKER_REGISTRATION:
@@ -303,24 +305,27 @@ class QuorumController:
         """Return a position in a broker's request that is not in this controller's history, or None.
 
         The position of logs whose history is unknown, such as Apache Kafka's, is the default one. They belong to this
-        history if it was imported, or if it knows one of the broker's directories.
+        history if it was imported, or if it knows one of their topics or one of the broker's directories.
         """
         image = self._pending_image
         assert image is not None
-        if request.get("has_unknown_logs") and not image.kraft_epoch:
+        topics = request.get("unverified_topics")
+        if topics and not image.kraft_epoch and image.topic_ids.keys().isdisjoint(topics):
             known = image.brokers.get(request["broker_id"])
             if known is None or set(known.directories).isdisjoint(request["log_dirs"]):
                 return MetadataPosition()
         positions = unpack_positions(request.get("metadata_positions", b""))
         return next((each for each in positions if not each.is_in(self.replica.history, image)), None)
 
-    def _reject(self, missing: MetadataPosition, callback: ResponseCallback, confirmed: bool) -> None:
+    def _reject(self, broker: int, missing: MetadataPosition, callback: ResponseCallback, confirmed: bool) -> None:
         """Report a conflict if a quorum has confirmed this leader. A deposed one may simply be behind the broker."""
         own = self.position
         has_arrived = missing.entry > 0 and missing.is_in(self.replica.history, self.image)
         if not (confirmed and self.leading) or own.offset < 0 or has_arrived or missing.term == own.term:
             callback(KafkaError(ErrorCode.NOT_CONTROLLER))
         else:
+            if broker in self.image.brokers:
+                self.left_out[broker] = missing
             callback({"error_code": ErrorCode.INCONSISTENT_CLUSTER_ID, "conflict": missing.pack() + own.pack()})
 
     def _register(self, builder: ResultBuilder, request: Message) -> Message:
@@ -332,6 +337,7 @@ class QuorumController:
     def _heartbeat(self, builder: ResultBuilder, request: Message) -> Message:
         broker = builder.broker(request["broker_id"], request["broker_epoch"])
         self._sessions.touch(self.env.now(), broker.id, offset=request["current_metadata_offset"])
+        self.left_out.pop(broker.id, None)
         caught_up = request["current_metadata_offset"] >= broker.epoch
         fenced, stop = broker.fenced, False
         if brokers.lose_directories(builder, broker, request["offline_log_dirs"]):
@@ -371,6 +377,13 @@ class QuorumController:
     def broker_progress(self) -> dict[int, tuple[int, int]]:
         """Return ``BrokerHeartbeatManager.progress``. It is empty unless this member leads."""
         return self._sessions.progress(self.env.now())
+
+    def replace_left_out(self, controllers: Iterable[int]) -> None:
+        """Elect other leaders instead of the brokers in ``left_out``, and those on controllers with another history."""
+        self.left_out = {broker: position for broker, position in self.left_out.items() if broker in self.image.brokers}
+        if self.leading and not self._undecided:
+            for broker in sorted({*self.left_out, *controllers}):
+                self._decide_own(partial(brokers.stop_waiting_for, broker=broker))
 
     def dropped(self, broker: int, grace: int = 0) -> None:
         """Note that a broker's connection has closed. The broker is fenced unless it reconnects soon."""
@@ -509,6 +522,7 @@ class QuorumController:
     def _follow(self) -> None:
         self._pending_image = None
         self._sessions.end()
+        self.left_out.clear()
         self._balance_at = self._unclean_at = NEVER
         batches, self._batches = self._batches, deque()
         undecided, self._undecided = self._undecided, deque()

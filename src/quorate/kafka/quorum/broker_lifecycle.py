@@ -51,6 +51,7 @@ class RegistrationData:
         previous_epoch: The broker epoch of the last clean shutdown, or -1 after a crash.
         directories: The ids (16 bytes) of its log directories.
         positions: ``StorageDirectories.positions``.
+        topic_ids: The ids (16 bytes) of the topics that it has logs of.
         min_leader_epoch: 0, or if it has rejoined logs, the lowest leader epoch that their partitions may have.
         rejoin: The command with which it accepts another history, for messages.
     """
@@ -62,6 +63,7 @@ class RegistrationData:
     directories: Sequence[bytes]
     previous_epoch: int
     positions: Mapping[str, MetadataPosition]
+    topic_ids: Sequence[bytes]
     min_leader_epoch: int
     rejoin: str
 
@@ -310,6 +312,7 @@ class BrokerLifecycleManager:
 
     def _register(self) -> Message:
         own = self._registration
+        lacks_position = bool(own.positions) and not any(each.entry for each in own.positions.values())
         return {
             "broker_id": own.broker,
             "cluster_id": own.cluster_id,
@@ -331,7 +334,7 @@ class BrokerLifecycleManager:
             "log_dirs": [directory for directory in own.directories if directory not in self._offline_dirs],
             "previous_broker_epoch": own.previous_epoch,
             "metadata_positions": self._positions(),
-            "has_unknown_logs": bool(own.positions) and not any(each.entry for each in own.positions.values()),
+            "unverified_topics": list(own.topic_ids) if lacks_position else [],
             "min_leader_epoch": own.min_leader_epoch,
             "replaced_broker_epoch": self._replaced_epoch,
         }

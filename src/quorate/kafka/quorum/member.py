@@ -202,7 +202,13 @@ class ControllerMember:
 
     def health(self) -> Health:
         health, pending = health_of(self._host), self._changes.pending
-        return health._replace(cluster_problems=[*health.cluster_problems, *filter(None, [pending])])
+        left_out = [
+            f"broker {broker} is left out, because the metadata has two histories. It has"
+            f" {position if position.entry else 'topics'}, which the controllers lack. Its files are intact, and its"
+            " log has the remedy"
+            for broker, position in self.service.left_out.items()
+        ]
+        return health._replace(cluster_problems=[*health.cluster_problems, *left_out, *filter(None, [pending])])
 
     def listen(self, listener: MetadataListener) -> None:
         self.service.listen(listener)
@@ -230,6 +236,7 @@ class ControllerMember:
         self._timer = env.call_at(env.next_period(VOTERS_INTERVAL), self._review)
         self._host.search()
         self._changes.advance()
+        self.service.replace_left_out(map(node_of, self._host.left_out()))
         pending, (before, reviews) = self._changes.pending, self._pending
         self._pending = pending, reviews + 1 if pending == before else 1
         if pending is not None and self._pending[1] == _PENDING_REVIEWS:

@@ -60,6 +60,16 @@ class ReplicaOwner(Protocol):
     def refresh(self, key: Key) -> None: ...
 
 
+def _is_from_last_leadership(found: PartitionLog, state: PartitionState) -> bool:
+    """Return whether a log has records of the last leader before the partition went offline.
+
+    Such a log is not an old copy from another disk, even if the metadata does not know its directory.
+    """
+    has_no_leader = state.leader < 0
+    last_led = state.leader_epoch - (1 if has_no_leader else 2)
+    return (has_no_leader or state.recovering) and not found.is_future and found.last_epoch >= max(last_led, 0)
+
+
 def _precedence(found: PartitionLog) -> tuple[bool, bool, bool]:
     """Rank a partition's log above a move's copy, and above the empty log that replaced it while it was missing."""
     return not found.is_future, found.end_offset > 0, not found.lost
@@ -113,6 +123,10 @@ class LogDirManager:
         logs = (found for each in self.online() for found in each.logs.values() if found.rejoined)
         return max((found.last_epoch + _EPOCH_MARGIN for found in logs), default=0)
 
+    def topic_ids(self) -> set[bytes]:
+        """Return the topic ids of the logs in the online directories."""
+        return {found.topic_id for each in self.online() for found in each.logs.values()}
+
     def is_offline(self, state: PartitionState) -> bool:
         """Return whether the metadata places this broker's replica in a directory that may have failed.
 
@@ -149,7 +163,8 @@ class LogDirManager:
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "it may have moved to a log directory that has failed")
         reached = max(lost, default=0)
         if found:
-            return self._open_existing(key, found, reached, replaced)
+            was_moved = all(_is_from_last_leadership(each.logs[key], state) for each in found)
+            return self._open_existing(key, found, reached, replaced and not was_moved)
         self._forget_loss(key)
         # In any other directory, a crash could leave the new log beside the removed one.
         directory = next((each for each in self.all if key in each.retiring), self.preferred.pop(key, None))

@@ -153,6 +153,12 @@ class Partition:
                 self._report_damage(state, ())
         elif self._compared_in == state.leader_epoch:
             self._released = None
+        elif self.broker in (state.former_isr if state.recovering else state.fallbacks):
+            # A repair truncates the log, so the controller must first stop counting on it. A recovering leader may
+            # still hand over to a crashed replica, which then checks its own log.
+            self._released = None
+            if state.leader >= 0:
+                self._report_damage(state, ())
         elif not self._counted:
             self._released = (state.leader_epoch, log.repair_offset)
         elif state.leader >= 0 and (self._released is None or self._released[1] != log.repair_offset):

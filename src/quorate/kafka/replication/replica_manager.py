@@ -77,8 +77,8 @@ class ReplicaManager:
         self._controllers = metadata.controllers
         self._settings = settings
         self._lag_time = lag_time
-        self._proposals: list[tuple[PartitionReplica, ProposeIsr, bool]] = []
-        """The proposals for the next AlterPartition. The flag is true if the proposal expands the ISR."""
+        self._proposals: list[tuple[PartitionReplica, ProposeIsr, int]] = []
+        """The proposals for the next AlterPartition, each with the change in the size of the ISR."""
         self._registered = False
         self.opened = False
         """True once this process has looked at all of its partitions, and so knows which records it has lost."""
@@ -324,7 +324,7 @@ class ReplicaManager:
         if not self._proposals:
             self.env.call_soon(self._send_alter_partition)
         state = replica.partition.state
-        self._proposals.append((replica, proposal, state is not None and len(proposal.isr) > len(state.isr)))
+        self._proposals.append((replica, proposal, 0 if state is None else len(proposal.isr) - len(state.isr)))
 
     def _send_alter_partition(self) -> None:
         proposals = self._proposals[:_PROPOSALS_PER_REQUEST]
@@ -359,7 +359,7 @@ class ReplicaManager:
         self._controllers.request(Api.ALTER_PARTITION, message, on_response, CONTROLLER_TIMEOUT)
 
     def _on_alter_partition(
-        self, proposals: Iterable[tuple[PartitionReplica, ProposeIsr, bool]], response: Message | KafkaError
+        self, proposals: Iterable[tuple[PartitionReplica, ProposeIsr, int]], response: Message | KafkaError
     ) -> None:
         error = response.code if isinstance(response, KafkaError) else ErrorCode(response["error_code"])
         rows: dict[tuple[bytes, int], Message] = {}
@@ -368,13 +368,13 @@ class ReplicaManager:
                 for row in topic["partitions"]:
                     rows[topic["topic_id"], row["partition_index"]] = row
         now = self.env.now()
-        for replica, proposal, expands in proposals:
+        for replica, proposal, growth in proposals:
             outcome = _outcome(rows.get((replica.log.topic_id, replica.log.partition)), error)
             if not isinstance(outcome, PartitionState):
                 self.isr_failures += 1
-            elif expands:
+            elif growth > 0:
                 self.isr_expands += 1
-            else:
+            elif growth < 0:
                 self.isr_shrinks += 1
             replica.partition.on_alter_partition(now, proposal, outcome)
             replica.current().drain()

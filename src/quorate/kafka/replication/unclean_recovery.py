@@ -7,7 +7,7 @@ to the shorter log.
 Each follower's Fetch carries the leader epoch and the offset at which its log ends. The replica with the most complete
 log takes over. This is the balanced strategy of KIP-966, which Kafka 4.4 does not implement.
 
-A leader that knows of a loss gives way only to a replica that was given every committed record (``crashed_elr``). That
+A leader that knows of a loss gives way only to a replica that was given every committed record (``fallbacks``). That
 one recovers in the same way. Without such a replica, the partition stays offline, and is ``recovering`` in the
 metadata. An unclean election by the operator accepts the loss.
 
@@ -53,7 +53,7 @@ class UncleanRecovery:
             return None  # No replica has the lost records.
         if self._ends[best][0] < -1:
             return best  # The operator has chosen a rejoined log.
-        return max(state.crashed_elr, key=self._ends.__getitem__, default=None)
+        return max(state.fallbacks, key=self._ends.__getitem__, default=None)
 
     def choose(
         self, now: int, state: PartitionState, log: ReplicaLog, alive: BrokerEpochLookup, unclean: bool
@@ -71,7 +71,9 @@ class UncleanRecovery:
             for replica in others
             if replica in self._ends and self._ends[replica][2] == alive(replica)
         }
-        if len(ends) < len(others) and (now < self._deadline or ((log.incomplete or log.lost) and not unclean)):
+        has_heard_fallbacks = bool(state.fallbacks) and ends.keys() >= set(state.fallbacks) and not log.rejoined
+        needs_all = (log.incomplete or log.lost) and not (unclean or has_heard_fallbacks)
+        if len(ends) < len(others) and (now < self._deadline or needs_all):
             return None
         own = (rejoined_epoch(log.last_epoch) if log.rejoined else log.last_epoch, log.end_offset)
         if log.rejoined or (not log.end_offset and any(epoch < -1 for epoch, _ in ends.values())):

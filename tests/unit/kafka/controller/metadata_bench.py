@@ -91,9 +91,9 @@ class Metadata:
         return found
 
 
-def alter_isr(metadata: Metadata, leader: int, isr: list[int], **others: int) -> ErrorCode:
-    """Send AlterPartition for partition 0 of ``t`` and return the error code. ``others`` overrides request fields."""
-    state = metadata.partition()
+def alter_isr(metadata: Metadata, leader: int, isr: list[int], *, topic: str = "t", **others: int) -> ErrorCode:
+    """Send AlterPartition for partition 0 and return the error code. ``others`` overrides request fields."""
+    state = metadata.partition(topic)
     partition = {
         "partition_index": 0,
         "leader_epoch": state.leader_epoch,
@@ -109,7 +109,7 @@ def alter_isr(metadata: Metadata, leader: int, isr: list[int], **others: int) ->
     request = {
         "broker_id": leader,
         "broker_epoch": metadata.image.brokers[leader].epoch,
-        "topics": [{"topic_id": metadata.image.topics["t"].id, "partitions": [partition]}],
+        "topics": [{"topic_id": metadata.image.topics[topic].id, "partitions": [partition]}],
     }
     response = metadata.execute(alter_partition.alter, request)
     return ErrorCode(response["topics"][0]["partitions"][0]["error_code"])

@@ -30,6 +30,7 @@ def test_replicas_that_leave_below_min_isr_stay_eligible() -> None:
     metadata = Metadata(min_insync_replicas=2)
     metadata.create("t", [1, 2, 3])
     metadata.fence(3)
+    alter_isr(metadata, 1, [1, 2])  # The leader commits a record without broker 3.
     assert metadata.partition().elr == ()
     metadata.fence(1)
     state = metadata.partition()
@@ -117,6 +118,8 @@ def test_unclean_election_follows_the_topic_config() -> None:
     metadata.create("u", [1, 2])
     metadata.image.configs[2, "u"] = {"unclean.leader.election.enable": "true"}
     metadata.fence(2)
+    for topic in ("t", "u"):
+        alter_isr(metadata, 1, [1], topic=topic)  # The leader commits a record without broker 2.
     metadata.execute(brokers.unfence, metadata.image.brokers[2])
     metadata.fence(1)
     assert metadata.partition("t").leader == NO_LEADER

@@ -37,7 +37,7 @@ BrokerRegistrationRequest 0-4 flexible 0+
   previous_broker_epoch i64 3+ ~ =-1
   metadata_positions bytes #100
   replaced_broker_epoch i64 #101 =-2
-  has_unknown_logs bool #102
+  unverified_topics [uuid] #102
   min_leader_epoch i32 #103
 
 BrokerRegistrationResponse 0-4 flexible 0+

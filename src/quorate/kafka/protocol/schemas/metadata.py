@@ -80,6 +80,7 @@ PartitionChangeRecord 0-2 flexible 0+ key 5
   last_known_elr [i32] 2+? #7 =null
   accepted_epoch i32 #100 =-1
   crashed_elr [i32] #101
+  former_isr [i32] #102
 
 PartitionRecord 0-2 flexible 0+ key 3
   partition_id i32 =-1
@@ -97,6 +98,7 @@ PartitionRecord 0-2 flexible 0+ key 3
   last_known_elr [i32] 2+? #2 =null
   accepted_epoch i32 #100 =-1
   crashed_elr [i32] #101
+  former_isr [i32] #102
 
 ProducerIdsRecord 0-0 flexible 0+ key 15
   broker_id i32
