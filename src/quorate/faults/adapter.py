@@ -21,8 +21,8 @@ R = TypeVar("R", bound=Request)
 class Adapter(ABC, Generic[R]):
     """The protocol of one connection. By default, each message starts with its length in four bytes.
 
-    A message is passed whole, with its length or head. Only its start is passed if it is larger than 16 MiB, or if the
-    server sends a part of it from a file.
+    A message is passed whole, with its length or head. Only its start is passed if it is larger than 16 MiB, if the
+    server sends a part of it from a file or responds before its end, or if the ``InputBudget`` is used up.
     """
 
     service: str
@@ -51,6 +51,10 @@ class Adapter(ABC, Generic[R]):
     def response_size(self, buffer: bytearray) -> int:
         """Like ``request_size``, for the other direction."""
         return 4 + _LENGTH.unpack_from(buffer)[0] if len(buffer) >= 4 else 0
+
+    def ends_request(self, buffer: bytearray) -> bool:
+        """Return whether output that no complete request awaits is the response to the incomplete one."""
+        return False
 
     def question(self, message: bytes) -> bytes:
         """Return a request whose response the adapter needs in order to parse ``message``, if there is one.

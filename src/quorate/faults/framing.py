@@ -7,6 +7,29 @@ from quorate.faults.adapter import MALFORMED, AnyAdapter
 
 MESSAGE_MAX: Final = 16 << 20
 """No rule applies to a larger request, which may also be something else, such as a four-letter word."""
+_BUDGET: Final = 64 << 20
+_UNCOUNTED_BYTES: Final = 64 << 10
+"""Each connection may buffer this much outside the budget, so that rules always apply to small requests."""
+
+
+class InputBudget:
+    """Limits the bytes of incomplete requests that a group of connections buffers. Further requests pass at once."""
+
+    def __init__(self) -> None:
+        self._held: dict[object, int] = {}
+
+    def reserve(self, owner: object, size: int) -> bool:
+        """Replace the reservation of a connection. Return False, and reserve nothing, if there is no room."""
+        self.release(owner)
+        if size > _UNCOUNTED_BYTES:
+            if sum(self._held.values()) + size > _BUDGET:
+                return False
+            self._held[owner] = size
+        return True
+
+    def release(self, owner: object) -> None:
+        """End the reservation of a connection, if it has one."""
+        self._held.pop(owner, None)
 
 
 class Messages:
@@ -41,6 +64,12 @@ class Messages:
         del buffer[: len(data)]
         self.rest = max(self.rest - len(data), 0)
         return data, starts
+
+    def take_start(self) -> tuple[bytes, bool]:
+        """Stop waiting for the message that ``take`` found incomplete. Without its size, no later one can be found."""
+        if not self._size:
+            self._adapter.opaque = True
+        return self.take(incomplete=True)
 
     def put_back(self, message: bytes) -> None:
         """Undo the ``take`` of a whole message."""

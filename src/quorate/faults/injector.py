@@ -12,6 +12,7 @@ from typing import Any
 from quorate.common.environment import Handler
 from quorate.faults.adapter import AnyAdapter
 from quorate.faults.clients import ProcessSessions, Sender
+from quorate.faults.framing import InputBudget
 from quorate.faults.interceptor import Interceptor
 from quorate.faults.kinds import KINDS, AwaitResponse
 from quorate.faults.policy import Exchange, Fault, FaultPolicy
@@ -29,6 +30,7 @@ class Injector(FaultPolicy):
         self.rules = RequestRules()
         self._folder: str = os.path.dirname(hook.state["log"])
         self._log = LogWriter(hook.state["log"])
+        self._budget = InputBudget()
         self._sessions: ProcessSessions = {}
         self._deferred: dict[Exchange, Rule] = {}
         """The rules that have matched a request, and act at its response."""
@@ -41,7 +43,7 @@ class Injector(FaultPolicy):
 
     def wrap(self, adapter: AnyAdapter, handler: Handler) -> Interceptor:
         """Return the interceptor for one connection."""
-        return Interceptor(self._hook.loop, self, adapter, handler, self._sessions)
+        return Interceptor(self._hook.loop, self, adapter, handler, self._sessions, self._budget)
 
     def intercept(self, ports: Iterable[int], adapter: Callable[[], AnyAdapter]) -> None:
         """Give each connection that is accepted on one of the ports an interceptor, with a new adapter."""

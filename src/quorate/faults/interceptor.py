@@ -19,7 +19,7 @@ from quorate.faults import HELPER
 from quorate.faults.adapter import MALFORMED, AnyAdapter
 from quorate.faults.capture import CAPTURE_MAX
 from quorate.faults.clients import ProcessSessions, Sender, Sessions
-from quorate.faults.framing import MESSAGE_MAX, Messages
+from quorate.faults.framing import MESSAGE_MAX, InputBudget, Messages
 from quorate.faults.policy import Exchange, FaultPolicy
 from quorate.faults.request import SUCCESS, Request, RequestOutcome
 from quorate.runtime.net.stream import WRITE_HIGH_WATER, Stream, relay_eof
@@ -67,10 +67,12 @@ class Interceptor:
         adapter: AnyAdapter,
         handler: Handler,
         sessions: ProcessSessions,
+        budget: InputBudget,
     ) -> None:
         self.loop, self.adapter = loop, adapter
         adapter.keeps_values = policy.keeps_values
         self._policy, self._handler, self._sessions = policy, handler, sessions
+        self._budget = budget
         self._connection: Connection
         self._sender: Sender
         self._state = State.CONNECTING
@@ -106,13 +108,16 @@ class Interceptor:
     def _forward(self, first: bytes) -> None:
         """Give the handler ``first``, and then the buffered requests until one has to wait."""
         pieces, requests = [first] if first else [], self._requests
+        self._budget.release(self)
         while requests.buffer and self._state in _FORWARDING:
             data, starts = requests.take()
+            if not data and not self._budget.reserve(self, len(requests.buffer)):
+                data, starts = requests.take_start()
             if not data:
-                if not self._policy.armed:
+                if self._passed or not self._policy.armed:
                     pieces.append(bytes(memoryview(requests.buffer)[self._passed :]))
                     self._passed = len(requests.buffer)
-                elif not self._passed:
+                else:
                     self._send_all([self.adapter.interim(requests.buffer)])
                 break
             if passed := self._passed:
@@ -153,6 +158,14 @@ class Interceptor:
             self._policy.delivered(exchange, "")
         return message
 
+    def _forget_body(self) -> None:
+        """Stop buffering a request to which the server responds before its end, usually to refuse it."""
+        self._budget.release(self)
+        data, starts = self._requests.take_start()
+        self._passed = 0
+        if starts:
+            self._inspect(data, can_fault=False)
+
     def _postpone(self, message: bytes) -> None:
         """Inspect a request again after the response to the adapter's question."""
         self._requests.put_back(message)
@@ -188,6 +201,9 @@ class Interceptor:
             continues = self.adapter.unfinished
             if not (continues or self._responses.rest):
                 self._discarding = False
+                server_has_start = 0 < self._passed == len(self._requests.buffer)
+                if server_has_start and not self._pending and self.adapter.ends_request(self._responses.buffer):
+                    self._forget_body()
             data, starts = self._responses.take(incomplete=incomplete)
             if not data:
                 break
@@ -386,6 +402,8 @@ class Interceptor:
                 if exchange.request.operation:
                     self._policy.abandoned(exchange)
         self._pending.clear()
+        self._requests.buffer.clear()
+        self._budget.release(self)
         # No request can follow one of which the handler has only a part.
         can_send = was_connected and not (self._passed or self._requests.rest)
         if not (can_send and self._has_orphaned_sessions()):

@@ -22,6 +22,7 @@ from quorate.faults import SERVICES, protocols
 from quorate.faults.adapter import AnyAdapter
 from quorate.faults.clients import ProcessSessions
 from quorate.faults.forwarder import Address, Forwarder, Rewriter
+from quorate.faults.framing import InputBudget
 from quorate.faults.injector import Injector
 from quorate.faults.interceptor import Interceptor
 from quorate.faults.policy import FaultPolicy
@@ -43,6 +44,7 @@ class Proxy:
     def __init__(self, env: AsyncioEnvironment, policy: FaultPolicy) -> None:
         self._env, self._policy = env, policy
         self._adapters: dict[str, Callable[[], AnyAdapter]] = {}
+        self._budget = InputBudget()
         self._sessions: ProcessSessions = {}
         self._routes: dict[Address, Address] = {}
         self._listeners: list[Listener] = []
@@ -70,7 +72,9 @@ class Proxy:
             self._forwarders.add(forwarder)
             if service not in self._adapters:
                 return forwarder
-            return Interceptor(self._env.loop, self._policy, self._adapters[service](), forwarder, self._sessions)
+            return Interceptor(
+                self._env.loop, self._policy, self._adapters[service](), forwarder, self._sessions, self._budget
+            )
 
         listener = self._env.listen(_HOST, port, accept)
         self._listeners.append(listener)

@@ -1,6 +1,7 @@
 """The interceptor and the request log, for each way in which the network can cut the bytes."""
 
 import asyncio
+import tracemalloc
 from collections.abc import Iterator
 from pathlib import Path
 from struct import pack
@@ -14,7 +15,7 @@ from quorate.errors import UsageError
 from quorate.faults import ACTIONS, SERVICES, protocols, request_log
 from quorate.faults.injector import Injector
 from quorate.faults.kinds import KINDS
-from quorate.faults.protocols import consul, kafka, zookeeper
+from quorate.faults.protocols import consul, http, kafka, zookeeper
 from quorate.faults.request_log import LoggedRequest, LogWriter
 from quorate.faults.rule_book import RuleBook
 from quorate.kafka.protocol import Api, encode_request, encode_response
@@ -213,3 +214,47 @@ def test_a_rule_without_effect_is_refused(tmp_path: Path, words: str, fields: di
     service, action, operation = words.split()
     with pytest.raises(UsageError, match=message):
         RuleBook(str(tmp_path), [service]).add({"service": service, "action": action, "operation": operation, **fields})
+
+
+@pytest.mark.parametrize(
+    ("framing", "logged"),
+    [(b"Content-Length: 9000000\r\n\r\n", ["413"]), (b"Transfer-Encoding: chunked\r\n\r\n900000\r\n", [])],
+)
+def test_the_body_of_a_refused_request_is_not_kept(tmp_path: Path, framing: bytes, logged: list[str]) -> None:
+    async def run() -> None:
+        ends, refusal = Ends(tmp_path), b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n"
+        interceptor = Injector(ends.hook).wrap(http.HttpAdapter(), ends)
+        interceptor.connected(cast(Connection, ends))
+        head, part = b"PUT /a HTTP/1.1\r\nHost: a\r\n" + framing, bytes(1 << 20)
+        tracemalloc.start()
+        try:
+            interceptor.received(head + part)
+            interceptor.write(refusal)
+            interceptor.received(part)
+            kept = tracemalloc.get_traced_memory()[0] - len(ends.server)
+        finally:
+            tracemalloc.stop()
+        assert kept < len(part)
+        assert (ends.server, ends.client) == (head + part + part, refusal)
+        assert [line.split()[-1] for line in ends.log()] == logged
+
+    asyncio.run(run())
+
+
+def test_requests_that_wait_for_a_rule_share_a_budget(tmp_path: Path) -> None:
+    async def run() -> None:
+        ends = Ends(tmp_path, action="delay_response", ms=1)
+        injector, start = Injector(ends.hook), pack(">i", 16_000_000) + bytes(15_000_000)
+        connections = [injector.wrap(zookeeper.ZooKeeperAdapter(), ends) for _ in range(6)]
+
+        def passes(number: int) -> bool:
+            ends.server = b""
+            connections[number].connected(cast(Connection, ends))
+            connections[number].received(HANDSHAKE + start)
+            return ends.server == HANDSHAKE + start
+
+        assert [*map(passes, range(5))] == [False, False, False, False, True]
+        connections[0].closed("")
+        assert not passes(5)
+
+    asyncio.run(run())

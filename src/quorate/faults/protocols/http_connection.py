@@ -17,6 +17,7 @@ ERRORS: Final = ("400", "401", "403", "404", "408", "409", "413", "429", "500", 
 _HEAD_MAX: Final = 64 << 10
 _BLANK_LINE: Final = re.compile(rb"\n\r?\n")
 _HEADER: Final = re.compile(rb"\n([\w-]+):[ \t]*([^\r\n]*)")
+_FINAL_STATUS: Final = re.compile(rb"HTTP/1\.[01] [2-5]")
 _CHUNK: Final = re.compile(rb"([0-9A-Fa-f]{1,15})[^\n]*\n")
 
 
@@ -142,6 +143,9 @@ class HttpConnection(Adapter[HttpRequest]):
         self._chunked_response = head.chunked
         self.unfinished = head.chunked or b"content-length" not in head.headers
         return head.size + (0 if self.unfinished else head.length)
+
+    def ends_request(self, buffer: bytearray) -> bool:
+        return bool(_FINAL_STATUS.match(buffer))
 
     def response_id(self, message: bytes) -> bytes | None:
         return None if message[9:10] == b"1" else b""
