@@ -9,7 +9,7 @@ from typing import Any
 from quorate.common.disk import Operation, Remove, Rename, Sync, Write
 from quorate.errors import StorageError
 from quorate.kafka.log.file_names import TEMPORARY
-from quorate.kafka.log.volume import Steps, Volume
+from quorate.kafka.log.volume import Steps, Volume, essential
 
 AWAIT_SYNCS = Remove(TEMPORARY)
 """An operation that removes nothing, but makes the disk complete the syncs before it continues."""
@@ -56,7 +56,7 @@ class CheckpointFile:
             while self._next is not None:
                 content, self._next = self._next, None
                 self._superseded = False
-                yield from replace(self._volume, self._path, content, lambda: self._superseded)
+                yield from essential(replace(self._volume, self._path, content, lambda: self._superseded))
         except StorageError as error:
             failed = error
             self._volume.fail(error)

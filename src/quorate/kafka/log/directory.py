@@ -58,7 +58,7 @@ from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE, Schedule
 from quorate.kafka.log.segment import LogSegment
 from quorate.kafka.log.settings import LogConfig
-from quorate.kafka.log.volume import Step, Steps, Task, Volume
+from quorate.kafka.log.volume import Step, Steps, Task, Volume, essential
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
 log = getLogger(__name__)
@@ -230,11 +230,11 @@ class LogDirectory:
             (self._save_start_offsets, schedule.start_offsets, schedule.start_offsets),
             (self._age, _RECENT_TIME // MILLISECOND, _RECENT_TIME // MILLISECOND),
         ):
-            self._volume.run(self._repeat(work, delay, interval))
+            self._volume.run(essential(self._repeat(work, delay, interval)))
         self._volume.run(self._run_producer_expiration())
         self._volume.run(self._run_retention())
         interval = min(_RECENT_TIME // MILLISECOND, schedule.recovery_points)
-        self._volume.run(run_checkpointer(self._volume, self.logs, schedule.recovery_bytes, interval))
+        self._volume.run(essential(run_checkpointer(self._volume, self.logs, schedule.recovery_bytes, interval)))
         if schedule.scrub_rate:
             self._volume.run(self.scrubber.run(schedule.initial_delay, schedule.scrub_interval))
         if self._clean:

@@ -2,7 +2,8 @@
 
 A task is a generator that yields a step, and resumes with the step's result. Retention, compaction and checkpoints
 therefore read like blocking code, while the event loop serves requests between their steps. A failed step raises
-StorageError in the generator. If the generator does not catch it, the whole directory goes offline.
+StorageError in the generator. If the generator does not catch it, the whole directory goes offline. Any other
+exception ends only its task, unless that task is ``essential``.
 
 The appends of one iteration of the event loop are submitted together, as one write per log. All other operations must
 go through the volume too, so that they stay in order with the appends.
@@ -11,6 +12,7 @@ go through the volume too, so that they stay in order with the appends.
 from collections import OrderedDict, deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import partial
+from logging import getLogger
 from typing import Any, Final, Protocol, TypeVar
 
 from quorate.common.disk import Done, File, LogDisk, Operation
@@ -21,6 +23,8 @@ from quorate.kafka.log.file_names import DAMAGED, TAIL
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE
 from quorate.kafka.log.tail_cache import TailCache
 from quorate.kafka.protocol import ErrorCode, KafkaError
+
+logger = getLogger(__name__)
 
 Step = Callable[[Callable[[Any], None]], None]
 """An asynchronous operation. It calls its argument with the result, immediately or later."""
@@ -297,11 +301,29 @@ class Volume:
             self._cached -= len(found[0])
 
 
+def essential(steps: Steps) -> Steps:
+    """Run steps without which the logs would not become durable. An unexpected exception counts as a disk failure."""
+    try:
+        yield from steps
+    except StorageError:
+        raise
+    except Exception as error:
+        logger.exception("an essential task of a log directory has failed")
+        raise StorageError(f"internal error: {error!r}") from error
+
+
 def _read(offset: int, length: int, resume: Callable[[Any], None], file: File | StorageError) -> None:
     if isinstance(file, StorageError):
         resume(file)
     else:
         file.read(offset, length, resume)
+
+
+class _Crash:
+    """The result of a step that has raised an unexpected exception."""
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
 
 
 class Task:
@@ -333,15 +355,26 @@ class Task:
     def _is_live(self) -> bool:
         return not self.done
 
+    def _begin(self, step: Step) -> None:
+        try:
+            step(self.resume)
+        except Exception as error:
+            if self.done or isinstance(error, (StorageError, KafkaError)):
+                raise
+            self._results = [_Crash(error)]
+
     def _take_steps(self) -> None:
         self._running = True
         steps = self._steps
         try:
             while self._results and self._is_live():
                 result = self._results.pop()
-                step = steps.throw(result) if isinstance(result, StorageError) else steps.send(result)
+                if isinstance(result, _Crash):
+                    step = steps.throw(result.error)
+                else:
+                    step = steps.throw(result) if isinstance(result, StorageError) else steps.send(result)
                 if self._is_live():
-                    step(self.resume)
+                    self._begin(step)
             if self.done:
                 steps.close()
         except StopIteration:

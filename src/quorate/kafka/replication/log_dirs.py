@@ -24,7 +24,7 @@ from quorate.kafka.log.file_names import METADATA
 from quorate.kafka.log.meta_properties import id_text
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.reader import FileSlice
-from quorate.kafka.log.volume import Steps
+from quorate.kafka.log.volume import Steps, essential
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.metadata.partition_state import LOST, MIGRATING, UNASSIGNED, PartitionState
@@ -408,7 +408,7 @@ class ReplicaMove:
 
         def work() -> Steps:
             try:
-                yield from self.copy.flush_all()
+                yield from essential(self.copy.flush_all())
             except StorageError as error:
                 self._failed(KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)))
                 raise

@@ -1,6 +1,7 @@
 """Tests for the write queue, tasks and index cache of a log directory, and for atomically replaced files."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -172,3 +173,38 @@ def test_failed_save_fails_the_directory_and_those_who_wait() -> None:
     file.save(b"new")
     assert isinstance(bench.wait(file.saved), StorageError)
     assert (len(bench.failures), bench.files.exists("file")) == (1, False)
+
+
+def out_of_memory(*_: object) -> None:
+    raise MemoryError
+
+
+@pytest.mark.patches
+@pytest.mark.parametrize("work", ["checkpoint", "recovery point", "flush"])
+@pytest.mark.parametrize("flush", [out_of_memory, lambda *_: out_of_memory], ids=["in the task", "in its step"])
+def test_unexpected_exception_fails_the_directory(
+    work: str, flush: object, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    bench = Bench()
+    log = bench.filled(2)
+    monkeypatch.setattr(log.volume, "flush", flush)
+    if work == "checkpoint":
+        file = CheckpointFile(log.volume, "file")
+        file.save(b"new")
+        assert isinstance(bench.wait(file.saved), StorageError)
+    elif work == "recovery point":
+        assert isinstance(bench.wait(partial(log.recovery_point.wait_flushed, log.end_offset)), StorageError)
+    else:
+        log.tasks.run(log.flusher.sync_active())
+    assert bench.failures == ["internal error: MemoryError()"]
+    assert "Traceback" in caplog.text
+
+
+def test_unexpected_exception_in_a_read_leaves_the_directory_online() -> None:
+    def read() -> Steps:
+        yield out_of_memory
+
+    bench = Bench()
+    with pytest.raises(MemoryError):
+        bench.log().volume.run(read())
+    assert not bench.failures

@@ -14,7 +14,7 @@ from quorate.kafka.log.files.flusher import LogFlusher
 from quorate.kafka.log.files.segments import LogSegments
 from quorate.kafka.log.files.tasks import LogTasks
 from quorate.kafka.log.manifest import SegmentSummary
-from quorate.kafka.log.volume import Steps, Volume
+from quorate.kafka.log.volume import Steps, Volume, essential
 
 _BATCH_COST: Final = 2048
 """Recovery needs about as long for one batch as for this many bytes of content."""
@@ -88,14 +88,7 @@ class RecoveryPoint:
         log = self._log
         failed: StorageError | None = None
         try:
-            while self.offset < self._target:
-                target, generation = self._target, log.segments.generation
-                yield from self._flush_before(target)
-                if generation == log.segments.generation:
-                    self.offset, self.synced_prefix = target, None
-                    log.save_manifest()
-                    yield log.manifest.saved
-                    log.remove_inner_snapshots(below=self.offset)
+            yield from essential(self._advance())
         except StorageError as error:
             failed = error
             log.volume.fail(error)
@@ -103,6 +96,17 @@ class RecoveryPoint:
         waiting, self._waiting = self._waiting, []
         for resume in waiting:
             resume(failed)
+
+    def _advance(self) -> Steps:
+        log = self._log
+        while self.offset < self._target:
+            target, generation = self._target, log.segments.generation
+            yield from self._flush_before(target)
+            if generation == log.segments.generation:
+                self.offset, self.synced_prefix = target, None
+                log.save_manifest()
+                yield log.manifest.saved
+                log.remove_inner_snapshots(below=self.offset)
 
     def _flush_before(self, target: int) -> Steps:
         log = self._log

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Generator
 from typing import Any
 
-from quorate.kafka.log.volume import Result, Step, Steps, Task, Volume
+from quorate.kafka.log.volume import Result, Step, Steps, Task, Volume, essential
 
 
 def _ignore() -> None:
@@ -40,7 +40,10 @@ class LogTasks:
         self.on_change, self.on_damage = on_change, on_damage
 
     def run(self, steps: Steps) -> Task:
-        """Start a task that is stopped when the log is deleted."""
+        """Start an ``essential`` task that is stopped when the log is deleted."""
+        return self._start(essential(steps))
+
+    def _start(self, steps: Steps) -> Task:
         if self._stopped:
             refused = Task(self._volume, steps)
             refused.stop()
@@ -50,7 +53,7 @@ class LogTasks:
         return started
 
     def run_as_step(self, steps: Generator[Step, Any, Result]) -> Step:
-        """Return a step that runs ``steps`` as ``run`` does. It returns their result, or None for a deleted log."""
+        """Return a step that runs ``steps`` until the log is deleted. It returns their result, or else None."""
 
         def report_result(resume: Callable[[Any], None]) -> Steps:
             result: Result | None = None
@@ -63,7 +66,7 @@ class LogTasks:
             if self._stopped:
                 resume(None)
             else:
-                self.run(report_result(resume))
+                self._start(report_result(resume))
 
         return begin
 

@@ -12,7 +12,7 @@ from typing import Final
 from quorate.kafka.log.file_names import SNAPSHOT, path_of
 from quorate.kafka.log.manifest import summarize
 from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.volume import Steps, Volume
+from quorate.kafka.log.volume import Steps, Volume, essential
 
 _CONCURRENT_LOGS: Final = 4
 """The number of logs that are synced at a time. Each has one sync in flight, so other syncs never wait behind many."""
@@ -47,7 +47,7 @@ def _checkpoint_each(due: list[PartitionLog]) -> Steps:
     while due:
         log = due.pop()
         if not log.deleted:
-            yield log.tasks.run_as_step(checkpoint(log))
+            yield log.tasks.run_as_step(essential(checkpoint(log)))
 
 
 def checkpoint(log: PartitionLog) -> Steps:
