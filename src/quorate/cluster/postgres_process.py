@@ -115,6 +115,17 @@ def _account() -> tuple[int, int] | None:
     return entry.pw_uid, entry.pw_gid
 
 
+def _hand_over(data: Path, account: tuple[int, int]) -> None:
+    """Give the account a data directory that has become root's, as it does in a copy or after ``chown -R``."""
+    if not data.is_dir() or data.stat().st_uid != 0:
+        return
+    # The directory itself is last. So the account cannot change it meanwhile, and an interruption is harmless.
+    for _, folders, files, descriptor in os.fwalk(data.resolve(), topdown=False):
+        for name in (*folders, *files):
+            os.chown(name, *account, dir_fd=descriptor, follow_symlinks=False)
+    os.chown(data, *account)
+
+
 class _Keeper:
     """Runs the programs of the directory ``programs`` for the member in ``folder``."""
 
@@ -133,6 +144,7 @@ class _Keeper:
             self._path = Path(syscalls.DESCRIPTORS, str(self._descriptor))
             folder.chmod(0o711)
             (folder / HBA).chmod(0o644)
+            _hand_over(folder / DATA, self._account)
         signal.signal(signal.SIGCHLD, lambda *_: None)  # without a handler, macOS discards it
         signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
 
