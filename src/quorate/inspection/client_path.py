@@ -13,7 +13,7 @@ from contextlib import closing
 from typing import Final, NamedTuple
 
 from quorate.errors import QuorateError
-from quorate.inspection.errors import AccessDeniedError
+from quorate.inspection.errors import AccessDeniedError, NotFoundError
 
 
 class ClientTarget(NamedTuple):
@@ -120,6 +120,19 @@ async def _redis(target: ClientTarget) -> None:
             await write(os.environ.get("REDISCLI_AUTH", ""))
 
 
+async def _postgres(target: ClientTarget) -> None:
+    from quorate.inspection.postgres import execute
+
+    if not target.credentials.keys() >= {"user", "password", "database"}:
+        raise AccessDeniedError(f"the login of PostgreSQL at {target.address} is not known")
+    # This changes the catalog, so the commit waits for the disk and for synchronous standbys.
+    write = "create temporary table quorate_status () on commit drop"
+    try:
+        await asyncio.to_thread(execute, target.address, target.credentials, write, target.timeout)
+    except NotFoundError as error:
+        raise AccessDeniedError(str(error)) from None  # A missing psql says nothing about the server.
+
+
 _TRIALS: Final = {
     "zookeeper": _zookeeper,
     "kv": _kv,
@@ -127,4 +140,5 @@ _TRIALS: Final = {
     "kafka": _kafka,
     "sentinel": _sentinel,
     "redis": _redis,
+    "postgres": _postgres,
 }

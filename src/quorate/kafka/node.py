@@ -157,7 +157,7 @@ class KafkaNode:
     def health(self) -> Health:
         """Return the evidence for ``quorate status``. It takes time proportional to the number of partitions."""
         image, readiness = self.metadata.image, self.readiness()
-        partitions = partition_problems(image, TopicConfigs(self.config, image), self.config.node_id)
+        partitions = partition_problems(image, TopicConfigs(self.config, image))
         if self.broker is not None:
             partitions += log_problems(self.config, self.broker.replicas, self.broker.coordinators)
         return readiness._replace(cluster_problems=[*readiness.cluster_problems, *partitions])

@@ -1,5 +1,6 @@
 """The problems of partitions that ``quorate status`` reports. It names no user's topic, because any ACL suffices."""
 
+from collections import Counter
 from collections.abc import Collection
 from typing import Final
 
@@ -14,9 +15,10 @@ _WRITE_DELAY_MAX: Final = 10 * SECOND
 """A disk that takes longer is reported. No client trial can find it, because Kafka has no write without an effect."""
 
 
-def partition_problems(image: MetadataImage, topics: TopicConfigs, node: int) -> list[str]:
-    """Describe the partitions that refuse writes, and those whose replica on ``node`` is out of sync."""
-    offline = refusing = behind = 0
+def partition_problems(image: MetadataImage, topics: TopicConfigs) -> list[str]:
+    """Describe the partitions that refuse writes, and the replicas that are out of sync on any broker."""
+    offline = refusing = 0
+    behind: Counter[int] = Counter()
     missing: set[int] = set()
     for topic in image.topics.values():
         min_isr = topics.of(topic.name).replication.min_insync_replicas
@@ -27,14 +29,16 @@ def partition_problems(image: MetadataImage, topics: TopicConfigs, node: int) ->
             elif len(state.isr) < min(min_isr, len(state.replicas)):
                 refusing += 1
                 missing.update(state.replicas)
-            # A reassignment takes no redundancy away while its new replicas catch up.
-            behind += node in state.replicas and node not in state.isr and node not in state.adding
-    stopped = [broker for broker in sorted(missing) if image.broker_epoch(broker) is None]
-    counts = (
-        (offline, "without a leader", _remedy(stopped)),
-        (refusing, "below min.insync.replicas", _remedy(stopped)),
-        (behind, f"whose replica on broker {node} is out of sync", _remedy(()) + ". Stop no other broker meanwhile"),
-    )
+            elif len(state.isr) < len(state.replicas):
+                # A reassignment takes no redundancy away while its new replicas catch up.
+                behind.update(set(state.replicas).difference(state.isr, state.adding))
+    counts = [
+        (offline, "without a leader", _remedy(image, missing)),
+        (refusing, "below min.insync.replicas", _remedy(image, missing)),
+    ]
+    for broker, count in sorted(behind.items()):
+        remedy = f"{_remedy(image, [broker])}. Stop no other broker meanwhile"
+        counts.append((count, f"whose replica on broker {broker} is out of sync", remedy))
     return [f"partitions {what}: {count}. {remedy}" for count, what, remedy in counts if count]
 
 
@@ -87,7 +91,7 @@ def log_problems(config: ServerConfig, replicas: ReplicaManager, coordinators: C
     return problems
 
 
-def _remedy(stopped: Collection[int]) -> str:
-    if stopped:
+def _remedy(image: MetadataImage, brokers: Collection[int]) -> str:
+    if stopped := [broker for broker in sorted(brokers) if image.broker_epoch(broker) is None]:
         return f"Start {' and '.join(f'broker {broker}' for broker in stopped)}, or check the network"
     return "Wait until the replicas have caught up, or look for a failed directory in the brokers' logs"

@@ -1,16 +1,12 @@
 """The real PostgreSQL server of a test cluster."""
 
-import os
-import shutil
-import subprocess
-from functools import cached_property
 from typing import Final
 from urllib.parse import quote
 
 from quorate.cluster.control_client import ClusterError
-from quorate.cluster.services.postgres import find
 from quorate.common.time_units import SECOND
-from quorate.faults import HELPER
+from quorate.inspection.errors import InspectionError
+from quorate.inspection.postgres import execute, libpq_variables
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import Service
 
@@ -54,19 +50,8 @@ class PostgresService(Service):
 
         They are ``PGHOST``, ``PGPORT``, ``PGUSER``, ``PGPASSWORD``, ``PGDATABASE`` and ``PGSSLMODE``.
         """
-        return {"DATABASE_URL": self.url, **self._libpq_variables(self.addresses[0])}
-
-    def _libpq_variables(self, address: str) -> dict[str, str]:
-        host, _, port = address.rpartition(":")
-        login = self._parts.credentials[address]
-        return {
-            "PGHOST": host,
-            "PGPORT": port,
-            "PGUSER": login["user"],
-            "PGPASSWORD": login["password"],
-            "PGDATABASE": login["database"],
-            "PGSSLMODE": "disable",
-        }
+        address = self.addresses[0]
+        return {"DATABASE_URL": self.url, **libpq_variables(address, self._parts.credentials[address])}
 
     def reset(self) -> None:
         """Drop all databases, with their sessions and prepared transactions, and create an empty one. Roles remain."""
@@ -83,26 +68,10 @@ class PostgresService(Service):
         """Return what clients can change and ``reset`` does not restore, for comparison."""
         return self._execute(self.addresses[0], _REMAINS)
 
-    @cached_property
-    def _psql(self) -> str:
-        if found := shutil.which("psql", path=find()) or shutil.which("psql"):
-            return found
-        raise ClusterError(f"psql is neither in {find()} nor on the PATH; install PostgreSQL's client programs")
-
     def _execute(self, address: str, script: str, database: str = _OWN_DATABASE) -> str:
         """Return the output of a script for psql, which needs no driver. Raises ClusterError."""
-        # A variable such as PGSERVICE would lead to another server.
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
-        variables = self._libpq_variables(address)
-        environment |= {**variables, "PGDATABASE": database, "PGGSSENCMODE": "disable", "PGAPPNAME": HELPER}
-        command = [self._psql, "--no-psqlrc", "--no-password", "-qAt", "--set=ON_ERROR_STOP=1"]
-        command.append(f"--set=name={variables['PGDATABASE']}")
+        login = self._parts.credentials[address]
         try:
-            done = subprocess.run(
-                command, input=script, env=environment, capture_output=True, encoding="utf-8", timeout=TIMEOUT / SECOND
-            )
-        except subprocess.TimeoutExpired:
-            raise ClusterError(f"PostgreSQL at {address}: no response in {TIMEOUT / SECOND:g} s") from None
-        if done.returncode:
-            raise ClusterError(f"PostgreSQL at {address}: {' '.join(done.stderr.split())}")
-        return done.stdout
+            return execute(address, {**login, "database": database}, script, TIMEOUT / SECOND, name=login["database"])
+        except InspectionError as error:
+            raise ClusterError(str(error)) from None

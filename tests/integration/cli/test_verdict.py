@@ -13,7 +13,6 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.cli.main import main
-from quorate.testing import Kafka
 from quorate.testing.members import Service
 
 pytestmark = pytest.mark.slow
@@ -37,9 +36,7 @@ def serving(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, l
     ],
 )
 def test_a_cut_off_leader_is_red_everywhere(name: str, metrics: str, capsys: pytest.CaptureFixture[str]) -> None:
-    # With three copies of the offsets, a new client would rightly fail once the cut-off broker is fenced.
-    spec = Kafka(3, config={"offsets.topic.replication.factor": "2"}) if name == "kafka" else 3
-    with running_cluster(**{name: spec}) as cluster:
+    with running_cluster(**{name: 3}) as cluster:
         service: Service = getattr(cluster, name)
         assert serving(capsys, *WAIT, *service.addresses) == (0, [True] * 3)
         leader = service.leader

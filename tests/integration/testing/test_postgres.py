@@ -20,6 +20,7 @@ from tests.support.console import Ui
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, wait_until
 
+from quorate.cli.main import main
 from quorate.cluster.data_dir import MARKER, DataFolder
 from quorate.cluster.description import Site
 from quorate.cluster.member import MemberSpec
@@ -180,6 +181,35 @@ def test_the_console_shows_it(postgres: PostgresService) -> None:
     ):
         for url in (ui.printed, ui.printed.replace("/?", "/ui/faults?")):
             wait_until(partial(shows, browser, url), TIMEOUT_S, f"the member in {url}")
+
+
+def test_status_tries_a_write(capsys: pytest.CaptureFixture[str]) -> None:
+    def reports(text: str, timeout_s: float = TIMEOUT_S) -> bool:
+        code = main(["status", f"--data-dir={cluster.data_dir}", f"--timeout={timeout_s}"])
+        return code == 1 and text in capsys.readouterr().out
+
+    def configure(change: str) -> None:
+        query(cluster.postgres, f"alter system {change}")
+        query(cluster.postgres, "select pg_reload_conf()")
+
+    with Cluster(postgres=Postgres()) as cluster:
+        assert not reports("")
+        configure("set default_transaction_read_only = on")
+        wait_until(partial(reports, "read-only transaction"), TIMEOUT_S, "the write is refused")
+        configure("reset all")
+        configure("set synchronous_standby_names = 'absent'")
+        wait_until(partial(reports, "no response in 1 s", 1), TIMEOUT_S, "the commit waits")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root runs PostgreSQL under another account")
+def test_data_that_was_given_to_root_is_served() -> None:
+    with Cluster(postgres=Postgres()) as cluster:
+        query(cluster.postgres, "create table kept as select 7")
+        member = cluster.postgres.leader
+        member.stop()
+        subprocess.run(["chown", "-R", "0", cluster.data_dir], check=True)
+        member.start()
+        assert query(cluster.postgres, "table kept") == [7]
 
 
 def test_a_command_gets_the_variables() -> None:

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.corruption import flip_bit
+from tests.support.kafka import CLUSTER_ID
 from tests.support.random_operator.clusters import CLUSTERS
 from tests.support.random_operator.model import Operator
 from tests.support.random_operator.virtual import VirtualSystem
@@ -20,6 +21,8 @@ node.id=1
 controller.listener.names=CONTROLLER
 controller.quorum.voters=1@127.0.0.1:9093
 listeners=PLAINTEXT://127.0.0.1:9092,CONTROLLER://127.0.0.1:9093
+offsets.topic.replication.factor=1
+transaction.state.log.replication.factor=1
 """
 
 
@@ -37,19 +40,17 @@ def test_disks_that_hang(cluster: str, tmp_path: Path, monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize(
-    ("port", "replicas", "problem"),
+    ("port", "setting", "problem"),
     [
-        (9092, 1, ""),
-        (9094, 1, "advertised.listeners of broker 1 leads to 127.0.0.1:9094"),
-        (9092, 3, "offsets.topic.replication.factor is 3, but the number of running brokers is 1"),
+        (9092, "", ""),
+        (9094, "", "advertised.listeners of broker 1 leads to 127.0.0.1:9094"),
+        (9092, "offsets.topic.replication.factor=3", "joined, because offsets.topic.replication.factor is 3"),
+        (9092, "transaction.state.log.replication.factor=3", "no transaction can start"),
     ],
 )
-def test_kafka_settings(port: int, replicas: int, problem: str, tmp_path: Path) -> None:
+def test_kafka_settings(port: int, setting: str, problem: str, tmp_path: Path) -> None:
     file = tmp_path / "server.properties"
-    file.write_text(
-        f"{BROKER}log.dirs={tmp_path}/logs\nadvertised.listeners=PLAINTEXT://127.0.0.1:{port}\n"
-        f"offsets.topic.replication.factor={replicas}\n"
-    )
+    file.write_text(f"{BROKER}log.dirs={tmp_path}/logs\nadvertised.listeners=PLAINTEXT://127.0.0.1:{port}\n{setting}\n")
     with Kernel() as kernel:
         assert kernel.run(["format", "kafka", str(file), "--new-cluster"]).returncode == 0
         kernel.spawn(["kafka", str(file)], tmp_path / "log")
@@ -58,15 +59,32 @@ def test_kafka_settings(port: int, replicas: int, problem: str, tmp_path: Path) 
     assert done.returncode == bool(problem)
     assert problem in done.stdout
     assert not list(tmp_path.glob("logs/__consumer_offsets-*"))
+    assert not list(tmp_path.glob("logs/__transaction_state-*"))
     assert not kernel.failures
+
+
+@pytest.mark.parametrize(("min_isr", "problem"), [(1, ""), (2, "transaction.state.log.min.isr is 2")])
+def test_internal_topics_with_a_stopped_broker(min_isr: int, problem: str, tmp_path: Path) -> None:
+    shared = f"{BROKER.replace('factor=1', 'factor=2')}transaction.state.log.min.isr={min_isr}\n"
+    second = "process.roles=broker\nnode.id=2\nlisteners=PLAINTEXT://127.0.0.1:9094\n"
+    with Kernel() as kernel:
+        for name, own, mode in (("first", "", "--new-cluster"), ("second", second, "--join")):
+            file = tmp_path / f"{name}.properties"
+            file.write_text(f"{shared}{own}log.dirs={tmp_path}/{name}\n")
+            assert kernel.run(["format", "kafka", str(file), mode, "--cluster-id", CLUSTER_ID]).returncode == 0
+            broker = kernel.spawn(["kafka", str(file)], tmp_path / f"{name}.log")
+        assert kernel.run(["status", "--wait", "30", "127.0.0.1:9092,127.0.0.1:9094"]).returncode == 0
+        broker.kill()
+        time.sleep(30)  # The clock is virtual.
+        done = kernel.run(["status", "127.0.0.1:9092"])
+    assert done.returncode == bool(problem), done
+    assert problem in done.stdout
 
 
 @pytest.mark.patches
 def test_kafka_log_directory_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "server.properties"
-    file.write_text(
-        f"{BROKER}log.dirs={tmp_path}/logs\nmetadata.log.dir={tmp_path}/metadata\noffsets.topic.replication.factor=1\n"
-    )
+    file.write_text(f"{BROKER}log.dirs={tmp_path}/logs\nmetadata.log.dir={tmp_path}/metadata\n")
     submit = FileDisk.submit
     with Kernel() as kernel, monkeypatch.context() as patch:
         assert kernel.run(["format", "kafka", str(file), "--new-cluster"]).returncode == 0

@@ -93,6 +93,7 @@ class Kafka(Servers):
             advertised += f",CONTROLLER://{self._controller(node)}"
         lines += [f"process.roles={roles}", f"listeners={bound}", f"advertised.listeners={advertised}"]
         lines.append(f"offsets.topic.replication.factor={min(self._first_size, 2)}")
+        lines.append(f"transaction.state.log.replication.factor={min(self._first_size, 2)}")
         if self._quorum is Quorum.DYNAMIC:
             lines.append(f"controller.quorum.bootstrap.servers={','.join(map(self._controller, self.controllers))}")
             lines += ["controller.quorum.auto.join.enable=true"] * (node in self.controllers)

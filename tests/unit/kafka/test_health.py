@@ -109,13 +109,18 @@ def test_dedicated_controllers_are_probed_without_a_warning(caplog: pytest.LogCa
 
 @pytest.mark.parametrize(
     ("replicas", "min_isr", "problem"),
-    [([1, 2], 1, ""), ([1, 2], 2, "below min.insync.replicas"), ([2], 1, "without a leader")],
+    [
+        ([1], 1, ""),
+        ([1, 2], 1, "whose replica on broker 2 is out of sync: 1. {}. Stop no other broker meanwhile"),
+        ([1, 2], 2, "below min.insync.replicas: 1. {}"),
+        ([2], 1, "without a leader: 1. {}"),
+    ],
 )
-def test_a_stopped_broker_matters_only_if_writes_fail(replicas: list[int], min_isr: int, problem: str) -> None:
+def test_a_stopped_broker_matters_if_it_has_replicas(replicas: list[int], min_isr: int, problem: str) -> None:
     nodes = started(1, brokers=1)
     create_filled_topic(nodes, replicas, configs={"min.insync.replicas": str(min_isr)})
     nodes.stop(2)
-    expected = [f"partitions {problem}: 1. Start broker 2, or check the network"] if problem else []
+    expected = ["partitions " + problem.format("Start broker 2, or check the network")] if problem else []
     assert list(status(nodes).problems) == expected
     assert status(nodes, members_only=True).green
 

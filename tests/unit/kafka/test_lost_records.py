@@ -108,7 +108,8 @@ def test_broker_is_ready_once_it_has_copied_what_it_has_lost() -> None:
     nodes = with_a_partial_copy()
     nodes.network.heal()
     nodes.until(lambda: not nodes.nodes[3].problem)
-    assert (log_of(nodes, 3).end_offset, problems(nodes)) == (len(RECORDS), "")
+    assert (log_of(nodes, 3).end_offset, nodes.nodes[3].health().cluster_problems) == (len(RECORDS), [])
+    nodes.until(lambda: not problems(nodes))  # The others report this replica too, and may learn of it a moment later.
 
 
 def test_partial_copy_neither_waits_for_a_stopped_broker_nor_leads_by_itself() -> None:
