@@ -9,7 +9,7 @@ Layout, version 4::
     .quorate.seal/   the proof that the folder is the user's own (``cluster.ownership``)
     .gitignore       makes Git ignore the whole folder, which has keys and passwords
     up.log           the output of a supervisor that was started with ``--detach``
-    <service>/<n>/   a member's configuration, its data, and its log in the file ``log``
+    <service>/<n>/   a member's configuration, its data, its seat (``cluster.seats``), and its log in the file ``log``
     <service>/@<c>/  the same for the container ``c``, whose number may change when its compose file is edited
     containers.json  the containers' addresses (``compose.addresses``)
 
@@ -29,7 +29,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from quorate import __version__
-from quorate.cluster import ownership
+from quorate.cluster import ownership, seats
 from quorate.cluster.member import LOG, MemberSpec
 from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout, default_services
 from quorate.common.time_units import SECOND
@@ -75,8 +75,6 @@ class _Marker(NamedTuple):
     """The ports of the uniform ensembles."""
     started: Sequence[str] = ()
     """The ensembles of the last start."""
-    used: Sequence[str] = ()
-    """The ensembles that were ever started."""
     members: Mapping[str, str] = {}
     """The members of the last start, each with the name of its container or ""."""
 
@@ -106,7 +104,7 @@ class DataFolder:
             raise UsageError(f"the data folder {path} cannot be written: {_reason(error)}") from None
         _recorded(self._marker)  # Refuse another layout before the lock file is written.
         self.lock = self._lock()
-        self.ports, _, self._used, self._members = _recorded(self._marker)
+        self.ports, _, self._members = _recorded(self._marker)
         self._started: list[str] = []
         self._spare_ports = reserved_ports()
         self._before = {name: [dict(member) for member in members] for name, members in self.ports.items()}
@@ -205,7 +203,7 @@ class DataFolder:
         return []
 
     def _counts(self, nodes: int | None, sizes: Mapping[str, int | None]) -> dict[str, int]:
-        """Return the number of members of every service. It is fixed once the service has been started."""
+        """Return the number of members of every service. Raises UsageError if it does not fit the kept data."""
         recorded = {name: len(members) for name, members in self.ports.items()}
         usual = nodes or max(recorded.values(), default=_USUAL_NODES)
         counts = {}
@@ -213,14 +211,22 @@ class DataFolder:
             if service.optional and name not in sizes and name not in recorded:
                 continue
             explicit_count, before = (sizes[name] or nodes) if name in sizes else None, recorded.get(name)
-            if explicit_count and before and explicit_count != before and name in self._used:
+            count = counts[name] = explicit_count or before or usual
+            reason = self._conflict(name, count) if name in sizes else ""
+            if reason and before and count != before:
                 option = f"--services {name}={before}" if sizes[name] else f"--nodes {before}"
                 raise UsageError(
                     f"{name} in the data folder {self.path} holds an ensemble of {before}; start it with {option}"
                     " or name another folder with --data-dir"
                 )
-            counts[name] = explicit_count or before or usual
+            if reason:
+                raise UsageError(reason)
         return counts
+
+    def _conflict(self, service: str, count: int) -> str:
+        wanted = {self.member(service, number): seats.numbered(number, count) for number in range(1, count + 1)}
+        removed = [self.member(service, number) for number in range(count + 1, MAX_NODES + 1)]
+        return seats.conflict(service, wanted, removed)
 
     def _pinned(self, fixed: Mapping[str, int], counts: Mapping[str, int]) -> _Pinned:
         """Expand the first ports of endpoints to all members. Raises UsageError if one is unavailable."""
@@ -263,7 +269,6 @@ class DataFolder:
             "layout": LAYOUT,
             "written_by": f"quorate {__version__}",
             "started": started,
-            "used": sorted({*self._used, *started}),
             "ports": self.ports,
             "members": self._members,
         }
@@ -288,7 +293,7 @@ class DataFolder:
                 for number in range(1, len(self.ports[name]) + 1):
                     folder = self.member(name, number)
                     os.makedirs(folder, exist_ok=True)
-                    for file, text in service.files(self.layout(name, number, started)).items():
+                    for file, text in self._files(name, number, started).items():
                         texts[os.path.join(folder, file)] = text
             for path, text in texts.items():
                 _replace(path, text)
@@ -301,8 +306,14 @@ class DataFolder:
         """Write one member's configuration again. Raises OSError or UsageError."""
         folder = self.member(service, number)
         os.makedirs(folder, exist_ok=True)
-        for file, text in SERVICES[service].files(self.layout(service, number, started)).items():
+        for file, text in self._files(service, number, tuple(started)).items():
             _replace(os.path.join(folder, file), text)
+
+    def _files(self, service: str, number: int, started: Sequence[str]) -> dict[str, str]:
+        files = dict(SERVICES[service].files(self.layout(service, number, started)))
+        if service in started:
+            files[seats.FILE] = seats.numbered(number, len(self.ports[service])).encode()
+        return files
 
     def _moved(self) -> dict[int, int]:
         """Return the ports that have changed since the last start, mapping old to new."""
@@ -402,7 +413,7 @@ def recorded_ports(path: str) -> Ports:
     Raises:
         UsageError: The directory has no valid marker.
     """
-    ports, started, _, _ = _recorded(os.path.join(path, MARKER))
+    ports, started, _ = _recorded(os.path.join(path, MARKER))
     if not ports:
         raise UsageError(f"{path} is not a data folder of `quorate up`; name one with --data-dir")
     return {
@@ -457,7 +468,7 @@ def _recorded(marker: str) -> _Marker:
             for service, number in (name.split("/") for name in members):
                 if service not in SERVICES or not number.isdigit():  # The names become paths.
                     raise ValueError(members)
-            return _Marker(_checked(found["ports"]), list(found["started"]), list(found["used"]), members)
+            return _Marker(_checked(found["ports"]), list(found["started"]), members)
     except FileNotFoundError:
         return _Marker({})
     except OSError as error:

@@ -1,7 +1,7 @@
 """Keeps each container's address from one start of a data folder to the next.
 
 Servers store the addresses of their peers. So an address must not depend on the order of the file or on the path of
-the folder, and it never passes to another container.
+the folder, and it passes to another container only with the data, when a container and its folder are renamed.
 """
 
 import json
@@ -11,11 +11,15 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from quorate.cluster.data_dir import container_folder
 from quorate.cluster.description import Site
+from quorate.cluster.services import SERVICES
 from quorate.errors import UsageError
 from quorate.runtime.net.container import allocate_addresses
 
 _FILE: Final = "containers.json"
+OWN: Final = "address"
+"""The file in a container's folder that has the address with which its data was written."""
 
 
 def assign(site: Site, names: Sequence[str]) -> dict[str, str]:
@@ -24,12 +28,22 @@ def assign(site: Site, names: Sequence[str]) -> dict[str, str]:
     if site.description.temporary:
         return dict(zip(names, allocate_addresses(len(names), os.path.abspath(folder)), strict=True))
     subnet, earlier = _recorded(Path(folder, _FILE))
-    names = list(dict.fromkeys([*earlier, *names]))
-    addresses = allocate_addresses(len(names), os.path.abspath(folder), subnet)
+    known = list(dict.fromkeys([*earlier, *names]))
+    addresses = allocate_addresses(len(known), os.path.abspath(folder), subnet)
+    for name in names:
+        for address in _own_addresses(folder, name) & set(addresses):
+            old, new = addresses.index(address), known.index(name)
+            if not _own_addresses(folder, known[old]) and known[old] not in names:
+                known[old], known[new] = name, known[old]
     if addresses:
-        record = {"subnet": addresses[0].rpartition(".")[0], "containers": names}
+        record = {"subnet": addresses[0].rpartition(".")[0], "containers": known}
         site.data.write_file(_FILE, json.dumps(record, indent=2) + "\n")
-    return dict(zip(names, addresses, strict=True))
+    return dict(zip(known, addresses, strict=True))
+
+
+def _own_addresses(folder: str, name: str) -> set[str]:
+    files = [Path(container_folder(folder, service, name), OWN) for service in SERVICES]
+    return {file.read_text(errors="replace") for file in files if file.is_file()}
 
 
 def _recorded(file: Path) -> tuple[str, list[str]]:

@@ -3,12 +3,14 @@
 import itertools
 import os
 import re
-from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
 
+from quorate.cluster import seats
 from quorate.cluster.data_dir import container_folder, unavailable_reason
 from quorate.cluster.description import Site
 from quorate.cluster.member import MemberSpec
@@ -67,7 +69,7 @@ class Composition:
         self._replicas = list(self._active_replicas(skipped))
         servers = self._servers([f"127.1.0.{number + 2}" for number in range(len(self._replicas))])
         with trial_stage() as trial:
-            members = self._members(servers, trial)
+            members = self._members(servers, trial, dict.fromkeys(servers, seats.Seat()))
         self.services = list(dict.fromkeys(member.service for member in members))
         self.report = list(self._report(servers, members))
         if not members and not replaced:
@@ -80,18 +82,37 @@ class Composition:
         description = site.description
         assigned = addresses.assign(site, [replica.name for replica in self._replicas])
         servers = self._servers([assigned[replica.name] for replica in self._replicas])
-        removed = assigned.keys() - {replica.name for replica in self._replicas} - self._left_out.keys()
+        seated = self._seats(servers, assigned.keys(), description.data_dir)
         for server in servers:
-            _refuse_renamed(server, removed, description.data_dir)
-            server.recall(description.data_dir)
+            with self._refusing(server):
+                server.recall(os.path.abspath(description.data_dir))
         stage = Stage(site.folder, site.free_port, description.temporary, description.safeguards)
-        members = self._members(servers, stage)
+        members = self._members(servers, stage, seated)
         for server, member in zip(servers, members, strict=True):
             for host, port in _listening(member):
                 if reason := unavailable_reason(port, host):
                     way_out = "stop its user, or change the port in a second --compose file"
                     raise server.container.origin.error(f"{member.container}: port {port}: {reason}; {way_out}")
         return members
+
+    def _seats(self, servers: Sequence[Server], known: Collection[str], data_dir: str) -> dict[Server, seats.Seat]:
+        """Return the seats. Raises ConfigError unless they fit the data of all ``known`` containers."""
+        seated: dict[Server, seats.Seat] = {}
+        absent = set(known) - {server.container.replica for server in servers}
+        skipped = {name for name in absent if not self._left_out.keys().isdisjoint((name, name.rpartition("-")[0]))}
+        for service in self.services:
+            folder = partial(container_folder, data_dir, service)
+            own = [server for server in servers if server.service == service]
+            idle = seats.recorded(map(folder, skipped))
+            seated |= {server: server.seat(idle.values()) for server in own}
+            wanted = {folder(server.container.name): seated[server] for server in own}
+            if reason := seats.conflict(service, wanted, [*map(folder, absent - skipped)], idle):
+                raise own[0].container.origin.error(f"{reason}. To leave the data as it is, name another --data-dir")
+        return seated
+
+    def _refusing(self, server: Server) -> AbstractContextManager[None]:
+        replica = next(each for each in self._replicas if each.name == server.container.replica)
+        return _refusing(replica.definition, server.container)
 
     def _active_replicas(self, skipped: Collection[str]) -> Iterator[ServiceReplica]:
         for name, definition in self._document.services.items():
@@ -129,6 +150,11 @@ class Composition:
                     self._left_out[definition.name] = (
                         "the broker creates its topics and users; the rest of it is not run"
                     )
+        # Generated ids follow this order. Unlike that of the file, it is the same at each start.
+        oldest_first = sorted(servers, key=lambda server: IPv4Address(server.container.network.address))
+        for server in oldest_first:
+            with self._refusing(server):
+                server.meet(oldest_first)
         return servers
 
     def _servers_of(self, replica: ServiceReplica, network: Network) -> list[Server]:
@@ -157,18 +183,17 @@ class Composition:
             return kept_servers
         raise NotAServerError(f"the options provide {servers[0].service}")
 
-    def _members(self, servers: Sequence[Server], stage: Stage) -> list[MemberSpec]:
-        definitions = {replica.name: replica.definition for replica in self._replicas}
-        # Generated ids follow this order. Unlike that of the file, it is the same at each start.
-        oldest_first = sorted(servers, key=lambda server: IPv4Address(server.container.network.address))
-        for server in oldest_first:
-            with _refusing(definitions[server.container.replica], server.container):
-                server.meet(oldest_first)
+    def _members(
+        self, servers: Sequence[Server], stage: Stage, seated: Mapping[Server, seats.Seat]
+    ) -> list[MemberSpec]:
         members: list[MemberSpec] = []
         owners: dict[tuple[str, int], str] = {}
         for server in servers:
-            with _refusing(definitions[server.container.replica], server.container):
-                member = server.member(Home(server, _number(server, members), stage))
+            with self._refusing(server):
+                home = Home(server, _number(server, members), stage)
+                member = server.member(home)
+                identity = {seats.FILE: seated[server].encode(), addresses.OWN: server.container.network.address}
+                member = home.with_files(member, identity)
                 for address in _listening(member):
                     if owners.setdefault(address, member.container) != member.container:
                         raise ConfigError(f"{owners[address]} has the port {address[1]} too")
@@ -261,19 +286,6 @@ def _start(container: Container, kind: type[Server]) -> list[Server]:
     if len(calls) > CONTAINERS_MAX:
         raise origin.error(f"its script starts {len(calls)} servers, expected at most {CONTAINERS_MAX}")
     return [kind(container.process(number, call.environment), call, tools) for number, call in enumerate(calls, 1)]
-
-
-def _refuse_renamed(server: Server, removed: Collection[str], data_dir: str) -> None:
-    """Raise ConfigError if a server would start empty, although the data of a ``removed`` container may be its own."""
-    name = server.container.name
-    new = container_folder(data_dir, server.service, name)
-    for other in sorted(removed):
-        old = container_folder(data_dir, server.service, other)
-        if os.path.exists(old) and not os.path.exists(new):
-            raise server.container.origin.error(
-                f"{name} is new, and the file no longer has {other}; to keep its data, rename {old} to {new}; "
-                "otherwise delete it, or name another folder with --data-dir"
-            )
 
 
 def _number(server: Server, members: Sequence[MemberSpec]) -> int:

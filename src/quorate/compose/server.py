@@ -6,12 +6,14 @@ import re
 import shutil
 import tempfile
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import cached_property
 from pathlib import Path
-from typing import ClassVar, Final, NamedTuple
+from typing import ClassVar, Final, NamedTuple, Self
 
 from quorate.cluster.member import MemberSpec
+from quorate.cluster.seats import Seat
 from quorate.cluster.services.table import properties_file
 from quorate.compose.container import Container
 from quorate.compose.shell import Call
@@ -77,6 +79,11 @@ class Home:
             self.write(_ROOT + self._files.absolute(each), self._files.read(each))
         return self.path(_ROOT + self._files.absolute(path))
 
+    def with_files(self, member: MemberSpec, files: Mapping[str, str]) -> MemberSpec:
+        """Add files that are written only if the cluster starts. ``restore`` covers them too."""
+        self._written |= {Path(self.folder, name): text.encode() for name, text in files.items()}
+        return member._replace(files={**member.files, **files})
+
     def restore(self) -> str:
         """Write the files that are missing, for example after the member has lost its disk."""
         for path, content in self._written.items():
@@ -131,13 +138,30 @@ class Server(ABC):
         """Take over a call of an init job, if that is possible and it is meant for this server."""
         return False
 
-    def recall(self, data_dir: str) -> None:
-        """Read what earlier starts have left in the data folder. This precedes ``meet``."""
-        return
-
     def meet(self, servers: Sequence["Server"]) -> None:
         """Learn of all servers of the file, including this one, before any member is made."""
         self.servers = servers
+
+    def contacts(self) -> set[str]:
+        """Return the peers that it names, in any form. Servers with a common one belong to one cluster."""
+        return set()
+
+    @cached_property
+    def cluster(self) -> list[Self]:
+        """This server, and those of its kind that ``contacts`` link to it, also indirectly. It needs ``meet``."""
+        others = {each: each.contacts() for each in self.servers if isinstance(each, type(self))}
+        found = [self]
+        for server in found:
+            found += [each for each in others if each not in found and others[each] & others[server]]
+        return found
+
+    def seat(self, skipped: Collection[Seat]) -> Seat:
+        """Return its place in its cluster, once all have met. ``skipped`` are those of the servers left out."""
+        return Seat()
+
+    def recall(self, data_dir: str) -> None:
+        """Read what earlier starts have left in the data folder. This follows ``meet``, and precedes any ``member``."""
+        return
 
     @abstractmethod
     def member(self, home: Home) -> MemberSpec:

@@ -188,10 +188,10 @@ def test_folder_with_only_a_stale_lock_is_accepted(tmp_path: Path) -> None:
         "{",
         "[]",
         '{"layout": 4}',
-        '{"layout": 4, "started": [], "used": [], "ports": {}, "members": {"../..": ""}}',
+        '{"layout": 4, "started": [], "ports": {}, "members": {"../..": ""}}',
         '{"layout": 4, "ports": {"kv": [{"client": 1}]}}',
         *[
-            json.dumps({"layout": 4, "started": [], "used": [], "ports": ports})
+            json.dumps({"layout": 4, "started": [], "ports": ports})
             for ports in (5, {"kv": 5}, {"kv": [{"client": "a"}]})
         ],
     ],

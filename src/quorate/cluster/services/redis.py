@@ -13,8 +13,8 @@ from collections.abc import Iterator, Sequence
 from importlib.util import find_spec
 
 from quorate.cluster import launcher
-from quorate.cluster.services.redis_folders import FILE, followed, with_data
-from quorate.cluster.services.sentinel import LOGIN, credentials, elected, is_complete, port_directives
+from quorate.cluster.services.redis_folders import FILE
+from quorate.cluster.services.sentinel import LOGIN, PERSISTENCE, credentials, group, is_complete, port_directives
 from quorate.cluster.services.table import (
     HOST,
     Address,
@@ -42,13 +42,12 @@ _TLS = ("tls-cert-file", "tls-key-file", "tls-ca-cert-file", "tls-auth-clients")
 
 
 def _directives(layout: MemberLayout) -> dict[str, object]:
-    port, master, options = layout.ports["server"], elected(layout), layout.options
+    port, master, options = layout.ports["server"], group(layout).elected(), layout.options
     directives = {
         **port_directives(layout, "redis", port, "masterauth"),
         "bind": options.bind,
         "dir": f'"{layout.folder}"',
-        "appendonly": "yes",
-        "save": "",
+        **PERSISTENCE,
         # With these settings, a replica syncs in milliseconds instead of a second.
         "repl-diskless-sync-delay": 0,
         "repl-diskless-load": "on-empty-db",
@@ -72,12 +71,6 @@ def _directives(layout: MemberLayout) -> dict[str, object]:
 
 def _files(layout: MemberLayout) -> dict[str, str]:
     return {**layout.tls_files("redis"), FILE: directives_file(_directives(layout))}
-
-
-def would_erase_replicas(layout: MemberLayout) -> bool:
-    """Return whether this server would start as an empty master that a server with data follows."""
-    port, masters, full = layout.ports["server"], followed(layout), with_data(layout)
-    return port not in full and masters.get(port, port) == port and port in map(masters.get, full)
 
 
 def _proxy(layout: MemberLayout) -> list[str]:

@@ -7,6 +7,7 @@ failover survives a restart of the cluster.
 import os
 import re
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from quorate.cluster.services import redis_folders
@@ -26,7 +27,6 @@ from quorate.cluster.services.table import (
     directives_file,
 )
 from quorate.common.health import Health
-from quorate.errors import UsageError
 
 if TYPE_CHECKING:
     from quorate.sentinel.protocol.master_health import MasterHealth
@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 MASTER = "mymaster"
 """The default of the setting ``master-name``, as in Redis's documentation."""
+PERSISTENCE = {"appendonly": "yes", "save": ""}
+"""The directives with which the Redis servers keep their data, unless ``--set`` has others."""
 _FILE = "sentinel.conf"
 STATE_FILE = "state.conf"
 _ADDRESS = r"(?m)^(sentinel (?:monitor|known-replica|known-sentinel) {}) \S+ (\d+)"
@@ -59,7 +61,7 @@ def _files(layout: MemberLayout) -> dict[str, str]:
     name = settings.pop("master-name", MASTER)
     settings.pop("requirepass", None)
     quorum = settings.pop("quorum", str(len(layout.members) // 2 + 1))
-    master = elected(layout)
+    master = group(layout).elected()
     directives = {
         **port_directives(layout, "sentinel", layout.ports["client"], f"sentinel auth-pass {name}"),
         "bind": options.bind,
@@ -168,35 +170,15 @@ def _name(line: str) -> str:
     return line.removeprefix("sentinel ").partition(" ")[0]
 
 
-def elected(layout: MemberLayout) -> int:
-    """Return the port of the server that starts as the master: the last one, or else the only one with data.
-
-    Raises:
-        UsageError: Several servers could replace it. Their files do not show which of them has all writes.
-    """
-    last, full = last_master(layout), redis_folders.with_data(layout)
-    if last is not None and (last in full or not full):
-        return last
-    if len(full) > 1:
-        reason = "the files name different masters" if last is None else "its master has lost its data"
-        raise UsageError(
-            f"Redis cannot start, because {reason}. These folders have data: {', '.join(map(str, full.values()))}."
-            " Keep the one that was written last, and move the others away; it then becomes the master"
-        )
-    return next(iter(full), layout.platform["redis"][0]["server"])
-
-
-def last_master(layout: MemberLayout) -> int | None:
-    """Return the port of the last master, or None if the files leave that open."""
-    servers = [ports["server"] for ports in layout.platform["redis"]]
-    saved, rewritten = _saved_master(layout), redis_folders.followed(layout, rewritten=True)
-    if saved is None:
-        named = set((rewritten or redis_folders.followed(layout)).values()) & set(servers)
-        return named.pop() if len(named) == 1 else None
-    # Sentinels with full disks cannot save a failover. It rewrites the files of all servers but the failed master.
-    masters = list(rewritten.values())
-    last = next((port for port in (saved, *servers) if 2 * masters.count(port) >= len(servers)), saved)
-    return None if rewritten.get(saved, last) != last and last != saved else last
+def group(layout: MemberLayout) -> redis_folders.Group[int]:
+    """Return the Redis servers, which are identified by their present ports."""
+    root = Path(layout.folder).parent.parent / "redis"
+    settings = {**PERSISTENCE, **layout.options.settings.get("redis", {})}
+    servers = {
+        ports["server"]: redis_folders.Storage(root / str(number), settings)
+        for number, ports in enumerate(layout.platform["redis"], 1)
+    }
+    return redis_folders.Group(servers, lambda _, port: layout.moved.get(port, port), _saved_master(layout))
 
 
 def _saved_master(layout: MemberLayout) -> int | None:

@@ -1,14 +1,15 @@
 """Turns the settings of a Kafka node into a member, whichever image they come from."""
 
 import re
-from collections.abc import Mapping, Sequence
-from functools import cached_property
+from collections.abc import Collection, Mapping, Sequence
+from functools import cached_property, partial
 from pathlib import Path
 from secrets import token_hex
 from typing import Final
 
 from quorate.cluster import launcher
 from quorate.cluster.member import MemberSpec
+from quorate.cluster.seats import Seat
 from quorate.cluster.services.kafka import PLAIN_MODULE
 from quorate.cluster.services.table import jaas_module
 from quorate.common.address import join_host_port
@@ -17,9 +18,19 @@ from quorate.compose.container import Container
 from quorate.compose.files import Permission
 from quorate.compose.server import Home, Server
 from quorate.compose.shell import Call
+from quorate.errors import QuorateError
 from quorate.kafka.config import bitnami, java_options, parser, providers, supported, variables, zookeeper_mode
-from quorate.kafka.config.listeners import ADVERTISED, CONTROLLER_NAMES, LISTENERS, PROTOCOL_MAP, PROTOCOLS, VOTERS
+from quorate.kafka.config.listeners import (
+    ADVERTISED,
+    BOOTSTRAP_SERVERS,
+    CONTROLLER_NAMES,
+    LISTENERS,
+    PROTOCOL_MAP,
+    PROTOCOLS,
+    VOTERS,
+)
 from quorate.kafka.config.server import PLAINTEXT, Listener, ServerConfig
+from quorate.node.kafka import directories
 from quorate.node.kafka.first_start import FirstStart
 from quorate.runtime.net.container import MACHINE
 from quorate.security.tls_settings import WEAK_CERTIFICATES
@@ -64,6 +75,37 @@ class Broker(Server):
         elif self.id in taken:
             raise self.container.origin.error(f"another broker of its cluster has the id {self.id}; give it its own")
 
+    def contacts(self) -> set[str]:
+        if self.quorum:
+            return {self.quorum[0].container.name}
+        if zookeeper_mode.is_used(self.settings):
+            return set()
+        network = self.container.network
+        controllers = re.findall(r"([^@,\s]+):(\d+)", self.get(VOTERS) or self.get(BOOTSTRAP_SERVERS))
+        return {f"{network.address_of(host)}:{port}" for host, port in controllers}
+
+    def seat(self, skipped: Collection[Seat]) -> Seat:
+        if self.quorum:
+            return Seat(str(self.id), frozenset(str(each.id) for each in self.quorum), "broker and controller")
+        if zookeeper_mode.is_used(self.settings):
+            return Seat(str(self.id), role="the single broker")
+        voters = {voter for each in self.cluster for voter in re.findall(r"(\d+)@", each.get(VOTERS))}
+        voters |= {str(each.id) for each in self.cluster if "controller" in each.get("process.roles")}
+        roles = sorted(re.findall(r"\w+", self.get("process.roles")))
+        return Seat(str(self.id), frozenset(voters), " and ".join(roles))
+
+    def _prepare(self, home: Home) -> str:
+        """Format an empty node. One without peers does that by itself, as its image would."""
+        home.restore()
+        if len(self.cluster) > 1 and not Path(home.folder, "data", "meta.properties").exists():
+            cluster_id = max(each.first_start.cluster_id for each in self.cluster) or variables.DEFAULT_CLUSTER_ID
+            configs = [each._config for each in self.cluster]
+            try:
+                directories.format_member(self._config, configs, cluster_id, self.first_start.scram_users)
+            except QuorateError as error:
+                return f"its folder cannot be prepared: {error}"
+        return ""
+
     @cached_property
     def quorum_password(self) -> str:
         return token_hex(16)
@@ -94,7 +136,7 @@ class Broker(Server):
             self.put("quorate.safeguards", "false")
         self._move_paths(home)
         environment = {"KAFKA_OPTS": self._java_options(home), WEAK_CERTIFICATES: "1"}
-        config = self._check(environment)
+        config = self._config = self._check(environment)
         for key in self.settings.keys() & {VOTERS, "controller.quorum.bootstrap.servers"}:
             for host, _ in () if config.voters.keys() == {config.node_id} else config.voters.values():
                 self.container.require_inside(host, self.settings[key].error(""))
@@ -107,12 +149,13 @@ class Broker(Server):
         ports = {each.name: each.port for each in config.listeners}
         if config.controller and not zookeeper_mode.is_used(self.settings):
             ports["controller"] = config.controller_listeners[0].port
+        prepare = partial(self._prepare, home)
         if not config.listeners:
-            return home.member(command, ports, 0)._replace(environment=environment)
+            return home.member(command, ports, 0)._replace(environment=environment, prepare=prepare)
         client = min(config.listeners, key=self._rank)
         ports["client"] = ports.pop(client.name)
         member = home.member(command, ports, client.port)
-        return member._replace(environment=environment, credentials=_credentials(config, client))
+        return member._replace(environment=environment, prepare=prepare, credentials=_credentials(config, client))
 
     def _drop_impossible_topics(self) -> None:
         """Leave out the topics for which the start would wait forever. In Docker, only their creation fails."""

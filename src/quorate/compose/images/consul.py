@@ -2,19 +2,21 @@
 
 import json
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from ipaddress import ip_interface
 from typing import Any, Final
 from urllib.parse import urlsplit
 
 from quorate.cluster import launcher
 from quorate.cluster.member import MemberSpec
+from quorate.cluster.seats import Seat
 from quorate.compose.container import Container
 from quorate.compose.files import Permission
 from quorate.compose.server import Home, Server
 from quorate.compose.shell import Call
 from quorate.consul import hcl
 from quorate.consul.config import builder, keys, sockaddr, sources
+from quorate.consul.config.addresses import DEFAULT_PORTS
 from quorate.consul.config.sources import Value
 
 _CONFIG_DIRS: Final = ("/consul/config", "/opt/bitnami/consul/conf")
@@ -54,10 +56,48 @@ class Consul(Server):
     def is_start(cls, call: Call) -> bool:
         return call.program != "consul" or call.arguments[:1] in ([], ["agent"]) or call.arguments[0].startswith("-")
 
+    def contacts(self) -> set[str]:
+        network = self.container.network
+        joined = {network.address_of(each.value.partition(":")[0]) for each in self._joins()}
+        return set(filter(network.contains, {network.address, *joined}))
+
+    def seat(self, skipped: Collection[Seat]) -> Seat:
+        voters = self._voters()
+        if self not in voters:
+            return Seat(role="an agent")
+        # No setting lists the voters, so only its folder shows that a server which is left out is one.
+        own = self.container.network.address
+        absent = {seat.id for seat in skipped if own in seat.voters}
+        return Seat(own, frozenset(each.container.network.address for each in voters) | absent)
+
+    def _voters(self) -> list["Consul"]:
+        """Return the servers of its cluster that keep their state."""
+        return [each for each in self.cluster if each._settings.get("server") and not each._settings.dev]
+
+    def _joins(self) -> list[Value]:
+        return [*self._settings.get("start_join", default=[]), *self._settings.get("retry_join", default=[])]
+
+    def _gossip_address(self) -> str:
+        port = self._settings.get("ports.serf_lan", default=DEFAULT_PORTS["serf_lan"])
+        return f"{self.container.network.address}:{port}"
+
+    def _found_together(self) -> None:
+        """Let a server ask all others before it founds a cluster, because it may be the only one without its data."""
+        settings, voters = self._settings, self._voters()
+        if self not in voters or len(voters) == 1:
+            return
+        others = [each._gossip_address() for each in voters if each is not self]
+        self._put("retry_join", [*self._joins(), *(Value("retry_join", each, "the image") for each in others)])
+        if any(each._settings.get("bootstrap") or each._settings.get("bootstrap_expect") for each in voters):
+            settings.values.pop("bootstrap", None)
+            self._put("bootstrap_expect", len(voters))
+
     def member(self, home: Home) -> MemberSpec:
         settings, network = self._settings, self.container.network
         self._confine(home)
         self._join_patiently()
+        if not home.stage.temporary:
+            self._found_together()
         if not settings.find("node_name"):
             self._put("node_name", network.hostname)
         if not settings.dev:
@@ -84,7 +124,7 @@ class Consul(Server):
     def _join_patiently(self) -> None:
         """Retry each join soon, because all members start at once, whatever ``depends_on`` says."""
         settings, network = self._settings, self.container.network
-        joins = [*settings.get("start_join", default=[]), *settings.get("retry_join", default=[])]
+        joins = self._joins()
         known = [each for each in joins if network.address_of(each.value.partition(":")[0]).startswith("127.")]
         is_enough = settings.dev or settings.get("bootstrap") or settings.get("bootstrap_expect") == 1
         if joins and not known and not is_enough:

@@ -26,7 +26,6 @@ from quorate.kafka.config import (
     variables,
     zookeeper_mode,
 )
-from quorate.kafka.config.listeners import VOTERS
 from quorate.kafka.config.server import InitialTopic, ScramUser
 from quorate.node.kafka.first_start import FirstStart
 
@@ -145,15 +144,9 @@ class Kafka(Broker):
     def member(self, home: Home) -> MemberSpec:
         # An init job calls one broker, but whichever controller leads first creates the users.
         users = self.first_start.scram_users
-        for each in self.servers:
-            if isinstance(each, Kafka) and (each in self.quorum or each._voters() & self._voters()):
-                users += [user for user in each.first_start.scram_users if user not in users]
+        for each in self.cluster:
+            users += [user for user in each.first_start.scram_users if user not in users]
         return super().member(home)
-
-    def _voters(self) -> set[str]:
-        """Return the addresses of the containers that are its controllers."""
-        network = self.container.network
-        return set(filter(network.contains, map(network.address_of, re.findall(r"@([^:,]+)", self.get(VOTERS)))))
 
     def meet(self, servers: Sequence[Server]) -> None:
         super().meet(servers)

@@ -9,12 +9,15 @@ import json
 import re
 import shlex
 from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import product
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from quorate.cluster import launcher
+from quorate.cluster.data_dir import container_folder
 from quorate.cluster.member import MemberSpec
-from quorate.cluster.services import redis
+from quorate.cluster.services import redis, redis_folders
 from quorate.compose import elections
 from quorate.compose.container import Container
 from quorate.compose.files import Permission
@@ -22,7 +25,7 @@ from quorate.compose.images import bitnami_redis
 from quorate.compose.server import Home, NotAServerError, Server
 from quorate.compose.shell import Call
 from quorate.compose.text import Origin
-from quorate.errors import ConfigError
+from quorate.errors import ConfigError, UsageError
 from quorate.runtime.net.container import MACHINE
 from quorate.sentinel.config import directives
 from quorate.sentinel.config import file as sentinel_file
@@ -61,7 +64,10 @@ class Redis(Server):
         is_sentinel = arguments != start.arguments or "-sentinel" in f"{start.program} {container.image}"
         self.service = "sentinel" if is_sentinel else "redis"
         self._lines: list[_Directive] = []
-        self._elections: list[elections.Election] = []
+        self._data_dir = ""
+        self._successor: Redis | None = None
+        """For a master of the file: the server that has taken its place."""
+        self._epoch = 0
         if "bitnami" in container.image and not re.fullmatch(self.SIGNATURE, start.program):
             for words in bitnami_redis.directives(container, is_sentinel):
                 self._add(words, container.origin_of(words[-1]))
@@ -100,45 +106,94 @@ class Redis(Server):
     def _get(self, name: str, default: str = "") -> str:
         return next((" ".join(each.values) for each in reversed(self._lines) if each.name == name), default)
 
-    def recall(self, data_dir: str) -> None:
-        self._elections = elections.stored(data_dir)
-
     def meet(self, servers: Sequence[Server]) -> None:
         super().meet(servers)
-        self._group = [self.container.network.address, str(self._port or self._tls_port)]
-        """The address of the master that the file gives a data server, which may be its own."""
+        self._follows: Redis | None = None
+        self._monitors: list[Redis | None] = []
         for line in self._lines:
             if line.name in _FOLLOWS and line.values != ["no", "one"]:
-                self._group = self._master(line.values, line.origin)
+                self._follows = self._at(*self._master(line.values, line.origin))
+            elif line.name == "sentinel monitor":
+                self._monitors.append(self._at(*self._master(line.values[1:-1], line.origin)))
 
-    def _elected(self, group: list[str]) -> elections.Election:
-        """Return the last election among the servers whose master in the file is ``group``. Raises ConfigError."""
-        held = [each for each in self._elections if each.group == group]
-        last = max(held, default=elections.Election(0, group, group))
-        present = [
-            [each.container.network.address, str(port)]
-            for each in self.servers
-            if isinstance(each, Redis)
-            for port in (each._port, each._tls_port)
-        ]
-        if last.master not in present:
+    def contacts(self) -> set[str]:
+        return {each.container.name for each in (self, self._follows) if each}
+
+    def _peers(self) -> list["Redis"]:
+        return [each for each in self.servers if isinstance(each, Redis)]
+
+    def _at(self, host: str, port: int | str) -> "Redis | None":
+        at_host = [each for each in self._peers() if each.container.network.address == host]
+        return next((each for each in at_host if str(port) in (str(each._port), str(each._tls_port))), None)
+
+    def _address(self) -> list[str]:
+        """Return the host and the port at which replicas and sentinels reach a data server."""
+        port = self._tls_port if self._get("tls-replication") == "yes" else self._port or self._tls_port
+        return [self.container.network.address, str(port)]
+
+    def _written_master(self) -> "Redis":
+        """Return the master that the file gives a data server's group."""
+        return next((each for each in self.cluster if each._follows is None), self)
+
+    def _is_monitored(self) -> bool:
+        return any(master in self.cluster for each in self._peers() for master in each._monitors)
+
+    def _kept(self) -> tuple[redis_folders.Group["Redis"], int]:
+        """Return a data server's group, and the epoch of its last election. Raises UsageError."""
+        servers = {}
+        for each in self._written_master().cluster:
+            folder = Path(container_folder(self._data_dir, each.service, each.container.name))
+            servers[each] = redis_folders.Storage(folder, {line.name: " ".join(line.values) for line in each._lines})
+        stored = elections.stored(self._data_dir)
+        held = [each for each in stored if self._at(*each.group) in servers or self._at(*each.master) in servers]
+        if not held:
+            return redis_folders.Group(servers, self._at, None), 0
+        last = max(held)
+        if self._at(*last.master) not in servers:
             raise ConfigError(
                 f"the elected master {':'.join(last.master)} is left out, and the other servers may lack its writes; "
                 "start it too, or give up these writes by deleting sentinel/@* in the data folder"
             )
-        return last
+        return redis_folders.Group(servers, self._at, self._at(*last.master)), last.epoch
 
-    def _follow_elected(self) -> None:
-        """Give a data server the role that it has had since the last failover."""
-        master = self._elected(self._group).master
-        if master == self._group:
+    def recall(self, data_dir: str) -> None:
+        self._data_dir = data_dir
+        if self.service == "sentinel" or self._follows:
             return
+        group, epoch = self._kept()
+        master = group.elected() if epoch or group.with_data() else self
+        # A new choice must outrank the one of a sentinel that is left out.
+        self._epoch = epoch if group.saved in (None, master) else epoch + 1
+        if master is self:
+            return
+        if not epoch and not self._is_monitored():
+            raise ConfigError(
+                f"as the master, it would erase the data of {master.container.name}, and no sentinel can send clients "
+                f"there; move {group.servers[master].folder} in place of {group.servers[self].folder}, or delete it"
+            )
+        self._successor = master
+
+    def _follow(self, master: "Redis") -> None:
+        """Give a data server another role than the file does."""
         self._lines = [each for each in self._lines if each.name not in _FOLLOWS]
-        if master[0] != self.container.network.address or int(master[1]) not in (self._port, self._tls_port):
-            self._lines.append(_Directive("replicaof", master, self.container.origin))
+        if master is not self:
+            self._lines.append(_Directive("replicaof", master._address(), self.container.origin))
             # Files often omit this for their first master, but the start waits until each replica is in sync.
             if password := self._get("requirepass"):
                 self._lines.insert(0, _Directive("masterauth", [password], self.container.origin))
+
+    def _prepare(self, home: Home, own: dict[str, str]) -> str:
+        """Implement ``MemberSpec.prepare`` for a data server."""
+
+        def configure() -> None:
+            self._follow(group.elected())
+            home.write(redis_folders.FILE, self._text(own))
+
+        try:
+            group, _ = self._kept()
+            return group.prepare(self, configure) or home.restore()
+        except (OSError, UsageError) as error:
+            return f"its folder cannot be prepared: {error}"
 
     def member(self, home: Home) -> MemberSpec:
         self._lines = [self._moved(each, home) for each in self._lines if self._is_passed_on(each)]
@@ -208,11 +263,12 @@ class Redis(Server):
         for line in [each for each in self._lines if each.name == "sentinel monitor"]:
             name, *group, _ = line.values
             groups[name] = group
-            last = self._elected(group)
-            line.values[1:-1] = last.master
-            if last.epoch:
+            written = self._at(*group)
+            if written and written._successor:
+                line.values[1:-1] = written._successor._address()
+            if written and written._epoch:
                 # The next failover must outrank this one, which a sentinel that is left out still has.
-                self._lines.append(_Directive("sentinel config-epoch", [name, str(last.epoch)], line.origin))
+                self._lines.append(_Directive("sentinel config-epoch", [name, str(written._epoch)], line.origin))
         return groups
 
     def _sentinel(self, home: Home, own: dict[str, str]) -> MemberSpec:
@@ -230,20 +286,21 @@ class Redis(Server):
         return member._replace(master_name=next(iter(masters), ""))
 
     def _data_server(self, home: Home, own: dict[str, str]) -> MemberSpec:
-        self._follow_elected()
+        if successor := self._written_master()._successor:
+            self._follow(successor)
         address, port = self.container.network.address, self._port or self._tls_port
-        announced = self._tls_port if self._get("tls-replication") == "yes" else port
         own |= {"port": "0", "unixsocket": _SOCKET}
-        own |= {"replica-announce-ip": address, "replica-announce-port": str(announced)}
+        own |= {"replica-announce-ip": address, "replica-announce-port": self._address()[1]}
         own["repl-diskless-sync-delay"] = "0"  # The start waits for the replicas' first sync.
         tls = []
         if self._tls_port:
             own["tls-port"] = "0"
             tls = [self._get(f"tls-{name}-file") for name in ("cert", "key", "ca-cert")]
             tls += [self._get("tls-auth-clients", "yes"), str(self._port)]
-        command = [redis.find(home.folder), home.write("redis.conf", self._text(own))]
+        command = [redis.find(home.folder), home.write(redis_folders.FILE, self._text(own))]
         proxy = redis.proxy_command(self._tls_port or port, address, home.folder, _SOCKET, *tls)
-        return home.member(command, self._ports("server"), port)._replace(proxy=proxy, polled_at=f"{address}:{port}")
+        member = home.member(command, self._ports("server"), port)
+        return member._replace(proxy=proxy, polled_at=f"{address}:{port}", prepare=partial(self._prepare, home, own))
 
     def _credentials(self) -> dict[str, str]:
         found = {"password": self._get("requirepass")}

@@ -1,11 +1,12 @@
 """ZooKeeper's images: the official one, Confluent's, Bitnami's, wurstmeister's and Debezium's."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from quorate.cluster import launcher
 from quorate.cluster.member import MemberSpec
+from quorate.cluster.seats import Seat
 from quorate.cluster.services.table import jaas_module
 from quorate.common.settings import JAVA_OPTIONS, IgnoredSettings
 from quorate.compose.container import Container
@@ -57,6 +58,13 @@ class ZooKeeper(Server):
     def is_open(self) -> bool:
         """Whether clients need no login."""
         return not self._config.clients_authenticate
+
+    def contacts(self) -> set[str]:
+        return set(filter(self.container.network.contains, self.ensemble))
+
+    def seat(self, skipped: Collection[Seat]) -> Seat:
+        voters = {str(voter) for each in self.cluster for voter in each._config.ensemble.voters}
+        return Seat(str(self.id), frozenset(voters)) if len(voters) > 1 else Seat(role="a standalone server")
 
     def member(self, home: Home) -> MemberSpec:
         config, settings = self._config, dict(self._settings)

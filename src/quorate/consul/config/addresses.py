@@ -8,7 +8,7 @@ from quorate.consul.config.model import Address
 from quorate.consul.config.sources import Settings, Value
 from quorate.errors import ConfigError
 
-_PORTS: Final = {"dns": 8600, "http": 8500, "https": -1, "serf_lan": 8301, "server": 8300}
+DEFAULT_PORTS: Final = {"dns": 8600, "http": 8500, "https": -1, "serf_lan": 8301, "server": 8300}
 _UNIX: Final = "unix://"
 _WILDCARDS: Final = ("0.0.0.0", "::")
 
@@ -23,7 +23,7 @@ class Addresses:
     def __init__(self, settings: Settings, interfaces: sockaddr.Interfaces) -> None:
         self._settings = settings
         self._interfaces = interfaces
-        self.ports = {name: self._port(name) for name in _PORTS}
+        self.ports = {name: self._port(name) for name in DEFAULT_PORTS}
         self.bind = self._one_ip("bind_addr") or ("127.0.0.1" if settings.dev else "0.0.0.0")
         self.advertise = self._advertised("advertise_addr") or self._detect()
         if (serf := self._one_ip("serf_lan")) and serf != self.bind:
@@ -83,7 +83,7 @@ class Addresses:
     def _port(self, name: str) -> int:
         value = self._settings.find(f"ports.{name}")
         if value is None:
-            return _PORTS[name]
+            return DEFAULT_PORTS[name]
         if value.value > 65535 or (value.value <= 0 and name in ("serf_lan", "server")):
             raise value.error(f"expected a port from 1 to 65535, found {value.value}")
         return int(value.value) if value.value > 0 else -1

@@ -65,6 +65,25 @@ def format_directories(config: ServerConfig, plan: FormatPlan) -> list[str]:
         return format_node(config, plan, disks, execute, lambda _: new_id(), time.time_ns() // 1_000_000)
 
 
+def format_member(
+    config: ServerConfig, cluster: Sequence[ServerConfig], first_id: str, users: Sequence[ScramUser] = ()
+) -> None:
+    """Format an empty node of ``quorate up``, which has the directories of its whole ``cluster``.
+
+    If any node has metadata, this one is a joiner. Otherwise all are formatted as founders, with ``users``, and with
+    ``first_id`` unless one has a cluster id. Raises as ``format_node`` does.
+    """
+    nodes = [*map(survey, cluster)]
+    cluster_id = max(node.cluster_id for node in nodes) or first_id
+    if any(node.has_metadata for node in nodes):
+        format_directories(config, FormatPlan(cluster_id, joins=True))
+        return
+    # A dynamic quorum has one founder, which recognizes itself by its host name (``as_image``).
+    if not any(each.is_dynamic_controller for each in cluster):
+        for each in cluster:
+            format_as_image(each, cluster_id, users)
+
+
 def format_as_image(config: ServerConfig, cluster_id: str, users: Sequence[ScramUser]) -> list[str]:
     """Format as a container image does, which cannot tell a new cluster from a new disk. Raises as ``format_node``."""
     records = [scram_record(user, secrets.token_bytes(32)) for user in users]

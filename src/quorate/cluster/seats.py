@@ -1,0 +1,109 @@
+"""Decides whether the members of a start fit the data that earlier starts have kept (decision 51).
+
+A server's data is valid only for its id and role, and among the voters with which it was written. If all members start
+at once with other voters, the new ones can form a quorum without the old data. So each member's folder records its
+*seat*, and every producer asks ``conflict`` before it changes a member's files. The record moves with the folder, and
+is deleted with it.
+"""
+
+import json
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import product
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from quorate.errors import UsageError
+
+FILE: Final = "seat.json"
+_STATE: Final = {"kafka": "data/meta.properties", "zookeeper": "version-2", "consul": "data/server"}
+"""The path in a member's folder that exists once it has the state of a cluster."""
+
+
+class Seat(NamedTuple):
+    """A member's place in its cluster. The default suits a server whose data is valid anywhere."""
+
+    id: str = ""
+    voters: frozenset[str] = frozenset()
+    """The ids of the cluster's voters."""
+    role: str = "server"
+
+    def encode(self) -> str:
+        """Return the content of ``FILE``."""
+        return json.dumps({**self._asdict(), "voters": sorted(self.voters)}) + "\n"
+
+    def __str__(self) -> str:
+        voters = f" (voters: {', '.join(sorted(self.voters))})" if self.voters else ""
+        return f"{self.role} {self.id}".strip() + voters
+
+
+def numbered(number: int, count: int) -> Seat:
+    """Return a seat in an ensemble whose members are 1 to ``count``."""
+    return Seat(str(number), frozenset(map(str, range(1, count + 1))))
+
+
+def conflict(service: str, seats: Mapping[str, Seat], removed: Collection[str], skipped: Collection[str] = ()) -> str:
+    """Return why a service must not start, with the way out, or "". Raises UsageError for a damaged record.
+
+    Args:
+        service: Its key in the service table.
+        seats: The seat of each member of this start, by folder.
+        removed: The folders of the members that are no longer described.
+        skipped: The folders of the members that are described, but left out of this start.
+    """
+    reasons = [*_changes(seats, recorded(removed)), *_lost_quorums(service, seats, recorded(skipped))]
+    return reasons[0] if reasons else ""
+
+
+def _changes(seats: Mapping[str, Seat], removed: Mapping[str, Seat]) -> Iterator[str]:
+    kept = recorded(seats)
+    for folder, before in kept.items():
+        if before != seats[folder]:
+            cluster = [each for each, seat in {**kept, **removed}.items() if seat.voters == before.voters]
+            yield (
+                f"{folder} has the data of {before}, but would start as {seats[folder]}; undo that change, or start "
+                f"empty by deleting {', '.join(cluster if before.voters else [folder])}"
+            )
+    # If several members were renamed, their seats show which folder belongs to which.
+    pairs = product(sorted(removed), sorted(seats.keys() - kept.keys()))
+    for old, new in sorted(pairs, key=lambda pair: removed[pair[0]] != seats[pair[1]]):
+        yield f"one server is new, and another is gone; to keep its data, rename {old} to {new}, or else delete it"
+    for old, before in removed.items():
+        is_only_broker = before.role == "broker"
+        if is_only_broker and any(seat.voters == before.voters for seat in kept.values()):
+            yield (
+                f"{before} is removed, but {old} may have the only replica of a partition; start it again and "
+                "reassign its partitions, and then delete that folder"
+            )
+
+
+def _lost_quorums(service: str, seats: Mapping[str, Seat], skipped: Mapping[str, Seat]) -> Iterator[str]:
+    """Yield a reason for each cluster whose empty voters would found it again, or wait forever."""
+    if service not in _STATE:
+        return
+    for voters in {seat.voters for seat in seats.values() if seat.voters}:
+        cluster = {folder: seat for folder, seat in {**skipped, **seats}.items() if seat.voters == voters}
+        full = [folder for folder in cluster if Path(folder, _STATE[service]).exists()]
+        lost = voters - {cluster[folder].id for folder in full}
+        empty = [folder for folder in cluster if folder in seats and cluster[folder].id in lost]
+        # Kafka's controllers recover from a single log, if all of them take part.
+        recovers = service == "kafka" and lost != voters and cluster.keys().isdisjoint(skipped)
+        if full and 2 * len(empty) > len(voters) and not recovers:
+            yield (
+                f"most voters of {service} have lost their data; restore {', '.join(empty)}, or start empty by "
+                f"deleting {', '.join(full)}"
+            )
+
+
+def recorded(folders: Iterable[str]) -> dict[str, Seat]:
+    """Return the seat in each of these folders that has one. Raises UsageError."""
+    found = {}
+    for folder in folders:
+        file = Path(folder, FILE)
+        try:
+            record = json.loads(file.read_bytes())
+            found[folder] = Seat(str(record["id"]), frozenset(map(str, record["voters"])), str(record["role"]))
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except (OSError, ValueError, KeyError, TypeError) as error:
+            raise UsageError(f"{file} cannot be read, so the cluster of its data is unknown: {error}") from None
+    return found
