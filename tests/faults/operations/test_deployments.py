@@ -5,11 +5,14 @@ To repeat a failure, add the sequence from its note to ``SEQUENCES``.
 
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from random import Random
 
 import pytest
 from tests.support import soaking
+from tests.support.random_operator.compose_folder import ComposeFolder
+from tests.support.random_operator.compose_stacks import STACKS
 from tests.support.random_operator.datacenter import Datacenter
 from tests.support.random_operator.deployment import Deployment
 from tests.support.random_operator.machine import possible_step
@@ -22,6 +25,7 @@ pytestmark = [
 ]
 
 DEPLOYMENTS: dict[str, Callable[[Path, System], Deployment]] = {"datacenter": Datacenter, "up": UpFolder}
+DEPLOYMENTS |= {f"compose-{name}": partial(ComposeFolder, stack=stack) for name, stack in STACKS.items()}
 SEQUENCES = [
     ("datacenter", "replace"),
     ("datacenter", "save; rebuild"),
