@@ -62,6 +62,7 @@ class Composition:
         paths = [path.absolute() for path in paths]
         self._project = Project([project_folder(path) for path in paths], permissions)
         self._document = Document(paths, self._project, dict(os.environ))
+        self._project = self._project._replace(services=list(self._document.services))
         self._replaced = replaced
         self._left_out: dict[str, str] = {}
         if unknown := set(skipped) - self._document.services.keys():

@@ -88,7 +88,7 @@ class Container:
 
         This only reports the problem early. ``runtime.net.container`` is what confines the server.
         """
-        if self.network.address_of(host) not in self.network.hosts.values():
+        if host not in self.project.services and self.network.address_of(host) not in self.network.hosts.values():
             origin, _ = self.locate(setting)
             self.require(Permission.NETWORK, f"it would contact {host}, which is not in the file", origin)
 

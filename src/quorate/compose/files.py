@@ -41,6 +41,8 @@ class Project(NamedTuple):
 
     folders: Collection[Path]
     permissions: Collection[Permission] = ()
+    services: Collection[str] = ()
+    """The names of the files' services, including those that are left out."""
 
     def check(self, path: Path, origin: Origin) -> None:
         """Raise ConfigError if the line at ``origin`` may not read ``path``."""
