@@ -56,6 +56,10 @@ def conflict(service: str, seats: Mapping[str, Seat], removed: Collection[str], 
 
 def _changes(seats: Mapping[str, Seat], removed: Mapping[str, Seat]) -> Iterator[str]:
     kept = recorded(seats)
+    # If several members were renamed, their seats show which folder belongs to which.
+    pairs = product(sorted(removed), sorted(seats.keys() - kept.keys()))
+    for old, new in sorted(pairs, key=lambda pair: removed[pair[0]] != seats[pair[1]]):
+        yield f"one server is new, and another is gone; to keep its data, rename {old} to {new}, or else delete it"
     for folder, before in kept.items():
         if before != seats[folder]:
             cluster = [each for each, seat in {**kept, **removed}.items() if seat.voters == before.voters]
@@ -63,10 +67,6 @@ def _changes(seats: Mapping[str, Seat], removed: Mapping[str, Seat]) -> Iterator
                 f"{folder} has the data of {before}, but would start as {seats[folder]}; undo that change, or start "
                 f"empty by deleting {', '.join(cluster if before.voters else [folder])}"
             )
-    # If several members were renamed, their seats show which folder belongs to which.
-    pairs = product(sorted(removed), sorted(seats.keys() - kept.keys()))
-    for old, new in sorted(pairs, key=lambda pair: removed[pair[0]] != seats[pair[1]]):
-        yield f"one server is new, and another is gone; to keep its data, rename {old} to {new}, or else delete it"
     for old, before in removed.items():
         is_only_broker = before.role == "broker"
         if is_only_broker and any(seat.voters == before.voters for seat in kept.values()):

@@ -84,9 +84,12 @@ def test_a_broker_without_a_vote_may_be_added_but_not_dropped(tmp_path: Path) ->
 
 def test_a_renamed_container_keeps_its_address(tmp_path: Path) -> None:
     old = produce(tmp_path, STACKS["consul"].services(THREE))["b"]
+    renamed = STACKS["consul"].services({"a": 1, "new": 2, "c": 3})
+    with pytest.raises(UsageError, match=r"rename \S+@b to \S+@new,"):
+        produce(tmp_path, renamed)
     Path(old.folder).rename(tmp_path / "data/consul/@new")
     for _ in range(2):
-        assert produce(tmp_path, STACKS["consul"].services({"a": 1, "new": 2, "c": 3}))["new"].address == old.address
+        assert produce(tmp_path, renamed)["new"].address == old.address
 
 
 def test_an_empty_redis_server_never_leads_one_with_data(tmp_path: Path) -> None:
