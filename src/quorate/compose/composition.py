@@ -27,6 +27,8 @@ from quorate.runtime.net.container import CONTAINERS_MAX, MACHINE
 
 _INSTALLERS: Final = r"wget|curl|tar|unzip|pip3?|confluent-hub|(user|group)(add|mod)|add(user|group)|ln|locale-gen"
 """The commands with which Dockerfiles add tools. If a server needs one of their files, that is an error later."""
+_CREATION: Final = re.compile(r"--create\b|SCRAM-SHA-\d+=")
+"""The signs of an init job that creates Kafka's topics or users."""
 _MALFORMED: Final = "its keys or its command have an unexpected form; check them with `docker compose config`"
 
 
@@ -253,7 +255,7 @@ def _build(container: Container, build: Build) -> None:
         try:
             shell.run(instruction.words)
         except UnsupportedError as what:
-            raise origin.error(f"RUN uses {what}, which Quorate does not evaluate; COPY its result instead") from None
+            raise what.config_error(origin, "COPY the result of this RUN instead") from None
         container.files.working_dir = folder
         container.notices += [f"`{call.program}` in its Dockerfile is not run" for call in shell.calls]
 
@@ -270,10 +272,12 @@ def _start(container: Container, kind: type[Server]) -> list[Server]:
     try:
         shell.run(words)
     except UnsupportedError as what:
-        # A server must not be missing silently, but an init job may do anything.
+        # No server, topic or user may be missing silently, but other jobs may do anything.
         if container.network.published or re.search(kind.SIGNATURE, shell.text):
             way_out = "mount the finished configuration, and set a plain `command` in a second --compose file"
-            raise origin.error(f"its script uses {what}, which Quorate does not evaluate; {way_out}") from None
+            raise what.config_error(origin, way_out) from None
+        if _CREATION.search(shell.text):
+            raise what.config_error(origin, "create its topics with --topic, and its users in your tests") from None
         raise NotAServerError("it runs a script or a client") from None
     calls = [call for call in shell.calls if re.fullmatch(starts, call.program) and kind.is_start(call)]
     if not calls:

@@ -136,17 +136,23 @@ class Files:
         source = self.find(path).source
         return os.path.isfile(source) if isinstance(source, Path) else source is not None
 
-    def children(self, path: str, recursive: bool = False) -> list[str]:
+    def is_folder(self, path: str) -> bool:
+        """Return whether a path is known to be a folder. Those of the image are not."""
+        source, prefix = self.find(path).source, posixpath.join(self.absolute(path), "")
+        if isinstance(source, Path) and os.path.isdir(source):
+            return True
+        return not self.is_file(path) and any(
+            each.startswith(prefix) for each in [*self._mounts, f"{self.working_dir}/"]
+        )
+
+    def children(self, path: str) -> list[str]:
         """Return the sorted paths of the files in a folder. Raises ConfigError."""
         folder = self.absolute(path)
-        inner = [target for target in self._mounts if PurePosixPath(folder) in PurePosixPath(target).parents]
-        found = {target for target in inner if recursive or posixpath.dirname(target) == folder}
-        for target in [folder, *inner] if recursive else [folder]:
-            source, origin = self.find(target)
-            if isinstance(source, Path) and os.path.isdir(source):
-                self._project.check(source, origin)
-                entries = source.glob("**/*" if recursive else "*")
-                found.update(posixpath.join(target, each.relative_to(source)) for each in entries)
+        found = {target for target in self._mounts if posixpath.dirname(target) == folder and target != folder}
+        source, origin = self.find(folder)
+        if isinstance(source, Path) and os.path.isdir(source):
+            self._project.check(source, origin)
+            found.update(posixpath.join(folder, each.name) for each in source.glob("*"))
         return sorted(filter(self.is_file, found))
 
     def read(self, path: str) -> bytes:

@@ -1,22 +1,30 @@
 """Works out what a container's command would do, without running any of it.
 
 Many containers start with a few lines of shell that write a configuration file and then start the server. This module
-evaluates such lines on the container's ``Files``, which are in memory. It starts no process and writes no file. A
-command that it does not know raises UnsupportedError, so a server never starts with half of its configuration.
+evaluates such lines on the container's ``Files``, which are in memory. It starts no process and writes no file.
+
+A script either has the effect that it has in ``/bin/sh``, or raises UnsupportedError. ``test_shell.py`` compares the
+two on random scripts. Do not extend the subset, because users can always mount a finished configuration. Two rules
+keep it small:
+
+* Outside a condition, no command may fail. So ``set -e`` changes nothing.
+* A command that is not evaluated is taken to succeed, so ``&&`` goes on. Nothing else may depend on its status, and
+  its output may only go to the log.
 """
 
 import posixpath
 import re
-from collections.abc import Callable, Mapping, Sequence
-from fnmatch import fnmatchcase
-from itertools import pairwise
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from itertools import pairwise, takewhile
 from typing import Final, NamedTuple
 
 from quorate.compose import shell_filters
 from quorate.compose.files import Files, MissingFileError, Mount
 from quorate.compose.shell_syntax import (
-    DOUBLE_QUOTED,
-    SUBSTITUTION,
+    NAME,
+    Background,
     Command,
     For,
     Function,
@@ -24,27 +32,33 @@ from quorate.compose.shell_syntax import (
     If,
     Loop,
     Node,
+    Pipeline,
     Script,
     UnsupportedError,
     parse,
 )
-from quorate.compose.text import Interpolation, Origin, Text
+from quorate.compose.shell_words import SPECIAL_VARIABLES, Expansion, Scope, bounded
+from quorate.compose.text import Origin, Text
 
-_WITHOUT_EFFECT: Final = re.compile(
-    r":|true|set|sleep|wait|trap|umask|ulimit|sysctl|chmod|chown|chgrp|mkdir|ls|date|dos2unix|tail|nc|ping|cub"
-    r"|apk|apt|apt-get|yum|microdnf|pg_isready|localedef|update-ca-certificates"
+_SKIPPED: Final = re.compile(
+    r"(sleep|wait|umask|ulimit|sysctl|chmod|chown|chgrp|mkdir|cub|apk|apt|apt-get|yum|microdnf|localedef"
+    r"|update-ca-certificates)( .*)?|tail -f /dev/null|rm -rf( /var/(lib/apt|cache)/[\w/*]+)+"
 )
 """The commands that wait, or that change only what a member does not have, such as owners and packages."""
-_WRAPPERS: Final = {"exec": 1, "env": 1, "nohup": 1, "tini": 1, "dumb-init": 1, "--": 1, "gosu": 2, "su-exec": 2}
+_PROBE: Final = re.compile(
+    r"\b(nc|ping|curl|getent|nslookup|pg_isready|cub|kafka-broker-api-versions|kafka-topics(?=.*--list)"
+    r"|(redis|valkey)-cli(?=.*\b(?i:ping|info)\b))\b"
+)
+"""The commands that ask whether another container is ready."""
+_WRAPPERS: Final = {"nohup": 1, "tini": 1, "dumb-init": 1, "--": 1, "gosu": 2, "su-exec": 2}
 """The commands that run another one, each with the number of words before it."""
-_SHELLS: Final = ("sh", "bash", "ash", "dash", ".", "source")
+_SHELLS: Final = ("sh", "bash", "ash", "dash")
+_SHELL_BUILTINS: Final = (":", ".", "source", "cd", "exit", "export", "local", "set", "unset")
 _PATH: Final = ("/usr/local/bin", "/usr/bin", "/bin")
-_EXPANSION: Final = rf"{SUBSTITUTION}|\$(?:[^\W\d]\w*|[\d@*!?])"
-_WORD_PART: Final = re.compile(rf"\\.|'[^']*'|{DOUBLE_QUOTED}|{_EXPANSION}|.", re.DOTALL)
-_QUOTED_PART: Final = re.compile(rf'\\([$`"\\\n])|{_EXPANSION}')
-_ASSIGNMENT: Final = re.compile(r"[^\W\d]\w*=")
+_NULL: Final = "/dev/null"
+_TO_LOG: Final = {(">&", "2"), ("2>&", "1"), ("2>", _NULL), (">", _NULL)}
+_ASSIGNMENT: Final = re.compile(f"{NAME}=")
 _MAX_COMMANDS: Final = 5000
-_MAX_TEXT: Final = 1 << 22
 _CONFLUENT_STEPS: Final = re.compile(r"/etc/confluent/docker/(configure|ensure|bash-config)")
 
 
@@ -73,20 +87,35 @@ class Call(NamedTuple):
 
 
 class _Result(NamedTuple):
-    output: str = ""
-    succeeded: bool = True
-    unread: str = ""
-    """A printed file that only the image has. That is harmless as long as the output only goes to the log."""
+    """A command's output, and whether it has succeeded. An unknown part is the error for depending on it."""
 
-    def known(self) -> "_Result":
-        """Return this result for a command that depends on it. Raises MissingFileError."""
-        if self.unread:
-            raise MissingFileError(self.unread)
+    output: str | Exception = ""
+    status: bool | Exception = True
+    exits: bool = False
+
+    @classmethod
+    def unknown(cls, name: str) -> "_Result":
+        return cls(UnsupportedError(f"the output of `{name}`"), UnsupportedError(f"the result of `{name}`"))
+
+    def text(self) -> str:
+        if isinstance(self.output, Exception):
+            raise self.output
+        return self.output
+
+    def holds(self) -> bool:
+        if isinstance(self.status, Exception):
+            raise self.status
+        return self.status
+
+    def checked(self) -> "_Result":
+        if self.status is False:
+            raise UnsupportedError("a command that fails")
         return self
 
-
-class _ExitError(Exception):
-    """Ends the current script."""
+    def then(self, later: "_Result") -> "_Result":
+        """Return the result of two commands in a row."""
+        unknown = [each for each in (self.output, later.output) if isinstance(each, Exception)]
+        return later._replace(output=unknown[0] if unknown else bounded(self.text() + later.text()))
 
 
 class Shell:
@@ -103,290 +132,450 @@ class Shell:
         self.calls: list[Call] = []
         self.text = ""
         self._files = files
-        self._variables = dict(environment)
-        self._exported = set(environment)
-        self._arguments: Sequence[str] = ()
+        self._scope = Scope(dict(environment), set(environment))
+        self._hostname = environment.get("HOSTNAME", "")
         self._hosts = hosts
         self._programs = programs
         self._origin = origin
         self._count = 0
-        self._functions: dict[str, Script] = {}
+        self._redirected: list[str] = []
+        """The files to which the commands in progress print."""
+        self._calls_folder = files.working_dir
+        self._files_in_use: set[str] = set()
+        """The files that the calls name. Their programs read them only after the whole script."""
 
     def run(self, words: Sequence[str]) -> None:
-        """Evaluate a command that is already split into words."""
+        """Evaluate a command that is already split into words. The working directory becomes that of its calls."""
         try:
-            self._execute(list(words), "")
+            self._execute(list(words), None)
         except RecursionError:
             raise UnsupportedError("a script that calls itself") from None
-        except (_ExitError, ValueError, LookupError, re.error):
-            raise UnsupportedError("a command with unexpected arguments") from None
+        self._files.working_dir = self._calls_folder
+
+    # ---- Scopes
+
+    @property
+    def _expansion(self) -> Expansion:
+        return Expansion(self._scope, self._output_of)
+
+    @contextmanager
+    def _subshell(self) -> Iterator[None]:
+        outer, folder = self._scope, self._files.working_dir
+        self._scope = replace(
+            outer,
+            variables={**outer.variables},
+            exported={*outer.exported},
+            functions={**outer.functions},
+            shadowed=None,
+        )
+        yield
+        self._scope, self._files.working_dir = outer, folder
+
+    def _output_of(self, text: str) -> str:
+        with self._subshell():
+            result = self._source(text, is_inline=True).checked()
+        result.holds()
+        return result.text()
+
+    def _source(self, text: str, path: str = "", is_inline: bool = False) -> _Result:
+        """Evaluate the text of a script. An inline one is part of another script's line, which errors then name."""
+        self.text = bounded(f"{self.text}\n{text}")
+        try:
+            return self._script(parse(text))
+        except UnsupportedError as error:
+            if error.file_line is None and path:
+                error.file_line = self._files.origin(path, error.line)
+            elif error.file_line is None and is_inline:
+                error.line = 0
+            raise
+
+    def _shell(self, arguments: list[str]) -> _Result:
+        """Evaluate a call of ``sh``."""
+        options = list(takewhile(lambda word: word.startswith("-") or word == "pipefail", arguments))
+        script, *rest = arguments[len(options) :]
+        is_text = "c" in "".join(options)
+        with self._subshell():
+            self._scope = Scope(self._scope.environment, {*self._scope.environment}, rest[is_text:])
+            self._set([each.replace("c", "") for each in options if each != "-c"])
+            if is_text:
+                result = self._source(script, is_inline=bool(self.text))
+            elif self._files.is_file(script):
+                result = self._source(self._read(script), self._path(script))
+            else:
+                result = self._execute([script, *rest], None)
+        return result._replace(exits=False)
+
+    def _function(self, body: Script, arguments: list[str]) -> _Result:
+        scope, outer = self._scope, replace(self._scope)
+        scope.arguments, scope.shadowed = arguments, {}
+        result = self._script(body)
+        for name, (value, was_exported) in scope.shadowed.items():
+            self._unset(name)
+            scope.variables |= {} if value is None else {name: value}
+            scope.exported |= {name} if was_exported else set()
+        scope.arguments, scope.shadowed = outer.arguments, outer.shadowed
+        return result
+
+    def _set(self, options: list[str]) -> None:
+        if not re.fullmatch(r"(-[eux]+ |-[eux]*o (pipefail|errexit|nounset) )*", " ".join([*options, ""])):
+            raise UnsupportedError("`set` or `sh` with other options than -e, -u, -x and -o pipefail")
+        self._scope.refuses_unset |= "u" in "".join(options)
+
+    def _assign(self, word: str, export: bool = False) -> None:
+        name, equals, value = word.partition("=")
+        if not re.fullmatch(NAME, name) or SPECIAL_VARIABLES.fullmatch(name):
+            raise UnsupportedError(f"`{name}` as a variable")
+        if equals:
+            self._scope.variables[name] = Text(value, self._origin)
+        if export:
+            self._scope.exported.add(name)
+
+    def _unset(self, name: str) -> None:
+        self._scope.variables.pop(name, None)
+        self._scope.exported.discard(name)
 
     # ---- Control flow
 
-    def _source(self, text: str, arguments: Sequence[str]) -> _Result:
-        self.text = _bounded(f"{self.text}\n{text}")
-        return self._invoke(parse(text), arguments)
+    def _script(self, script: Script, is_condition: bool = False) -> _Result:
+        result = _Result()
+        next_operators = [*(step.operator for step in script[1:]), "" if is_condition else ";"]
+        for (operator, line, command), following in zip(script, next_operators, strict=False):
+            try:
+                result = self._chain(result, operator, command, may_fail=following != ";")
+            except UnsupportedError as error:
+                error.line = error.line or line
+                raise
+        return result
 
-    def _invoke(self, script: Script, arguments: Sequence[str]) -> _Result:
-        outer, self._arguments = self._arguments, arguments
-        try:
-            return self._script(script)
-        except _ExitError:
-            return _Result()
-        finally:
-            self._arguments = outer
-
-    def _script(self, script: Script) -> _Result:
-        output, unread, last, skips = "", "", _Result(), False
-        for separator, command in script:
-            if separator in ("|", "||"):
-                last = last.known()
-            if separator != "|":
-                skips = separator == ("||" if last.succeeded else "&&")
-                output, last = output + last.output, last._replace(output="")
-            if not skips:
-                last = self._step(command, last.output)
-                unread = unread or last.unread
-        return _Result(output + last.output, last.succeeded, unread)
-
-    def _step(self, command: Node, piped: str) -> _Result:
+    def _chain(self, before: _Result, operator: str, command: Node, may_fail: bool) -> _Result:
+        """Return the result after one more command, which ``operator`` may skip."""
+        is_assumed = isinstance(before.status, UnsupportedError)
+        if before.exits or (operator == "&&" and before.status is False):
+            return before
+        if operator == "||" and is_assumed and _only_logs(command, "exit"):
+            return before._replace(output=_Result.unknown("||").output)
+        if operator == "||" and before.holds():
+            return before
+        if operator == "&&" and not is_assumed and not isinstance(before.output, Exception):
+            before.holds()  # A `cat` that prints nothing to the log asks whether its file exists.
         self._count += 1
         if self._count > _MAX_COMMANDS:
             raise UnsupportedError(f"more than {_MAX_COMMANDS} commands")
-        if isinstance(command, Function):
-            self._functions[command.name] = command.body
-            return _Result()
-        if isinstance(command, If):
-            calls = len(self.calls)
-            holds = self._script(command.condition).known().succeeded
-            if len(self.calls) > calls:
-                raise UnsupportedError(f"the result of `{self.calls[-1].program}`")
-            return self._script(command.then if holds else command.otherwise)
-        if isinstance(command, Group):
-            return self._redirect(command.tail, self._script(command.body))
-        if isinstance(command, For):
-            return self._repeat(command.body, command.variable, self._expand_all(command.words))
-        if isinstance(command, Loop):
-            return self._loop(command, piped)
-        return self._redirect(command, self._execute(self._expand_all(command.words), self._input(command, piped)))
+        result = before.then(self._node(command))
+        if operator == "&&" and result.exits and result.status is True:
+            before.holds()  # An `exit` shows that the command before it is a question.
+        if not may_fail:
+            result.checked()
+        return result._replace(status=before.status) if operator == "&&" and result.status is True else result
 
-    def _repeat(self, body: Script, variable: str, values: Sequence[str]) -> _Result:
-        output = ""
-        for value in values:
-            self._variables[variable] = value
-            output += self._script(body).known().output
-        return _Result(output)
-
-    def _loop(self, loop: Loop, piped: str) -> _Result:
-        match loop.keyword, [step.command for step in loop.condition]:
-            case "while", [Command(words=["read", variable] | ["read", "-r", variable])] if piped:
-                return self._repeat(loop.body, variable, [line.strip() for line in piped.splitlines()])
-        # A loop that only waits for another container can go, because all servers retry their connections.
-        for _, each in loop.body:
-            waits = isinstance(each, Command) and each.words[:1] in (["sleep"], ["echo"], ["printf"], [":"])
-            if not waits:
-                raise UnsupportedError("a loop that does more than wait")
-        return _Result()
-
-    def _input(self, command: Command, piped: str) -> str:
-        if marker := command.redirections.get("<<"):
-            return command.here_document if marker[0] in "'\"\\" else self._expand_quoted(command.here_document)
-        if word := command.redirections.get("<"):
-            return self._files.read_text("".join(self._expand(word)))
-        return piped
-
-    def _redirect(self, command: Command, result: _Result) -> _Result:
-        for operator in (">", ">>"):
-            if word := command.redirections.get(operator):
-                self._write("".join(self._expand(word)), result.known().output, append=operator == ">>")
-                return result._replace(output="")
+    def _node(self, node: Node) -> _Result:
+        result = _Result()
+        match node:
+            case Function(name, body):
+                self._scope.functions[name] = body
+            case If(condition, then, otherwise):
+                result = self._script(condition, is_condition=True)
+                if not result.exits:
+                    result = result.then(self._script(then if result.holds() else otherwise))
+            case For(variable, words, body):
+                for value in [each for word in words for each in self._expansion.fields(word)]:
+                    if not result.exits:
+                        self._assign(f"{variable}={value}")
+                        result = result.then(self._script(body))
+            case Loop():
+                result = _wait(node)
+            case Group(body, tail):
+                _refuse_input(self._input(tail, None))
+                result = self._redirect(tail, lambda: self._script(body))
+            case Background(body):
+                with self._subshell():
+                    self._script(body)
+                result = _Result(_Result.unknown("&").output)
+            case _:
+                result = self._pipeline(node)
         return result
 
-    def _write(self, path: str, text: str, append: bool = False) -> None:
-        before = self._files.read_text(path) if append and self._files.is_file(path) else ""
-        self._files.mount(path, Mount(_bounded(before + text).encode(), self._origin))
+    def _pipeline(self, commands: Pipeline) -> _Result:
+        if len(commands) == 1:
+            return self._command(commands[0], None)
+        result, piped = _Result(), None
+        for command in commands:
+            # All commands of a pipeline run at once, so none may use a file to which another one prints.
+            targets = [self._target(each) for each in commands if each is not command]
+            with self._subshell(), self._printing_to(targets):
+                result = self._command(command, piped).checked()
+            piped = "" if command is commands[-1] else result.text()
+        return result._replace(exits=False)
 
-    # ---- Expansion
+    def _command(self, command: Command, piped: str | None) -> _Result:
+        assignments = list(takewhile(_ASSIGNMENT.match, command.words))
+        written, words = command.words[len(assignments) :], []
+        for word in written:
+            is_declaration = written[0] in ("export", "local") and _ASSIGNMENT.match(word)
+            is_skipped = _SKIPPED.fullmatch(" ".join(written)) and written[0] not in self._scope.functions
+            words += [self._expansion.value(word)] if is_declaration or is_skipped else self._expansion.fields(word)
+        text = self._input(command, piped)
+        return self._redirect(command, lambda: self._dispatch(assignments, words, text))
 
-    def _expand_all(self, words: Sequence[str]) -> list[str]:
-        return [field for word in words for field in self._expand(word)]
+    def _dispatch(self, assignments: list[str], words: list[str], piped: str | None) -> _Result:
+        if not words:
+            for word in assignments:
+                self._assign(self._expansion.value(word))
+            return _Result()
+        name, *arguments = words
+        if name in self._scope.functions or name in _SHELL_BUILTINS:
+            _refuse_input(piped)
+            if assignments:
+                raise UnsupportedError(f"an assignment before `{name}`")
+            body = self._scope.functions.get(name)
+            return self._builtin(name, arguments) if body is None else self._function(body, arguments)
+        with self._subshell():
+            for word in assignments:
+                self._assign(self._expansion.value(word), export=True)
+            if name == "exec":
+                return self._execute(arguments, piped).checked()._replace(exits=True)
+            return self._execute(words, piped)
 
-    def _expand(self, word: str) -> list[str]:
-        """Return the fields of a word. Only the result of an unquoted expansion is split."""
-        if word in ('"$@"', '"${@}"'):
-            return list(self._arguments)
-        text, has_quotes = "", False
-        for part in _WORD_PART.findall(word):
-            if len(part) == 1:
-                text += part
-            elif part[0] == "\\":
-                text += part[1].strip("\n")
-            elif part[0] in "'\"":
-                text += part[1:-1] if part[0] == "'" else self._expand_quoted(part[1:-1])
-                has_quotes = True
-            else:
-                value = self._substitute(part)
-                text += value if _ASSIGNMENT.match(word) else re.sub(r"\s+", "\0", value)
-        return [field for field in _bounded(text).split("\0") if field or has_quotes]
+    # ---- Files
 
-    def _expand_quoted(self, text: str) -> str:
-        return _QUOTED_PART.sub(lambda match: match[1].strip("\n") if match[1] else self._substitute(match[0]), text)
+    def _input(self, command: Command, piped: str | None) -> str | None:
+        if marker := command.redirections.get("<<"):
+            return command.here_document if marker[0] in "'\"" else self._expansion.text(command.here_document)
+        if word := command.redirections.get("<"):
+            with self._printing_to([self._target(command)]):
+                return self._read(self._expansion.value(word))
+        return piped
 
-    def _substitute(self, expansion: str) -> str:
-        if expansion.startswith(("$(", "`")):
-            return self._source(expansion.removeprefix("$")[1:-1], self._arguments).known().output.rstrip("\n")
-        name = expansion.strip("${}")
-        if name in ("@", "*"):
-            return " ".join(self._arguments)
-        if name.isdigit():
-            return "".join(self._arguments[int(name) - 1 : int(name)])
-        if name == "!":
-            return "1"  # Scripts only wait for this process id.
-        interpolation = Interpolation(self._variables)
-        value: str = interpolation.apply(Text(expansion, self._origin))
-        if interpolation.errors:
-            raise interpolation.errors[0]
-        if value == expansion:
-            raise UnsupportedError(f"`{expansion}`")
-        return value
+    def _target(self, command: Command) -> str:
+        """Return the file to which a command prints, or "" if its output is not redirected."""
+        operators = command.redirections.keys()
+        others = {operator for operator, _ in command.redirections.items() - _TO_LOG} - {"<", "<<", ">", ">>"}
+        word = command.redirections.get(">") or command.redirections.get(">>", "")
+        is_ambiguous = len(operators & {">", ">>", ">&"}) > 1 or operators >= {"<", "<<"}
+        if others or is_ambiguous or re.search(r"`|\$\(", word):
+            raise UnsupportedError(f"this form of `{' '.join(operators)}`")
+        return _NULL if ">&" in operators else word and self._path(self._expansion.value(word))
+
+    @contextmanager
+    def _printing_to(self, paths: list[str]) -> Iterator[None]:
+        outer, self._redirected = self._redirected, self._redirected + paths
+        yield
+        self._redirected = outer
+
+    def _redirect(self, command: Command, evaluate: Callable[[], _Result]) -> _Result:
+        target = self._target(command)
+        with self._printing_to([target]):
+            result = evaluate()
+        errors = _Result.unknown("2>&1").output if "2>&" in command.redirections else ""
+        if target not in ("", _NULL):
+            self._write(target, result.then(_Result(errors)).text(), append=">>" in command.redirections)
+        return result._replace(output=errors or ("" if target else result.output))
+
+    def _path(self, word: str) -> str:
+        path = self._files.absolute(word)
+        if path == _NULL:
+            return path
+        if not word or word.startswith("-") or path.startswith("/dev/"):
+            raise UnsupportedError(f"`{word}` in place of a file")
+        if path in self._redirected:
+            raise UnsupportedError(f"{word} while it prints to that file")
+        return path
+
+    def _read(self, word: str) -> str:
+        return self._files.read_text(self._path(word))
+
+    def _changed(self, word: str) -> str:
+        """Return the path of a file that is about to change."""
+        if self._path(word) in self._files_in_use:
+            raise UnsupportedError(f"a change of {word} after a program got that file")
+        if self._files.is_folder(word):
+            raise UnsupportedError(f"the folder {word} in place of a file")
+        return self._path(word)
+
+    def _write(self, word: str, text: str, append: bool = False) -> None:
+        before = self._read(word) if append and self._files.is_file(word) else ""
+        self._files.mount(self._changed(word), Mount(bounded(before + text).encode(), self._origin))
 
     # ---- Commands
 
-    def _execute(self, words: list[str], piped: str) -> _Result:
-        if not words:
-            return _Result()
-        first, *arguments = words
+    def _builtin(self, name: str, arguments: list[str]) -> _Result:
+        scope = self._scope
+        match name, arguments:
+            case "exit", ["0"]:
+                return _Result(exits=True)
+            case "." | "source", [path] if "/" in path and self._files.is_file(path):
+                return self._source(self._read(path), self._path(path))
+            case "." | "source", [path] if "/" in path:
+                return self._execute([path], None)
+            case "cd", [path]:
+                self._files.working_dir = self._path(path)
+                return _Result.unknown(name)._replace(output="")
+            case "set", [_, *_]:
+                self._set(arguments)
+            case "export", [_, *_]:
+                for word in arguments:
+                    self._assign(word, export=True)
+            case "unset", [variable] if re.fullmatch(NAME, variable):
+                self._unset(variable)
+            case "local", [word] if "=" in word and scope.shadowed is not None:
+                variable = word.partition("=")[0]
+                scope.shadowed.setdefault(variable, (scope.variables.get(variable), variable in scope.exported))
+                self._assign(word)
+            case _ if name != ":":
+                raise UnsupportedError(f"this form of `{name}`")
+        return _Result()
+
+    def _execute(self, words: list[str], piped: str | None) -> _Result:
+        """Evaluate a command that cannot change the shell's state."""
+        try:
+            first, *arguments = words
+            return self._program(first, arguments, piped)
+        except (ValueError, LookupError):
+            raise UnsupportedError("a command with unexpected arguments") from None
+
+    def _program(self, first: str, arguments: list[str], piped: str | None) -> _Result:
         name = posixpath.basename(first)
-        if _ASSIGNMENT.match(first):
-            self._assign(first, export=not all(map(_ASSIGNMENT.match, arguments)))
-            return self._execute(arguments, piped)
         if name.startswith("wait-for"):
-            return self._execute(words[words.index("--") :] if "--" in words else [], piped)
-        if first in self._functions:
-            return self._invoke(self._functions[first], arguments)
+            return (
+                self._execute(arguments[arguments.index("--") :], piped) if "--" in arguments else _Result.unknown(name)
+            )
         # The project's own script has priority, because it may replace one of the image.
-        for path in [first] if "/" in first else [f"{folder}/{first}" for folder in _PATH]:
-            if self._files.is_file(path):
-                return self._source(self._files.read_text(path), arguments)
-        if name in _WRAPPERS:
-            return self._execute(words[_WRAPPERS[name] :], piped)
+        for path in filter(self._files.is_file, [first] if "/" in first else [f"{each}/{first}" for each in _PATH]):
+            options = re.findall(r"\A#!.* (-\w+)", self._read(path))
+            name, arguments = "sh", [*options, path, *arguments]
+            break
         if name in _SHELLS:
+            _refuse_input(piped)
             return self._shell(arguments)
+        if name in _WRAPPERS:
+            return self._execute(arguments[_WRAPPERS[name] - 1 :], piped)
         if name.endswith("entrypoint.sh") and arguments and not re.match(r"-|agent$|.*\.conf$", arguments[0]):
             return self._execute(arguments, piped)
         if re.fullmatch(self._programs, name.removesuffix(".sh")):
-            self._call(first, arguments, piped)
-        elif not _WITHOUT_EFFECT.fullmatch(name) and not _CONFLUENT_STEPS.fullmatch(first):
-            return self._builtin(name, arguments, piped)
-        return _Result()
+            return self._call(first, arguments, piped or "")
+        if _SKIPPED.fullmatch(" ".join([name, *arguments])) or _CONFLUENT_STEPS.fullmatch(first):
+            return _Result.unknown(name)
+        return self._utility(name, arguments, piped)
 
-    def _call(self, path: str, arguments: list[str], piped: str) -> None:
+    def _call(self, path: str, arguments: list[str], piped: str) -> _Result:
+        if arguments == ["random-uuid"]:
+            return _Result()  # The cluster chooses its own id.
         if path == "/etc/confluent/docker/run":
             # Many files append commands to these steps, which the script runs first.
-            self._source("/etc/confluent/docker/configure; /etc/confluent/docker/ensure", ())
-        environment = {name: value for name, value in self._variables.items() if name in self._exported}
-        self.calls.append(Call(posixpath.basename(path).removesuffix(".sh"), arguments, environment, piped))
+            self._source("/etc/confluent/docker/configure; /etc/confluent/docker/ensure", is_inline=True)
+        if self.calls and self._calls_folder != self._files.working_dir:
+            raise UnsupportedError("programs in different working directories")
+        self._calls_folder = self._files.working_dir
+        self._files_in_use.update(map(self._files.absolute, filter(self._files.is_file, arguments)))
+        self.calls.append(Call(posixpath.basename(path).removesuffix(".sh"), arguments, self._scope.environment, piped))
+        return _Result.unknown(self.calls[-1].program)
 
-    def _shell(self, arguments: list[str]) -> _Result:
-        options = ""
-        while arguments and (arguments[0].startswith("-") or arguments[0] == "pipefail"):
-            options += arguments.pop(0)
-        if "c" in options:
-            return self._source(arguments[0], arguments[2:])
-        if arguments and self._files.is_file(arguments[0]):
-            return self._source(self._files.read_text(arguments[0]), arguments[1:])
-        return self._execute(arguments, "")
+    def _utility(self, name: str, arguments: list[str], piped: str | None) -> _Result:
+        match [name, *arguments]:
+            case ["true" | "false"]:
+                return _Result(status=name == "true")
+            case ["test", *words] | ["[", *words, "]"]:
+                return _Result(status=self._test(words))
+            case ["echo", *words] if re.search(r"^-[neE]+( |$)|\\", " ".join(words)):
+                return _Result(UnsupportedError("`echo` with an option or a backslash (shells differ; use `printf`)"))
+            case ["cat", path] if not self._files.is_file(self._path(path)):
+                # Only the image has the file. That is harmless as long as it only goes to the log.
+                return _Result(MissingFileError(path), MissingFileError(path))
+            case ["cp" | "rm" | "touch", *_] | ["sed", "-i", *_]:
+                self._change(name, arguments)
+                return _Result()
+        return _Result(self._print(name, arguments) if piped is None else self._filter(name, arguments, piped))
 
-    def _assign(self, word: str, export: bool) -> None:
-        name, equals, value = word.partition("=")
-        if equals:
-            self._variables[name] = Text(value, self._origin)
-        if export:
-            self._exported.add(name)
+    def _print(self, name: str, arguments: list[str]) -> str:
+        match [name, *arguments]:
+            case ["echo", *words]:
+                return " ".join(words) + "\n"
+            case ["printf", *words]:
+                return shell_filters.printf(words)
+            case ["cat", *paths] if paths:
+                return "".join(map(self._read, paths))
+            case ["sed", script, path]:
+                return shell_filters.sed(script, self._read(path))
+            case ["hostname"] | ["hostname", "-i"]:
+                return f"{self._hosts[self._hostname.lower()] if arguments else self._hostname}\n"
+            case ["getent", "hosts", host]:
+                return f"{self._hosts[host]:15} {host}\n"
+        raise UnsupportedError(f"`{name}` in this way")
 
-    def _builtin(self, name: str, arguments: list[str], piped: str) -> _Result:
-        if name in ("exit", "return"):
-            raise _ExitError
-        if name in ("[", "[[", "test", "false"):
-            return _Result("", self._test(arguments[:-1] if name.startswith("[") else arguments))
-        if name == "!":
-            return _Result("", not self._execute(arguments, piped).known().succeeded)
-        if name == "eval":
-            return self._source(" ".join(arguments), self._arguments)
-        if name in shell_filters.FILTERS:
-            return _Result(shell_filters.FILTERS[name](arguments, piped))
-        operands = [word for word in arguments if not word.startswith("-")]
-        if name == "cat" and (unread := [path for path in operands if not self._files.is_file(path)]):
-            return _Result(unread=unread[0])
-        hostname = self._variables.get("HOSTNAME", "")
-        printers: dict[str, Callable[[], str]] = {
-            "cat": lambda: "".join(map(self._files.read_text, operands)) if operands else piped,
-            "find": lambda: self._find(arguments),
-            "sed": lambda: self._sed(arguments, piped),
-            "envsubst": lambda: re.sub(r"\$\w+|\$\{\w+\}", lambda match: self._substitute(match[0]), piped),
-            "hostname": lambda: f"{self._hosts[hostname.lower()] if {'-i', '-I'} & set(arguments) else hostname}\n",
-            "getent": lambda: f"{self._hosts[operands[1]]} {operands[1]}\n",
-        }
-        if name in printers:
-            return _Result(printers[name]())
-        self._change(name, operands, piped, append="-a" in arguments)
-        return _Result()
+    def _filter(self, name: str, arguments: list[str], text: str) -> str:
+        match [name, *arguments]:
+            case ["cat"]:
+                return text
+            case ["sed", script]:
+                return shell_filters.sed(script, text)
+            case ["envsubst"]:
+                variables = self._scope.environment
+                return re.sub(
+                    rf"\$({NAME})|\$\{{({NAME})\}}", lambda match: variables.get(match[1] or match[2], ""), text
+                )
+            case _ if name in shell_filters.FILTERS:
+                return shell_filters.FILTERS[name](arguments, text)
+        raise UnsupportedError(f"`{name}` in this way")
 
-    def _change(self, name: str, operands: list[str], piped: str, append: bool) -> None:
-        """Evaluate a command that changes variables or files."""
-        if name in ("cp", "mv", "install"):
-            source, target = operands
-            self._files.copy_into(target, posixpath.basename(source), self._files.find(source))
-            return
-        changes: dict[str, Callable[[str], object]] = {
-            "export": lambda word: self._assign(word, export=True),
-            "local": lambda word: self._assign(word, export=False),
-            "unset": lambda word: self._variables.pop(word, None),
-            "cd": lambda path: setattr(self._files, "working_dir", self._files.absolute(path)),
-            "rm": lambda path: self._files.mount(path, Mount(None, self._origin)),
-            "touch": lambda path: self._write(path, "", append=True),
-            "tee": lambda path: self._write(path, piped, append),
-        }
-        if name not in changes:
-            raise UnsupportedError(f"`{name}`")
-        for operand in operands:
-            changes[name](operand)
+    def _change(self, name: str, arguments: list[str]) -> None:
+        match [name, *arguments]:
+            case ["cp", source, target] if self._path(source) != self._path(target):
+                self._read(source)  # It must exist.
+                file = posixpath.basename(source)
+                if target.endswith("/") or self._files.is_folder(target):
+                    target = posixpath.join(target, file)
+                self._files.copy_into(self._changed(target), file, self._files.find(source))
+            case ["rm", "-f", path]:
+                self._files.mount(self._changed(path), Mount(None, self._origin))
+            case ["touch", path]:
+                self._write(path, "", append=True)
+            case ["sed", "-i", script, path] | ["sed", "-i", "-e", script, path]:
+                # The edits of Confluent's scripts remove checks that Quorate does not make.
+                if not _CONFLUENT_STEPS.fullmatch(path):
+                    self._write(path, shell_filters.sed(script, self._read(path)))
+            case _:
+                raise UnsupportedError(f"this form of `{name}`")
 
     def _test(self, words: list[str]) -> bool:
         match words:
-            case ["!", *rest]:
-                return not self._test(rest)
-            case ["-f" | "-e" | "-s" | "-r" | "-x", path]:
-                return self._files.is_file(path)
+            case [left, "=" | "!=" as operator, right]:
+                return (left == right) == (operator == "=")
+            case ["!", operator, operand]:
+                return not self._test([operator, operand])
+            case ["-f", path]:
+                return self._files.is_file(self._path(path))
             case ["-z" | "-n" as operator, text]:
                 return bool(text) == (operator == "-n")
-            case [left, "=" | "==" | "-eq" | "!=" | "-ne" as operator, right]:
-                return (left == right) == (operator not in ("!=", "-ne"))
-            case [] | ["=" | "==" | "!=", _]:  # An empty variable without quotes makes the test fail.
-                return False
-            case [text]:
-                return bool(text)
-        raise UnsupportedError(f"`test {words[0]}`")
-
-    def _find(self, arguments: list[str]) -> str:
-        match arguments:
-            case [folder, "-type", "f", "-name", pattern] | [folder, "-name", pattern, "-type", "f"]:
-                paths = self._files.children(folder, recursive=True)
-                return "".join(f"{path}\n" for path in paths if fnmatchcase(posixpath.basename(path), pattern))
-        raise UnsupportedError("`find` with other tests than -type f and -name")
-
-    def _sed(self, arguments: list[str], piped: str) -> str:
-        edit = shell_filters.Sed(arguments)
-        if not edit.in_place:
-            return edit.apply("".join(map(self._files.read_text, edit.paths)) if edit.paths else piped)
-        for path in edit.paths:
-            # The edits of Confluent's scripts remove checks that Quorate does not make.
-            if not _CONFLUENT_STEPS.fullmatch(path):
-                self._write(path, edit.apply(self._files.read_text(path)))
-        return ""
+        raise UnsupportedError("another test than -f, -n, -z, = and !=")
 
 
-def _bounded(text: str) -> str:
-    if len(text) > _MAX_TEXT:
-        raise UnsupportedError(f"a text of more than {_MAX_TEXT >> 20} MiB")
-    return text
+def _refuse_input(piped: str | None) -> None:
+    if piped is not None:
+        raise UnsupportedError("input for a script, a function or a group")
+
+
+def _only_logs(node: Node, *others: str) -> bool:
+    """Return whether a command does nothing but wait or print to the log, or is one of the ``others``."""
+    if not isinstance(node, list):
+        return False
+    names = ("sleep", "echo", "printf", "true", ":", *others)
+    return all(
+        each.words[0] in names
+        and each.redirections.items() <= _TO_LOG
+        and not re.search(r"`|\$[({].*[=>]", " ".join(each.words))
+        for each in node
+    )
+
+
+def _wait(loop: Loop) -> _Result:
+    """Skip a loop that only waits for another container, because all servers retry their connections."""
+    condition = loop.condition[0].command
+    if len(loop.condition) == 1 and isinstance(condition, list) and all(_only_logs(each.command) for each in loop.body):
+        probe, *filters = condition
+        text = " ".join(probe.words).removeprefix("! ")
+        if (loop.keyword, condition) == ("while", [Command(["true"])]):
+            return _Result.unknown(loop.keyword)._replace(exits=True)
+        is_probe = _PROBE.match(re.sub(r'^(\[ "\$\()?([\w./-]*/)?', "", text))
+        if is_probe and set(probe.redirections.values()) <= {_NULL, "1"} and _only_logs(filters, "grep"):
+            return _Result.unknown(loop.keyword)
+    raise UnsupportedError("a loop that does more than wait for another container")

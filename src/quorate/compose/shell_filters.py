@@ -1,4 +1,4 @@
-"""The commands of ``shell`` that only turn text into text. Each raises UnsupportedError beyond its common forms."""
+"""The commands of ``shell`` that only turn text into text. Each raises UnsupportedError beyond its simplest form."""
 
 import re
 from collections.abc import Callable
@@ -6,113 +6,65 @@ from typing import Final
 
 from quorate.compose.shell_syntax import UnsupportedError
 
-_SUBSTITUTE: Final = re.compile(r"s(.)((?:\\.|(?!\1)[^\\])*)\1((?:\\.|(?!\1)[^\\])*)\1(g?)[;\s]*")
-_DELETE: Final = re.compile(r"/((?:\\.|[^/\\])*)/d[;\s]*")
+_PATTERN: Final = r"(?>(?:\\[$./*\[]|\.\*?|[^\\*\[\n])+)"
+"""A basic regular expression of literal text, ``.``, ``.*`` and anchors, which means the same to Python."""
+_SUBSTITUTE: Final = re.compile(r"s([/|#@,:~])((?:\\.|(?!\1)[^\\])+)\1((?:\\[/&\\]|(?!\1)[^\\\n])*)\1(g?)")
+_DELETE: Final = re.compile(r"/((?:\\.|[^/\\])+)/d")
 
 
-def _unescaped(text: str) -> str:
-    return re.sub(r"\\([nt\\])", lambda match: {"n": "\n", "t": "\t", "\\": "\\"}[match[1]], text)
-
-
-def _echo(arguments: list[str], _: str) -> str:
-    """Escapes apply without ``-e`` too, as in Debian's ``sh``."""
-    options = arguments[0] if arguments and re.fullmatch(r"-[ne]+", arguments[0]) else ""
-    return _unescaped(" ".join(arguments[bool(options) :])) + ("" if "n" in options else "\n")
-
-
-def _printf(arguments: list[str], _: str) -> str:
+def printf(arguments: list[str]) -> str:
     template, *values = arguments
+    if not re.fullmatch(r"(?!-)(?:%s|\\n|[^%\\])*", template):
+        raise UnsupportedError(r"`printf` with other formats than %s and \n")
     output = ""
     while True:
-        text, used = re.subn(r"%[sd]", lambda _: values.pop(0) if values else "", _unescaped(template))
+        text, used = re.subn("%s", lambda _: values.pop(0) if values else "", template.replace(r"\n", "\n"))
         output += text
         if not used or not values:
             return output
 
 
-def _column(text: str, separator: str | None, number: int) -> str:
-    return "".join("".join(line.split(separator)[number - 1 : number]) + "\n" for line in text.splitlines())
+def _lines(text: str) -> list[str]:
+    return text.removesuffix("\n").split("\n") if text else []
 
 
-def _awk(arguments: list[str], piped: str) -> str:
-    match = re.fullmatch(r"\{\s*print \$([1-9])\s*(;\s*exit\s*)?\}", " ".join(arguments))
-    if match is None:
-        raise UnsupportedError("`awk` with another program than {print $N}")
-    return _column(piped, None, int(match[1]))
+def _awk(arguments: list[str], text: str) -> str:
+    if len(arguments) != 1 or not re.fullmatch(r"\{ *print \$1 *\}", arguments[0]):
+        raise UnsupportedError("`awk` with another program than {print $1}")
+    return "".join(re.split("[ \t]", line.lstrip(" \t"))[0] + "\n" for line in _lines(text))
 
 
-def _cut(arguments: list[str], piped: str) -> str:
-    match = re.fullmatch(r"-d(.)-f([1-9])", "".join(arguments))
-    if match is None:
-        raise UnsupportedError("`cut` with other options than -d and -f")
-    return _column(piped, match[1], int(match[2]))
+def _tr(arguments: list[str], text: str) -> str:
+    if [len(each.encode()) for each in arguments] != [1, 1]:
+        raise UnsupportedError("`tr` with other arguments than two characters")
+    return text.replace(arguments[0], arguments[1])
 
 
-def _head(arguments: list[str], piped: str) -> str:
-    return "".join(piped.splitlines(keepends=True)[: int("".join(arguments).lstrip("-n") or 10)])
-
-
-def _sort(arguments: list[str], piped: str) -> str:
-    if arguments:
-        raise UnsupportedError("`sort` with arguments")
-    return "".join(f"{line}\n" for line in sorted(piped.splitlines()))
-
-
-def _tr(arguments: list[str], piped: str) -> str:
-    old, new = map(_unescaped, arguments)
-    if len(new) != 1 or (len(old) != 1 and old != "-d"):
-        raise UnsupportedError("`tr` with sets of characters")
-    return piped.replace(new, "") if old == "-d" else piped.replace(old, new)
-
-
-FILTERS: Final[dict[str, Callable[[list[str], str], str]]] = {
-    "echo": _echo,
-    "printf": _printf,
-    "awk": _awk,
-    "cut": _cut,
-    "sort": _sort,
-    "tr": _tr,
-    "head": _head,
-}
+FILTERS: Final[dict[str, Callable[[list[str], str], str]]] = {"awk": _awk, "tr": _tr}
 """Each takes the arguments and the standard input, and returns the output."""
 
 
-class Sed:
-    """A call of ``sed`` with the commands ``s/OLD/NEW/`` and ``/PATTERN/d``."""
+def sed(script: str, text: str) -> str:
+    """Apply one command ``s/OLD/NEW/``, ``s/OLD/NEW/g`` or ``/PATTERN/d``."""
+    if command := _DELETE.fullmatch(script):
+        pattern = _pattern(command[1])
+        return "".join(line for line in re.findall(r".*\n|.+", text) if not pattern.search(line.removesuffix("\n")))
+    command = _SUBSTITUTE.fullmatch(script)
+    if command is None:
+        raise UnsupportedError("`sed` with anything but one plain s or d command")
+    pattern, parts = _pattern(command[2]), re.findall(r"\\?.", command[3])
 
-    def __init__(self, arguments: list[str]) -> None:
-        self.paths: list[str] = []
-        scripts, options = [], ""
-        words = iter(arguments)
-        for word in words:
-            if word == "-e":
-                scripts.append(next(words, ""))
-            elif re.fullmatch(r"-[irE]+(\.\w+)?", word):
-                options += word.partition(".")[0]
-            else:
-                self.paths.append(word)
-        self.in_place = "i" in options
-        self._is_extended = "r" in options or "E" in options
-        self._script = ";".join(scripts or [self.paths.pop(0)])
+    def replacement(match: re.Match[str]) -> str:
+        return "".join(match[0] if part == "&" else part[-1] for part in parts)
 
-    def apply(self, text: str) -> str:
-        lines, script = text.splitlines(), self._script
-        while script:
-            if command := _DELETE.match(script):
-                lines = [line for line in lines if not self._pattern(command[1]).search(line)]
-            elif command := _SUBSTITUTE.match(script):
-                template = re.sub(r"\\([^\dnt\\])|&", lambda match: match[1] or r"\g<0>", command[3])
-                lines = [self._pattern(command[2]).sub(template, line, 0 if command[4] else 1) for line in lines]
-            else:
-                raise UnsupportedError("`sed` with another command than s or d")
-            script = script[command.end() :]
-        return "".join(f"{line}\n" for line in lines)
+    # After a match of `.*`, Python would find an empty one too.
+    count = 0 if command[4] and not pattern.match("") else 1
+    edited = "\n".join(pattern.sub(replacement, line, count) for line in _lines(text))
+    return edited + ("\n" if text.endswith("\n") else "")
 
-    def _pattern(self, text: str) -> re.Pattern[str]:
-        if "[:" in text:
-            raise UnsupportedError("`sed` with a character class")
-        if not self._is_extended:
-            # In a basic expression, these are operators only after a backslash, and "$" is one only at the end.
-            text = re.sub(r"(\\?)([(){}+?|])", lambda match: match[2] if match[1] else "\\" + match[2], text)
-            text = re.sub(r"(?<!\\)\$(?=.)", r"\\$", text)
-        return re.compile(text)
+
+def _pattern(text: str) -> re.Pattern[str]:
+    if not re.fullmatch(_PATTERN, text):
+        raise UnsupportedError("`sed` with other operators than ^, $, . and .*")
+    parts = re.findall(r"(^\^|\$$|\.\*?)|\\?(.)", text)
+    return re.compile("".join(operator or re.escape(literal) for operator, literal in parts))

@@ -121,7 +121,7 @@ def test_redpanda(load: Load) -> None:
         "cat <<EOF > /s.conf\nsentinel monitor m $(getent hosts master | awk '{ print $1 }') 6379 ${Q:-1}\nEOF",
         "until redis-cli -h master ping; do sleep 1; done\nprintf '%s\\n' 'sentinel monitor m master 6379 2' >/s.conf",
         'cp /etc/redis/t.conf /s.conf; sed -i "s/\\$QUORUM/$Q/g" /s.conf',
-        'w() { echo "sentinel monitor m $1 6379 2"; }\nif [ ! -f /s.conf ]; then w master | tee /s.conf; fi',
+        'w() { echo "sentinel monitor m $1 6379 2"; }\nif [ ! -f /s.conf ]; then w master > /s.conf; fi',
     ],
 )
 def test_a_script_that_writes_the_configuration(load: Load, script: str) -> None:
@@ -328,12 +328,38 @@ def test_a_sentinel_may_name_the_published_port_of_its_master(load: Load) -> Non
     assert f"sentinel monitor m {address(found['master'])} 6379 1" in lines(found["a"], "sentinel.conf")
 
 
+@pytest.mark.parametrize("line", ["find /p -type f | sort", "A=$(tail -n 1 /f)", "case a in a) ;; esac", "echo 'a"])
+def test_a_script_beyond_the_subset_is_refused_at_its_line(load: Load, line: str) -> None:
+    script = f"cat <<EOF\nEOF\nif true; then\n{line}\nfi\nredis-server"
+    with pytest.raises(ConfigError, match=r"/start:4: a: line 4 .* mount the finished configuration"):
+        load("a: {image: redis, command: sh /s, volumes: ['./start:/s']}", {"start": script})
+    with pytest.raises(ConfigError, match=r"/compose\.yml:2: a: line 4 "):
+        load(f"a: {{image: redis, command: [sh, -c, {json.dumps(script)}]}}")
+
+
 @pytest.mark.slow
-def test_a_script_can_loop_over_the_files_that_it_finds(load: Load) -> None:
-    script = "find /p -type f -name '*.part' | sort |\nwhile read -r f; do cat $f >> /c; done; redis-server /c"
-    files = {"p/start": script, "p/z.part": "hz 12\n", "p/sub/a.part": "hz 11\n"}
-    member = load("a: {image: redis, command: sh /p/start, volumes: ['./p:/p']}", files)["a"]
-    assert "hz 11\nhz 12\n" in Path(member.folder, "redis.conf").read_text()
+def test_the_usual_scripts_of_confluents_image(load: Load) -> None:
+    start = """
+        sed -i 's/cub zk-ready/echo ignore zk-ready/' /etc/confluent/docker/ensure
+        echo "kafka-storage format -t $(kafka-storage random-uuid) -c /k.properties" >> /etc/confluent/docker/ensure
+        if [ ! -f /p/start ]; then echo missing && exit 1; else /etc/confluent/docker/run; fi
+    """
+    job = """
+        while ! /bin/kafka-topics --bootstrap-server a:9092 --list > /dev/null 2>&1; do sleep 1; done
+        echo -e 'Creating topics'
+        kafka-topics --bootstrap-server a:9092 --create \\
+            --topic orders || true
+    """
+    services = """
+        a: &image {image: confluentinc/cp-kafka, command: /p/start, volumes: ['.:/p']}
+        job: {<<: *image, command: bash -e /p/job}
+    """
+    assert "orders" in str(lines(load(services, {"start": start, "job": job})["a"], "first-start.json"))
+
+
+def test_the_topics_of_a_job_are_not_left_out_silently(load: Load) -> None:
+    with pytest.raises(ConfigError, match=r"job: line 1 .*`seq`.*--topic.*--compose-skip job"):
+        load(MASTER + "job: {image: apache/kafka, command: sh -c 'seq 3; kafka-topics.sh --create --topic a'}")
 
 
 def test_a_broker_without_roles_gets_a_controller_unless_that_would_bypass_its_logins(load: Load) -> None:

@@ -178,7 +178,7 @@ class Postgres(Server):
         try:
             shell.run([path])
         except UnsupportedError as what:
-            raise ConfigError(f"it uses {what}, which Quorate does not evaluate; use a .sql file", path, 1) from None
+            raise what.config_error(container.files.origin(path, 1), "use a .sql file") from None
         for call in shell.calls:
             operands = call.operands("-U", "--username", "-v", "--set", "-c", "--command", "-f", "--file", "-O", "-h")
             default = self._user if self._user == self._database else postgres.DATABASE
