@@ -35,7 +35,7 @@ from quorate.consensus.paxos.settings import ELECTION_TIMEOUT, PaxosSettings, de
 from quorate.consensus.paxos.validation import Bounds
 from quorate.consensus.state_machine import ServiceFactory
 from quorate.consensus.superblock import DELAY, Superblock
-from quorate.consensus.terms import Term, TermHistory, Terms
+from quorate.consensus.terms import Term, TermHistory, Terms, term_at
 from quorate.errors import CorruptionError, RemoteProtocolError, UsageError
 
 log = logging.getLogger(__name__)
@@ -545,9 +545,10 @@ class Host(Driver):
             f" {ours.describe(fork)} here, and {theirs.describe(fork)} on {name}"
         )
         remedy = f"Mount the right volumes, or run `{self.settings.rejoin}` on each member whose history you give up"
-        # A member that has founded a new cluster on an empty volume is its own quorum, but a minority of the real one.
-        began_again = fork == 1 and len(sids) == 1 and theirs.has_heard(self.settings.sid, fork)
-        if began_again and not ours.has_heard(sid, fork):
+        # A founder on an empty or old volume is its own quorum, but a minority of the cluster that it has forgotten.
+        is_operators_choice = not term_at(ours.terms, fork).epoch
+        has_forgotten = theirs.has_heard(self.settings.sid, fork) and not ours.has_heard(sid, fork)
+        if len(sids) == 1 and has_forgotten and not is_operators_choice:
             self.failed(f"{problem}. This one was made without {name}, and may lack acknowledged writes. {remedy}")
         elif sids and left < max(self.group.peer.settings.quorums(len(sids))):
             self.failed(f"{problem}. This one has no quorum. {remedy}")

@@ -8,6 +8,7 @@ entry if the broker leaves, and in the first if it returns. So after every entry
 that may serve.
 """
 
+from dataclasses import replace
 from functools import partial
 
 from quorate.kafka.controller.result_builder import ResultBuilder
@@ -136,13 +137,11 @@ def stop_waiting_for(builder: ResultBuilder, broker: int) -> None:
 
     That broker cannot register, and keeps its files. Only replicas that were given every committed record replace it.
     """
-
-    def waits(state: PartitionState) -> bool:
-        candidates = {*state.elr, *state.fallbacks}
-        return state.leader < 0 and broker in candidates and any(map(builder.is_active, candidates - {broker}))
-
-    for topic, number, state in builder.sweep(waits):
-        builder.change(topic, number, state, builder.rules(topic, state), damaged=(broker,))
+    for topic, number, state in builder.sweep(lambda state: state.leader < 0 and broker in state.replicas):
+        rules = builder.rules(topic, state)
+        successor = next(filter(rules.acceptable, state.crashed_elr), None)
+        if successor is not None and (state.elr or state.last_known_elr) == (broker,):
+            builder.change(topic, number, replace(state, last_known_elr=(successor,)), rules, crashed=(broker,))
 
 
 def begin_shutdown(builder: ResultBuilder, broker: BrokerRegistration) -> None:

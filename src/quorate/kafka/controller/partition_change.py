@@ -85,6 +85,8 @@ def change(
     """
     target = _Target(old, isr, replicas, adding, removing)
     target.complete_reassignment(rules.min_isr)
+    if old.recovering and old.fallbacks and old.leader not in target.isr:
+        crashed = (*crashed, old.leader)  # It has committed nothing, and may not have compared its log yet.
     if rules.elr:
         target.find_eligible(old, rules.min_isr, (*crashed, *damaged))
         if not confirmed:
@@ -184,11 +186,9 @@ def _elect(old: PartitionState, target: _Target, rules: ChangeRules) -> tuple[in
             if replica in target.complete and rules.acceptable(replica):
                 return replica, False
     if rules.elr and not target.isr and not target.elr and len(old.last_known_elr) == 1:
-        # If the last leader is known to lack records, the replicas that have only crashed take its place.
-        is_ruled_out = bool(target.crashed) and target.crashed.isdisjoint(old.last_known_elr)
-        for replica in sorted(target.crashed) if is_ruled_out else old.last_known_elr:
-            if replica in target.replicas and rules.acceptable(replica):
-                return replica, True
+        (last,) = old.last_known_elr
+        if last in target.replicas and rules.acceptable(last):
+            return last, True
     if rules.election is Election.UNCLEAN:
         for replica in target.replicas:
             if rules.acceptable(replica):

@@ -53,7 +53,7 @@ class UncleanRecovery:
             return None  # No replica has the lost records.
         if self._ends[best][0] < -1:
             return best  # The operator has chosen a rejoined log.
-        return max(state.fallbacks, key=self._ends.__getitem__, default=None)
+        return max(filter(self._ends.__contains__, state.fallbacks), key=self._ends.__getitem__, default=None)
 
     def choose(
         self, now: int, state: PartitionState, log: ReplicaLog, alive: BrokerEpochLookup, unclean: bool
@@ -71,8 +71,9 @@ class UncleanRecovery:
             for replica in others
             if replica in self._ends and self._ends[replica][2] == alive(replica)
         }
-        has_heard_fallbacks = bool(state.fallbacks) and ends.keys() >= set(state.fallbacks) and not log.rejoined
-        needs_all = (log.incomplete or log.lost) and not (unclean or has_heard_fallbacks)
+        has_heard_fallbacks = bool(state.fallbacks) and ends.keys() >= set(state.fallbacks)
+        knows_complete_log = (has_heard_fallbacks or not ends.keys().isdisjoint(state.former_isr)) and not log.rejoined
+        needs_all = (log.incomplete or log.lost) and not (unclean or knows_complete_log)
         if len(ends) < len(others) and (now < self._deadline or needs_all):
             return None
         own = (rejoined_epoch(log.last_epoch) if log.rejoined else log.last_epoch, log.end_offset)
