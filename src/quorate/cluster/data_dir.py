@@ -9,7 +9,7 @@ Layout, version 4::
     .quorate.seal/   the proof that the folder is the user's own (``cluster.ownership``)
     .gitignore       makes Git ignore the whole folder, which has keys and passwords
     up.log           the output of a supervisor that was started with ``--detach``
-    <service>/<n>/   a member's configuration, its data, its seat (``cluster.seats``), and its log in the file ``log``
+    <service>/<n>/   a member's configuration, its data, its ``seat.json``, and its log in the file ``log``
     <service>/@<c>/  the same for the container ``c``, whose number may change when its compose file is edited
     containers.json  the containers' addresses (``compose.addresses``)
 
@@ -29,9 +29,9 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from quorate import __version__
-from quorate.cluster import ownership, seats
+from quorate.cluster import ownership
 from quorate.cluster.member import LOG, MemberSpec
-from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout, default_services
+from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout, default_services, seats
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UnavailableError, UsageError
 from quorate.runtime.disk.secret_files import describe_access_error, make_key
@@ -224,9 +224,9 @@ class DataFolder:
         return counts
 
     def _conflict(self, service: str, count: int) -> str:
-        wanted = {self.member(service, number): seats.numbered(number, count) for number in range(1, count + 1)}
+        by_folder = {self.member(service, number): seats.numbered(number, count) for number in range(1, count + 1)}
         removed = [self.member(service, number) for number in range(count + 1, MAX_NODES + 1)]
-        return seats.conflict(service, wanted, removed)
+        return seats.conflict(service, by_folder, removed)
 
     def _pinned(self, fixed: Mapping[str, int], counts: Mapping[str, int]) -> _Pinned:
         """Expand the first ports of endpoints to all members. Raises UsageError if one is unavailable."""

@@ -10,10 +10,10 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
 
-from quorate.cluster import seats
 from quorate.cluster.data_dir import container_folder, unavailable_reason
 from quorate.cluster.description import Site
 from quorate.cluster.member import MemberSpec
+from quorate.cluster.services import seats
 from quorate.compose import addresses, images
 from quorate.compose.container import Build, Container, build_of
 from quorate.compose.document import MALFORMED, Definition, Document
@@ -108,8 +108,8 @@ class Composition:
             own = [server for server in servers if server.service == service]
             idle = seats.recorded(map(folder, skipped))
             seated |= {server: server.seat(idle.values()) for server in own}
-            wanted = {folder(server.container.name): seated[server] for server in own}
-            if reason := seats.conflict(service, wanted, [*map(folder, absent - skipped)], idle):
+            by_folder = {folder(server.container.name): seated[server] for server in own}
+            if reason := seats.conflict(service, by_folder, [*map(folder, absent - skipped)], idle):
                 raise own[0].container.origin.error(f"{reason}. To leave the data as it is, name another --data-dir")
         return seated
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import ClassVar, Final, NamedTuple, Self
 
 from quorate.cluster.member import MemberSpec
-from quorate.cluster.seats import Seat
+from quorate.cluster.services.seats import Seat
 from quorate.cluster.services.table import properties_file
 from quorate.compose.container import Container
 from quorate.compose.shell import Call

@@ -9,8 +9,8 @@ from typing import Final
 
 from quorate.cluster import launcher
 from quorate.cluster.member import MemberSpec
-from quorate.cluster.seats import Seat
 from quorate.cluster.services.kafka import PLAIN_MODULE
+from quorate.cluster.services.seats import Seat
 from quorate.cluster.services.table import jaas_module
 from quorate.common.address import join_host_port
 from quorate.common.settings import IgnoredSettings, Setting

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 from quorate.cluster import launcher
 from quorate.cluster.member import MemberSpec
-from quorate.cluster.seats import Seat
+from quorate.cluster.services.seats import Seat
 from quorate.compose.container import Container
 from quorate.compose.files import Permission
 from quorate.compose.server import Home, Server

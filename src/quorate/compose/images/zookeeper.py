@@ -6,7 +6,7 @@ from typing import Final
 
 from quorate.cluster import launcher
 from quorate.cluster.member import MemberSpec
-from quorate.cluster.seats import Seat
+from quorate.cluster.services.seats import Seat
 from quorate.cluster.services.table import jaas_module
 from quorate.common.settings import JAVA_OPTIONS, IgnoredSettings
 from quorate.compose.container import Container
