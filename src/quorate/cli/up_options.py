@@ -165,7 +165,9 @@ def producers(arguments: argparse.Namespace) -> list[Producer]:
     return [containers(arguments.compose, arguments, ())]
 
 
-def containers(files: Sequence[str], arguments: argparse.Namespace, replaced: Collection[str]) -> Producer:
+def containers(
+    files: Sequence[str], arguments: argparse.Namespace, replaced: Collection[str], *, publishes: bool = True
+) -> Producer:
     """Read compose files with the options of ``add_compose_arguments``, and report what starts. Raises UsageError."""
     # Imported on demand, to keep start-up fast.
     from pathlib import Path
@@ -175,7 +177,7 @@ def containers(files: Sequence[str], arguments: argparse.Namespace, replaced: Co
 
     skipped = [name for names in arguments.compose_skip for name in names.split(",")]
     permissions = [Permission(name) for name in arguments.compose_allow]
-    composition = Composition([Path(each) for each in files], permissions, skipped, replaced)
+    composition = Composition([Path(each) for each in files], permissions, skipped, replaced, publishes=publishes)
     sys.stderr.writelines(f"quorate: {printable(line)}\n" for line in composition.report)
     return composition
 

@@ -145,6 +145,7 @@ class ControlServer:
             ports=dict(member.ports),
             address=member.address,
             endpoints=dict(member.endpoints),
+            published=dict(member.published),
             log=member.log,
             role=child.role,
             serves=child.serves,

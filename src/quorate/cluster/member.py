@@ -50,6 +50,8 @@ class MemberSpec(NamedTuple):
     """The name of the container for which it stands. Commands accept that in place of ``name``."""
     network: "ContainerNetwork | None" = None
     """Its own address and names. The supervisor passes them to ``command`` and ``proxy`` as variables."""
+    published: Mapping[str, str] = {}
+    """Its own address for each published one that it leaves to the cluster's owner, which is a search."""
 
     polled_at: str = ""
     """For an external program, which cannot report its role: the address at which the supervisor asks for it."""

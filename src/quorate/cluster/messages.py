@@ -24,6 +24,7 @@ class MemberStatus(NamedTuple):
     ports: Mapping[str, int]
     address: str
     endpoints: Mapping[str, str]
+    published: Mapping[str, str]
     log: str
     role: str
     serves: bool

@@ -49,6 +49,8 @@ class Composition:
         permissions: Collection[Permission] = (),
         skipped: Collection[str] = (),
         replaced: Collection[str] = (),
+        *,
+        publishes: bool = True,
     ) -> None:
         """Read the files.
 
@@ -57,6 +59,7 @@ class Composition:
             permissions: What the files may do besides what is known to be safe.
             skipped: The services of the files to leave out.
             replaced: Quorate's services, such as ``kafka``, whose members come from another producer.
+            publishes: False if the caller listens on the published ports. See ``MemberSpec.published``.
 
         Raises:
             UsageError: A file is invalid, or has a server that cannot run as it is written.
@@ -66,6 +69,7 @@ class Composition:
         self._document = Document(paths, self._project, dict(os.environ))
         self._project = self._project._replace(services=list(self._document.services))
         self._replaced = replaced
+        self._publishes = publishes
         self._left_out: dict[str, str] = {}
         if unknown := set(skipped) - self._document.services.keys():
             raise UsageError(f"--compose-skip {min(unknown)}: expected one of {', '.join(self._document.services)}")
@@ -175,6 +179,8 @@ class Composition:
                 raise definition.errors[0]
             view = network.view(replica)
         container = Container(replica.name, definition.name.origin, build.image, view, self._project)
+        if not self._publishes:
+            container.network, container.relayed_ports = view._replace(published={}), view.published
         container.notices += [image.notice] if image.notice else []
         container.notices += [f"the variable {name} is not set, so it is empty" for name in definition.unset]
         with _refusing(definition, container):
@@ -196,7 +202,7 @@ class Composition:
                 home = Home(server, _number(server, members), stage)
                 member = server.member(home)
                 identity = {seats.FILE: seated[server].encode(), addresses.OWN: server.container.network.address}
-                member = home.with_files(member, identity)
+                member = home.with_files(member, identity)._replace(published=_relayed(server.container, member))
                 for address in _listening(member):
                     if owners.setdefault(address, member.container) != member.container:
                         raise ConfigError(f"{owners[address]} has the port {address[1]} too")
@@ -273,7 +279,7 @@ def _start(container: Container, kind: type[Server]) -> list[Server]:
         shell.run(words)
     except UnsupportedError as what:
         # No server, topic or user may be missing silently, but other jobs may do anything.
-        if container.network.published or re.search(kind.SIGNATURE, shell.text):
+        if container.network.published or container.relayed_ports or re.search(kind.SIGNATURE, shell.text):
             way_out = "mount the finished configuration, and set a plain `command` in a second --compose file"
             raise what.config_error(origin, way_out) from None
         if _CREATION.search(shell.text):
@@ -300,6 +306,15 @@ def _number(server: Server, members: Sequence[MemberSpec]) -> int:
         return server.id
     ids = {each.id for each in server.servers if each.service == server.service}
     return next(number for number in itertools.count(1) if number not in taken | ids)
+
+
+def _relayed(container: Container, member: MemberSpec) -> dict[str, str]:
+    """Return ``MemberSpec.published``. A member outside the containers' network has only one port."""
+    return {
+        f"{MACHINE}:{outside}": f"{member.network.address}:{inside}" if member.network else member.address
+        for outside, inside in container.relayed_ports.items()
+        if inside in member.ports.values() or not member.network
+    }
 
 
 def _listening(member: MemberSpec) -> Iterator[tuple[str, int]]:

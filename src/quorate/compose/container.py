@@ -47,6 +47,8 @@ class Container:
         self.origin = origin
         self.image = image
         self.network = network
+        self.relayed_ports: Mapping[int, int] = {}
+        """The published ports on which a search listens. They are not in ``network``."""
         self.project = project
         self.files = Files(project)
         self.environment: dict[str, str] = {"HOSTNAME": network.hostname}

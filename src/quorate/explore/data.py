@@ -45,6 +45,8 @@ class DataEntry:
     """The fields that say which entry this is: a primary key, or an idempotency key."""
     ttl: float | None = field(default=None, compare=False)
     """The seconds until a Redis key expires, if it does."""
+    prefix: str = field(default="", compare=False)
+    """The start of ``resource`` that names its server or database, unless that is the first of its kind."""
 
     def __hash__(self) -> int:
         return self._hash

@@ -17,6 +17,7 @@ from quorate.explore.verdict.noise import Writes
 
 _VARIABLES: Final = {
     "postgres": "DATABASE_URL",
+    "mysql": "DATABASE_URL",
     "kafka": "KAFKA_BOOTSTRAP_SERVERS",
     "redis": "REDIS_URL",
     "zookeeper": "ZOOKEEPER_HOSTS",

@@ -16,7 +16,8 @@ from typing import Final, NamedTuple
 
 from quorate.errors import UsageError
 
-SERVICES: Final = ("postgres", "kafka", "redis", "zookeeper", "consul")
+SQL_SERVICES: Final = ("postgres", "mysql")
+SERVICES: Final = (*SQL_SERVICES, "kafka", "redis", "zookeeper", "consul")
 LATER_MAX: Final = 1000 * 24 * 3600
 _DEFAULT_LATER: Final = 25 * 3600
 """Daily jobs are due after this time, but job queues have not yet deleted their unfinished jobs."""

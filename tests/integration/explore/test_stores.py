@@ -21,7 +21,8 @@ from quorate.explore.stores.consul import ConsulStore
 from quorate.explore.stores.kafka import KafkaStore
 from quorate.explore.stores.postgres import PostgresStore
 from quorate.explore.stores.redis import RedisStore
-from quorate.explore.stores.store import Store, StoreBusyError
+from quorate.explore.stores.store import SqlStore, Store, StoreBusyError
+from quorate.explore.stores.store_set import PlacedStore, StoreSet
 from quorate.explore.stores.zookeeper import ZooKeeperStore
 from quorate.explore.verdict.comparison import changes_between
 from quorate.explore.verdict.noise import Noise
@@ -49,7 +50,7 @@ def changes(open_store: Callable[[], Store], application: Callable[[], object]) 
         store = open_store()
         try:
             saved = await store.save()
-            if isinstance(store, PostgresStore):
+            if isinstance(store, SqlStore):
                 await store.advance_sequences()
             await store.restore(saved)
             await store.mark()
@@ -116,6 +117,26 @@ def test_postgres_rolls_back_what_a_killed_coordinator_has_prepared(database: st
 
         assert changes(lambda: PostgresStore(database), sell)
         assert connection.execute("SELECT * FROM stock FOR UPDATE NOWAIT").fetchall() == [(10,)]
+
+
+def test_every_database_of_a_postgres_server_is_restored(database: str) -> None:
+    async def run(execute: Callable[[bytes], object]) -> None:
+        stores = StoreSet()
+        stores.servers.append(PlacedStore("postgres", PostgresStore(database)))
+        try:
+            execute(b"CREATE TABLE stock AS SELECT 10 AS amount")
+            saved = await stores.save()
+            execute(b"UPDATE stock SET amount = 9")
+            assert [(each.resource, each.fields) for each in await stores.read()] == [("other.stock", {"amount": "9"})]
+            await stores.restore(saved, ())
+            assert [each.fields for each in await stores.read()] == [{"amount": "10"}]
+        finally:
+            await stores.servers[0].store.close()
+
+    with psycopg.connect(database, autocommit=True) as first:
+        first.execute("CREATE DATABASE other")
+    with psycopg.connect(database, dbname="other", autocommit=True) as second:
+        asyncio.run(run(second.execute))
 
 
 def test_postgres_spares_the_tables_in_which_processes_register(database: str) -> None:

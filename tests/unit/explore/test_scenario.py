@@ -32,7 +32,7 @@ def test_every_line_of_the_template_is_valid(tmp_path: Path) -> None:
     ("key", "value", "message"),
     [
         ("service", "1", "service: unknown key, expected services"),
-        ("services", "['mysql']", "services: expected some of postgres,"),
+        ("services", "['mongodb']", "services: expected some of postgres,"),
         ("services", "'redis'", "services: expected a list of strings"),
         ("topics", "['a']", "services: expected kafka"),
         ("quiet", "nan", "quiet: expected a positive number"),

@@ -61,7 +61,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="NAME=HOST:PORT,…",
         action="append",
         default=[],
-        help="use these running servers of postgres, kafka, redis, zookeeper or consul (may be repeated)",
+        help="use these running servers of postgres, mysql, kafka, redis, zookeeper or consul (may be repeated)",
     )
     add("--reset", metavar="COMMAND", default="", help="a shell command that resets the upstream data before each run")
     up_options.add_compose_arguments(parser)
@@ -184,7 +184,7 @@ def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescri
             raise UsageError(f"--upstream {name} needs --reset COMMAND: the search resets only its own servers")
     producer: Producer
     if scenario.compose:
-        producer = up_options.containers([str(scenario.folder / scenario.compose)], arguments, ())
+        producer = up_options.containers([str(scenario.folder / scenario.compose)], arguments, (), publishes=False)
         if "postgres" in producer.services and "programs" not in arguments.compose_allow:
             raise UsageError(
                 f"{scenario.compose}: only a superuser can restore PostgreSQL's data between runs; "

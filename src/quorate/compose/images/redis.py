@@ -244,7 +244,8 @@ class Redis(Server):
         data_servers = [each for each in self.servers if isinstance(each, Redis) and each.service == "redis"]
         for host, each in product(hosts, data_servers):
             for port in (each._port, each._tls_port):
-                if (host, int(written[1])) in each.container.network.listening(port):
+                is_relayed = host == MACHINE and each.container.relayed_ports.get(int(written[1])) == port
+                if is_relayed or (host, int(written[1])) in each.container.network.listening(port):
                     if host != hosts[0]:
                         self.container.notices.append(f"unlike in Docker, it reaches {':'.join(written)}")
                     return [each.container.network.address, str(port)]

@@ -15,20 +15,24 @@ from functools import partial
 from string import Template
 from typing import Final, NamedTuple
 
-from quorate.common.address import join_host_port
+from quorate.cluster.data_dir import unavailable_reason
+from quorate.common.address import join_host_port, split_host_port
 from quorate.errors import UsageError
 from quorate.explore import waits
 from quorate.explore.application.apps import HOST, ApplicationError, AppProcess, Command, with_output
 from quorate.explore.application.bypasses import BypassDetector
-from quorate.explore.application.idle import LONG_TICK, TICK, IdleClock
+from quorate.explore.application.idle import LONG_TICK, TICK, IdleClock, process_tree
 from quorate.explore.application.mail import start_mail_server
 from quorate.explore.application.reverse_proxy import ReverseProxy
 from quorate.explore.application.servers import Servers
+from quorate.explore.application.shared_ports import SharedPortForwarder
 from quorate.explore.application.traffic import Tap, Traffic
 from quorate.explore.scenario import App, Scenario
 from quorate.explore.verdict.findings import ANY_APP
+from quorate.faults.forwarder import Address
 from quorate.faults.proxy import Proxy
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process.syscalls import read_procfs
 from quorate.testing.frameworks import framework_variables
 
 _DEATHS_MAX: Final = 5
@@ -98,6 +102,12 @@ class Deployment:
         self._cleanup = cleanup
         self._network = AsyncioEnvironment(asyncio.get_running_loop())
         self._commands: list[Command] = []
+        self._direct_commands: list[Command] = []
+        """The running commands, such as ``schema``, whose requests are not part of any run."""
+        self._routes: dict[Tap | None, dict[str, Address]] = {}
+        """For each process, the port of its proxy for each of ``Servers.shared``. None stands for the actions."""
+        self._unattributed = ""
+        """A shared address that was used on a system that does not tell by which process."""
         self._bypasses = BypassDetector(scenario.outside)
         self._direct: Mapping[str, str]
         self._fake: AppProcess
@@ -110,7 +120,7 @@ class Deployment:
         # A command may store one of these addresses, for example as a webhook, and then any app may use it.
         stored = Tap(self.traffic, ANY_APP, ANY_APP, is_server=True)
         for_commands = await self._outside_variables(stored, self._proxy(stored))
-        through_proxy = servers.variables_through(self._proxy(Tap(self.traffic)))
+        through_proxy = self._server_variables(None, self._proxy(Tap(self.traffic)))
         between_apps = self._cleanup.enter_context(closing(ReverseProxy(self._network)))
         server_apps = [app for app in scenario.apps if app.is_server]
         for entrance, (copies, prefix) in enumerate(((self.first_copies, ""), (self.second_copies, "second "))):
@@ -133,6 +143,31 @@ class Deployment:
                 copies[app.name] = Copy(process, tap)
         self._fake = AppProcess(App("http.fake", scenario.fake, True), servers.fake_port, self._direct, scenario.folder)
         self._cleanup.push_async_callback(self._fake.stop)
+        for shared in servers.shared:
+            self._listen_on(shared)
+
+    def _server_variables(self, tap: Tap | None, proxy: Proxy) -> dict[str, str]:
+        """Open the ports of a process's proxy, and return the variables that lead to them."""
+        self._routes[tap] = {
+            shared: proxy.listen(server.protocol, [split_host_port(server.address)])
+            for shared, server in self._servers.shared.items()
+        }
+        return self._servers.variables_through(proxy)
+
+    def _listen_on(self, shared: str) -> None:
+        host, port = address = split_host_port(shared)
+        if reason := unavailable_reason(port, host):
+            raise UsageError(f"{self._scenario.compose}: port {port}: {reason}; stop its user, or change the port")
+        accept = partial(SharedPortForwarder, self._network, address, partial(self._route, shared))
+        self._cleanup.enter_context(closing(self._network.listen(host, port, accept)))
+
+    def _route(self, shared: str, pid: int) -> Address:
+        """Return where a process's connection to a shared address leads."""
+        if not pid and not read_procfs("self/stat"):
+            self._unattributed = shared
+        if pid in self._fake.pids() or any(pid in process_tree(command.pid) for command in self._direct_commands):
+            return split_host_port(self._servers.shared[shared].address)
+        return self._routes[next((copy.tap for copy in self.running if pid in copy.process.pids()), None)][shared]
 
     def port_of(self, app: str, entrance: int) -> int:
         """Return the port of the process that serves an entrance now."""
@@ -154,7 +189,7 @@ class Deployment:
 
     async def _app_variables(self, tap: Tap, internal: Mapping[App, tuple[str, int]]) -> dict[str, str]:
         proxy = self._proxy(tap)
-        variables = self._servers.variables_through(proxy) | await self._outside_variables(tap, proxy)
+        variables = self._server_variables(tap, proxy) | await self._outside_variables(tap, proxy)
         for server, address in internal.items():
             if server.name != tap.app:
                 variables[server.variable] = _url(proxy.listen("http", [address]))
@@ -293,7 +328,11 @@ class Deployment:
         if not text:
             return None
         with self.command(text, self._direct) as command:
-            await self.wait_until(lambda: command.status is not None, f"{key} did not end")
+            self._direct_commands.append(command)
+            try:
+                await self.wait_until(lambda: command.status is not None, f"{key} did not end")
+            finally:
+                self._direct_commands.remove(command)
         return with_output(f"{key} exited with status {command.status}", command.output) if command.status else None
 
     def with_outputs(self, message: str) -> str:
@@ -315,6 +354,11 @@ class Deployment:
         return any(copy.is_starting for copy in self.running)
 
     async def tick(self) -> None:
+        if self._unattributed:
+            raise UsageError(
+                f"a process has connected to {self._unattributed}, but without procfs the search cannot tell which;"
+                " give the application the search's variables under [env]"
+            )
         # The response to a recorded request ends the wait by itself, unless a pause blocks that request.
         awaits_response = self.open_requests and not self.traffic.run.pauses
         interval = LONG_TICK if awaits_response or self.is_starting or self.silence > waits.BACKOFF else TICK

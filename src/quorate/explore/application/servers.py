@@ -5,37 +5,36 @@ import re
 from collections.abc import Collection, Mapping
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from quorate.cluster.description import ClusterDescription
 from quorate.cluster.services.postgres import CLOCK_SHIFT
 from quorate.common.address import join_host_port, split_host_port
+from quorate.errors import UsageError
 from quorate.explore.application.apps import HOST
 from quorate.explore.application.sessions import ClientSessions
 from quorate.explore.application.web_client import relocate
 from quorate.explore.data import DataEntry
 from quorate.explore.footprints import Catalog
-from quorate.explore.scenario import SERVICES, Scenario
+from quorate.explore.scenario import SERVICES, SQL_SERVICES, Scenario
 from quorate.explore.stores import messages
 from quorate.explore.stores.consul import ConsulStore
 from quorate.explore.stores.kafka import KafkaStore
 from quorate.explore.stores.messages import MessageStore
 from quorate.explore.stores.redis import RedisStore
 from quorate.explore.stores.store import Contents, Store
+from quorate.explore.stores.store_set import PlacedStore, StoreSet
 from quorate.explore.stores.zookeeper import ZooKeeperStore
 from quorate.faults.http_recorder import HttpRecorder, HttpResponse
 from quorate.faults.proxy import Proxy
 from quorate.inspection.errors import AlreadyExistsError
 from quorate.testing.kafka import KafkaService
+from quorate.testing.members import Service
 from quorate.testing.parts import ServiceSet
-from quorate.testing.postgres import PostgresService
 from quorate.testing.supervisor_process import SupervisorProcess
 from quorate.testing.zookeeper import ZooKeeperService
 from quorate.zookeeper.client.session import UnsentError
-
-if TYPE_CHECKING:
-    from quorate.explore.stores.postgres import PostgresStore
 
 _ADDRESS: Final = re.compile(r"[\w.-]+:\d+\b")
 _LOCK_DELAY: Final = 15.0
@@ -48,6 +47,13 @@ class Snapshot(NamedTuple):
     stores: Mapping[str, Contents]
     ports: Mapping[str, int]
     """The ports of ``$WEB`` and similar variables in the job that has saved it. The data may contain them."""
+
+
+class Destination(NamedTuple):
+    """A port of a server. The protocol is a service, or empty for a port without data, such as an admin page."""
+
+    protocol: str
+    address: str
 
 
 class Servers:
@@ -68,27 +74,21 @@ class Servers:
         self.ports: dict[str, int] = {}
         """The ports that commands know, by their variables."""
         self.clock_shift = 0
-        """The seconds by which the clocks of the apps and of PostgreSQL are ahead."""
+        """The seconds by which the clocks of the apps and of the SQL servers are ahead."""
         self._supervisor = SupervisorProcess(description)
-        self._postgres: PostgresStore | None = None
-        self._own: dict[str, Store] = {"messages": self.messages}
-        self._has_advanced_sequences = False
-        self._upstream: list[Store] = []
-        """The stores of the user's servers, which are only read."""
+        self.shared: dict[str, Destination] = {}
+        """The server for each address in the application's own settings. The search must listen on these."""
+        self._stores = StoreSet()
+        self._stores.servers.append(PlacedStore("messages", self.messages))
 
     async def connect(self, scenario: Scenario) -> None:
         """Wait for the servers, and create the topics."""
         for route in scenario.routes:
             self._recorder.respond(route.method, route.path, HttpResponse(route.status, route.body.encode()))
         self.http = await self._recorder.start()
-        upstream = await asyncio.to_thread(self._prepare, scenario.topics)
-        for service in self.addresses:
-            if service in upstream:
-                self._upstream.append(self._store(service))
-            else:
-                self._own[service] = self._store(service)
+        await asyncio.to_thread(self._prepare, scenario.topics)
 
-    def _prepare(self, topics: Mapping[str, int]) -> list[str]:
+    def _prepare(self, topics: Mapping[str, int]) -> None:
         with closing(self._supervisor.connect()) as services:
             for name, partitions in topics.items():
                 with suppress(AlreadyExistsError):
@@ -102,17 +102,44 @@ class Servers:
                 password = self.variables.get("REDIS_PASSWORD")
                 login = f"default:{quote(password, safe='')}@" if password else ""
                 self.variables["REDIS_URL"] = f"redis://{login}{self.addresses['redis'][0]}"
-            return list(services.upstream)
+            for service in services.all():
+                if service.name in SERVICES:
+                    self._add_stores(services, service)
+            for member in services.control.members():
+                for published, address in member.published.items():
+                    has_data = address == member.address or member.service == "kafka"
+                    self.shared[published] = Destination(member.service if has_data else "", address)
 
-    def _store(self, service: str) -> Store:
+    def _add_stores(self, services: ServiceSet, service: Service) -> None:
+        """Add a store for each server that has data of its own. Raises UsageError for a second cluster."""
+        is_sql, is_upstream = service.name in SQL_SERVICES, service.name in services.upstream
+        members = services.control.members(service.name)
+        leaders = [member for member in members if member.role in service.leader_roles] or members[:1]
+        if len(leaders) > 1 and not (is_sql or service.name == "redis"):
+            raise UsageError(
+                f"{' and '.join(member.container for member in leaders)} are in different clusters of {service.name},"
+                " but the search can compare only one; leave the others out with --compose-skip"
+            )
+        for member in leaders:
+            peers = SQL_SERVICES if is_sql else (service.name,)
+            is_first = not any(each.service in peers for each in self._stores.servers)
+            prefix = "" if is_first else (member.container or service.name) + ("." if is_sql else "/")
+            url = _url(member.address, services.credentials.get(member.address, {}))
+            store = self._store(service.name, url, is_upstream=is_upstream)
+            self._stores.servers.append(PlacedStore(service.name, store, prefix, is_upstream))
+
+    def _store(self, service: str, url: str, *, is_upstream: bool) -> Store:
         match service:
             case "postgres":
                 from quorate.explore.stores.postgres import PostgresStore  # It needs the extra.
 
-                self._postgres = PostgresStore(self.variables["DATABASE_URL"])
-                return self._postgres
+                return PostgresStore(f"postgresql:{url}")
+            case "mysql":
+                from quorate.explore.stores.mysql import MySqlStore  # It needs the extra.
+
+                return MySqlStore(f"mysql:{url}", only_named=is_upstream)
             case "redis":
-                return RedisStore(self.variables["REDIS_URL"])
+                return RedisStore(f"redis:{url}")
             case "kafka":
                 self.kafka = KafkaStore(self.variables)
                 return self.kafka
@@ -135,38 +162,36 @@ class Servers:
         return variables
 
     async def save(self) -> Snapshot:
-        return Snapshot({service: await store.save() for service, store in self._own.items()}, self.ports)
+        return Snapshot(await self._stores.save(), self.ports)
 
     def relocated(self, snapshot: Snapshot) -> Snapshot:
         """Return a snapshot whose rows have this job's ports. A dump of Redis cannot be edited."""
         ports = {port: self.ports.get(variable, port) for variable, port in snapshot.ports.items()}
-        tables = {name: relocate(content, ports) for name, content in snapshot.stores.get("postgres", {}).items()}
-        return Snapshot({**snapshot.stores, "postgres": tables}, self.ports)
+        databases = {
+            store: {name: relocate(content, ports) for name, content in tables.items()}
+            for store, tables in snapshot.stores.items()
+            if store.startswith(SQL_SERVICES)
+        }
+        return Snapshot({**snapshot.stores, **databases}, self.ports)
 
     async def catalog(self) -> Catalog:
-        return await self._postgres.catalog() if self._postgres else Catalog()
+        return await self._stores.catalog()
 
     async def restore(self, snapshot: Snapshot, spared_tables: Collection[str]) -> None:
         """Put saved data back, and ``mark``. Raises StoreBusyError if the application holds a lock."""
         await self._shift_clock(0)
-        if self._postgres and "postgres" in self._own:
-            self._postgres.spared_tables = spared_tables
-            if not self._has_advanced_sequences:
-                await self._postgres.advance_sequences()
-                self._has_advanced_sequences = True
-        for service, store in self._own.items():
-            await store.restore(snapshot.stores.get(service, {}))
+        await self._stores.restore(snapshot.stores, spared_tables)
         await self.mark()
 
     async def mark(self) -> None:
         """Leave all earlier messages out of the data."""
-        for store in self._stores:
-            await store.mark()
+        for each in self._stores.servers:
+            await each.store.mark()
         await self.forget_messages()
 
     @property
-    def _stores(self) -> list[Store]:
-        return [*self._own.values(), *self._upstream]
+    def _own(self) -> list[PlacedStore]:
+        return [each for each in self._stores.servers if not each.is_upstream]
 
     async def forget_messages(self) -> None:
         """Leave the earlier HTTP calls and publications out of the data."""
@@ -175,8 +200,8 @@ class Servers:
 
     async def pass_time(self, seconds: int) -> None:
         """Let time pass while the apps are stopped: keys and sessions expire, and SQL's ``now()`` advances."""
-        for store in self._own.values():
-            await store.age(seconds)
+        for each in self._own:
+            await each.store.age(seconds)
         await asyncio.to_thread(self._advance, seconds, "zookeeper", "consul")
         await self._shift_clock(self.clock_shift + seconds)
 
@@ -188,14 +213,15 @@ class Servers:
 
     async def _shift_clock(self, seconds: int) -> None:
         previous, self.clock_shift = self.clock_shift, seconds
-        if seconds != previous and "postgres" in self._own:
-            assert self._postgres is not None
-            await self._postgres.close()
-            await asyncio.to_thread(self._restart_postgres)
+        databases = [each for each in self._own if each.service in SQL_SERVICES]
+        if seconds != previous and databases:
+            for each in databases:
+                await each.store.close()
+            await asyncio.to_thread(self._restart, {each.service for each in databases})
 
-    def _restart_postgres(self) -> None:
+    def _restart(self, names: Collection[str]) -> None:
         with closing(ServiceSet(self._supervisor.data_dir)) as services:
-            for member in services.get(PostgresService):
+            for member in [member for service in services.all() if service.name in names for member in service]:
                 file = Path(member.log).with_name(CLOCK_SHIFT)
                 if self.clock_shift:
                     file.write_text(str(self.clock_shift))
@@ -227,12 +253,18 @@ class Servers:
             if call.write:
                 self.messages.add(messages.call(call.method, call.path, call.idempotency_key, call.body))
         self._recorder.calls.clear()
-        return [entry for store in self._stores for entry in await store.read()]
+        return await self._stores.read()
 
     async def close(self) -> None:
         self._recorder.close()
         try:
-            for store in self._stores:
-                await store.close()
+            for each in self._stores.servers:
+                await each.store.close()
         finally:
             await asyncio.to_thread(self._supervisor.close)
+
+
+def _url(address: str, login: Mapping[str, str]) -> str:
+    """Return a server's URL without its scheme."""
+    user, password, database = (quote(login.get(key, ""), safe="") for key in ("user", "password", "database"))
+    return f"//{user}:{password}@{address}/{database}"

@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
@@ -11,14 +11,19 @@ from quorate.common.extras import importing
 from quorate.explore import payloads
 from quorate.explore.data import FIRST_NEW_ID, DataEntry, EntryKind
 from quorate.explore.footprints import Catalog, ForeignKey
-from quorate.explore.stores.store import Contents, Store, StoreBusyError, StoreError
+from quorate.explore.stores.store import Contents, SqlStore, StoreBusyError, StoreError
 
 with importing("postgres", "Searching an application on PostgreSQL"):
     import psycopg
+    from psycopg.conninfo import make_conninfo
     from psycopg.sql import SQL, Identifier
 
 _Cursor = psycopg.AsyncCursor[tuple[Any, ...]]
 
+_OTHER_DATABASES: Final = """
+    SELECT datname::text FROM pg_database
+    WHERE datallowconn AND NOT datistemplate AND datname <> current_database() ORDER BY 1
+"""
 _COLUMNS: Final = """
     SELECT json_agg(attname ORDER BY attnum)::text FROM pg_attribute
     WHERE attrelid = format('%%I.%%I', %s::text, %s::text)::regclass
@@ -89,23 +94,25 @@ def _entry(table: _Table, row: str) -> DataEntry:
     return DataEntry(EntryKind.ROW, table.resource, fields, table.primary_key)
 
 
-class PostgresStore(Store):
-    """One database. ``restore`` needs a superuser.
-
-    Sequences move to ``FIRST_NEW_ID`` once, and are never put back: a running application may have reserved a block of
-    ids, or may remember the last id that it has processed.
-    """
+class PostgresStore(SqlStore):
+    """One database. ``restore`` needs a superuser."""
 
     def __init__(self, url: str) -> None:
         self._url = url
         self._connection: psycopg.AsyncConnection[tuple[Any, ...]] | None = None
         self._known: dict[_Table, _Version] = {}
         """For each table, the version that was last saved or restored."""
-        self.spared_tables: Collection[str] = ()
-        """The tables that ``restore`` leaves alone, because the running processes have registered in them."""
+        self._others: dict[str, PostgresStore] = {}
+
+    async def other_databases(self) -> Mapping[str, SqlStore]:
+        async with self._cursor("read") as cursor:
+            await cursor.execute(_OTHER_DATABASES)
+            names = [name for (name,) in await cursor.fetchall()]
+        for name in names - self._others.keys():
+            self._others[name] = PostgresStore(make_conninfo(self._url, dbname=name))
+        return {name: self._others[name] for name in names}
 
     async def catalog(self) -> Catalog:
-        """Return the ways in which a statement can reach tables that it does not name."""
         async with self._cursor("read") as cursor:
             await cursor.execute(_OBJECTS)
             objects = await cursor.fetchall()
@@ -118,7 +125,6 @@ class PostgresStore(Store):
         )
 
     async def advance_sequences(self) -> None:
-        """Make the ids from now on recognizable. The traffic is recorded before this, because tests may expect id 1."""
         async with self._cursor("save") as cursor:
             await cursor.execute(_ADVANCE_SEQUENCES, {"first": FIRST_NEW_ID})
 
@@ -163,6 +169,8 @@ class PostgresStore(Store):
         return [_entry(table, row) for table, rows in tables.items() for row in rows]
 
     async def close(self) -> None:
+        for other in self._others.values():
+            await other.close()
         if self._connection:
             await self._connection.close()
 

@@ -1,10 +1,11 @@
 """The interface between the search and the data on one service."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from quorate.errors import QuorateError
 from quorate.explore.data import DataEntry
+from quorate.explore.footprints import Catalog
 
 Contents = Mapping[str, bytes]
 """The saved data of a store, by table or key."""
@@ -48,3 +49,26 @@ class Store(ABC):
     async def close(self) -> None:
         """Close the connections."""
         return
+
+
+class SqlStore(Store):
+    """The tables that one connection to a SQL server reaches.
+
+    Sequences move to ``FIRST_NEW_ID`` once, and are never put back: a running application may have reserved a block of
+    ids, or may remember the last id that it has processed.
+    """
+
+    spared_tables: Collection[str] = ()
+    """The tables that ``restore`` leaves alone, because the running processes have registered in them."""
+
+    @abstractmethod
+    async def catalog(self) -> Catalog:
+        """Return the ways in which a statement can reach tables that it does not name."""
+
+    @abstractmethod
+    async def advance_sequences(self) -> None:
+        """Make the ids from now on recognizable. The traffic is recorded before this, because tests may expect id 1."""
+
+    async def other_databases(self) -> Mapping[str, "SqlStore"]:
+        """Return the stores of the server's databases that need a connection of their own. ``close`` covers them."""
+        return {}

@@ -330,7 +330,7 @@ def _footprint_name(entry: DataEntry) -> str:
     """Return the name under which a footprint has an entry. That lacks a schema, or the number of a Redis database."""
     if entry.kind is EntryKind.ROW:
         return entry.resource.rpartition(".")[2]
-    return stable_name(entry.resource).removeprefix("*/")
+    return stable_name(entry.resource.removeprefix(entry.prefix)).removeprefix("*/")
 
 
 def _names(footprint: Footprint) -> set[str]:

@@ -1,0 +1,74 @@
+"""All stores of a cluster, which are saved, restored and read as one."""
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import NamedTuple
+
+from quorate.explore.data import DataEntry
+from quorate.explore.footprints import Catalog
+from quorate.explore.stores.store import Contents, SqlStore, Store
+
+
+class PlacedStore(NamedTuple):
+    """A store, and its place among the others."""
+
+    service: str
+    store: Store
+    prefix: str = ""
+    """The start of the names of its entries, such as ``cache/``. The first server or database of a kind has none."""
+    is_upstream: bool = False
+    """Whether it is on one of the user's servers, which are only read."""
+
+    @property
+    def name(self) -> str:
+        """Its key in a snapshot, which begins with the service."""
+        return f"{self.service} {self.prefix}".strip()
+
+
+class StoreSet:
+    """The stores of all servers, and of the databases that the application creates in them."""
+
+    def __init__(self) -> None:
+        self.servers: list[PlacedStore] = []
+        self._advanced: set[SqlStore] = set()
+
+    async def _all(self) -> list[PlacedStore]:
+        found = list(self.servers)
+        for server in self.servers:
+            if isinstance(server.store, SqlStore) and not server.is_upstream:
+                for name, store in (await server.store.other_databases()).items():
+                    found.append(PlacedStore(server.service, store, f"{server.prefix}{name}."))
+        return found
+
+    async def _own(self) -> list[PlacedStore]:
+        return [each for each in await self._all() if not each.is_upstream]
+
+    async def save(self) -> dict[str, Contents]:
+        return {each.name: await each.store.save() for each in await self._own()}
+
+    async def restore(self, saved: Mapping[str, Contents], spared_tables: Collection[str]) -> None:
+        """Put a result of ``save`` back. Raises StoreBusyError if the application holds a lock."""
+        for each in await self._own():
+            store, prefix = each.store, each.prefix
+            if isinstance(store, SqlStore):
+                store.spared_tables = [name.removeprefix(prefix) for name in spared_tables if name.startswith(prefix)]
+                if store not in self._advanced:
+                    await store.advance_sequences()
+                    self._advanced.add(store)
+            await store.restore(saved.get(each.name, {}))
+
+    async def read(self) -> list[DataEntry]:
+        return [
+            replace(entry, resource=each.prefix + entry.resource, prefix=each.prefix) if each.prefix else entry
+            for each in await self._all()
+            for entry in await each.store.read()
+        ]
+
+    async def catalog(self) -> Catalog:
+        """Return the catalogs of all databases as one, because a footprint names a table without its database."""
+        catalogs = [await each.store.catalog() for each in await self._all() if isinstance(each.store, SqlStore)]
+        return Catalog(
+            indirect_readers=frozenset(name for each in catalogs for name in each.indirect_readers),
+            indirect_writers=frozenset(name for each in catalogs for name in each.indirect_writers),
+            foreign_keys=tuple(key for each in catalogs for key in each.foreign_keys),
+        )

@@ -1,0 +1,40 @@
+"""The search restores and compares every server and database, at the addresses that the application already has."""
+
+import socket
+from pathlib import Path
+
+import pytest
+from tests.support.processes import free_ports
+from tests.support.scenarios import QUICK, explore, http_server, replay
+
+from quorate.explore.plan import Kind
+
+pytestmark = pytest.mark.slow
+
+
+def with_compose(folder: Path, services: str, keys: str = "") -> Path:
+    (folder / "compose.yaml").write_text(f"services: {{{services}}}\n")
+    scenario = http_server(folder, "count", QUICK + keys)
+    scenario.write_text(scenario.read_text().replace("services = ['redis']", "compose = 'compose.yaml'"))
+    return scenario
+
+
+def test_race_in_a_second_redis_is_found_through_its_published_port(tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    services = f"cache: {{image: redis}}, store: {{image: redis, ports: ['{port}:6379']}}"
+    scenario = with_compose(tmp_path, services, f"[env]\nREDIS_HOSTS = '127.0.0.1:{port}'")
+    output = explore(scenario, 1, replay(Kind.PAUSE, "redis SET count", competitor="go"))
+    assert "store/count: value is 1, expected 2" in output
+    assert "second web -> redis" in output
+
+
+def test_published_port_of_the_users_own_server_is_refused(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as own:
+        port = own.getsockname()[1]
+        scenario = with_compose(tmp_path, f"store: {{image: redis, ports: ['{port}:6379']}}")
+        assert f"compose.yaml: port {port}: " in explore(scenario, 2)
+
+
+def test_second_cluster_is_refused(tmp_path: Path) -> None:
+    scenario = with_compose(tmp_path, "one: {image: zookeeper}, two: {image: zookeeper}")
+    assert "one and two are in different clusters of zookeeper" in explore(scenario, 2)
