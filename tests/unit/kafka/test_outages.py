@@ -258,6 +258,20 @@ def test_fallback_without_its_folder_does_not_displace_the_intact_leader() -> No
     assert_served(nodes)
 
 
+def test_fallback_with_an_emptied_folder_does_not_truncate_the_intact_leader() -> None:
+    nodes = start_cluster(1, brokers=2)
+    create_filled_topic(nodes, [2, 3])
+    write(nodes, "new")
+    nodes.stop(3)
+    crash(nodes, 2)
+    for name in nodes.files(3).list("t-0"):
+        nodes.files(3).remove(f"t-0/{name}")
+    run(nodes, 3)
+    nodes.advance(10)
+    run(nodes, 2)
+    assert_served(nodes)
+
+
 def test_founder_that_is_restored_to_before_the_growth_stops() -> None:
     nodes = Edited([1], dynamic=True)
     old = nodes.copy_volume(1)

@@ -430,8 +430,10 @@ class LogDirectory:
             if not expected and partition.segments.size:
                 self._volume.set_aside.add(name)
                 self._volume.enqueue([Allocate(f"{partition.folder}/{UNEXPECTED}", 0)], self._volume.check)
-            if partition.high_watermark > 0:
-                self.missing[partition.topic, partition.partition] = partition.high_watermark
+            # Before a rejoin, the operator empties a folder in order to give up its records.
+            reached = max(partition.high_watermark, 0 if partition.rejoined else partition.expected_end)
+            if reached > 0:
+                self.missing[partition.topic, partition.partition] = reached
             log.warning(
                 "%s (offsets %d to %d) is set aside as %s: %s",
                 *(partition.folder, partition.start_offset, partition.end_offset, name, reason),

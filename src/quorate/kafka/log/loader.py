@@ -478,6 +478,8 @@ def _report(
     durable = 0
     if manifest.segments:
         durable = manifest.segments[-1].end if known.clean else manifest.recovery_point
+    elif known.clean and not loaded.end_offset:
+        durable = known.high_watermark  # The folder was emptied, so only the checkpoint is left.
     # A power loss drops records that were never synced, and their offsets are reused, as in Kafka.
     expected = max(durable, manifest.expected_end, known.high_watermark if recovery.tail_damaged or tail_gone else 0)
     reached = max(expected, known.high_watermark)
