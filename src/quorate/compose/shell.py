@@ -256,8 +256,6 @@ class Shell:
             return before._replace(output=_Result.unknown("||").output)
         if operator == "||" and before.holds():
             return before
-        if operator == "&&" and not is_assumed and not isinstance(before.output, Exception):
-            before.holds()  # A `cat` that prints nothing to the log asks whether its file exists.
         self._count += 1
         if self._count > _MAX_COMMANDS:
             raise UnsupportedError(f"more than {_MAX_COMMANDS} commands")
@@ -366,6 +364,8 @@ class Shell:
         target = self._target(command)
         with self._printing_to([target]):
             result = evaluate()
+        if command.redirections and isinstance(result.status, MissingFileError):
+            raise result.status  # A `cat` that does not simply print to the log depends on its file.
         errors = _Result.unknown("2>&1").output if "2>&" in command.redirections else ""
         if target not in ("", _NULL):
             self._write(target, result.then(_Result(errors)).text(), append=">>" in command.redirections)
@@ -377,6 +377,9 @@ class Shell:
             return path
         if not word or word.startswith("-") or path.startswith("/dev/"):
             raise UnsupportedError(f"`{word}` in place of a file")
+        folder = posixpath.dirname(path)
+        if self._files.is_file(folder) and not self._files.children(folder):
+            raise UnsupportedError(f"{folder} both as a file and as a folder (end a folder's name with `/`)")
         if path in self._redirected:
             raise UnsupportedError(f"{word} while it prints to that file")
         return path

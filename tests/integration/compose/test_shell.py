@@ -170,6 +170,7 @@ def test_scopes_and_skipped_commands(script: str) -> None:
         "server $((1 + 1))",
         "cat *.conf",
         "cp -n a.conf b.conf",
+        "mkdir x.old; cp a.conf x.old; echo b >> x.old/a.conf",
         r"echo 'a\nb' > c.conf",
         "sed s/a/b/ a.conf > a.conf",
         "mkdir sub || B=1",
@@ -187,3 +188,9 @@ def test_what_is_not_modeled_is_refused_with_its_line(line: str) -> None:
     with pytest.raises(UnsupportedError) as raised:
         evaluated(f"true\n{line}\nserver")
     assert raised.value.line == 2
+
+
+@pytest.mark.parametrize("question", ["mkdir -p sub; cat c.conf >/dev/null", "cat c.conf 2>/dev/null"])
+def test_a_silenced_cat_of_a_missing_file_is_not_taken_to_succeed(question: str) -> None:
+    with pytest.raises(MissingFileError):
+        evaluated(f"{question} && echo found >> a.conf; server")
