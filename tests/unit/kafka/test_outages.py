@@ -21,7 +21,7 @@ from tests.unit.kafka.test_histories import ALL, METADATA, assert_refuses, asser
 from tests.unit.kafka.test_lost_records import problems
 
 from quorate.common.disk import Write
-from quorate.kafka.log.file_names import LOG, path_of
+from quorate.kafka.log.file_names import HIGH_WATERMARKS, LOG, path_of
 from quorate.kafka.metadata.image import NO_LEADER, TOPIC
 from quorate.kafka.storage_format import FormatPlan
 
@@ -258,7 +258,8 @@ def test_fallback_without_its_folder_does_not_displace_the_intact_leader() -> No
     assert_served(nodes)
 
 
-def test_fallback_with_an_emptied_folder_does_not_truncate_the_intact_leader() -> None:
+@pytest.mark.parametrize("has_checkpoint", [True, False])
+def test_fallback_with_an_emptied_folder_does_not_truncate_the_intact_leader(has_checkpoint: bool) -> None:
     nodes = start_cluster(1, brokers=2)
     create_filled_topic(nodes, [2, 3])
     write(nodes, "new")
@@ -266,6 +267,8 @@ def test_fallback_with_an_emptied_folder_does_not_truncate_the_intact_leader() -
     crash(nodes, 2)
     for name in nodes.files(3).list("t-0"):
         nodes.files(3).remove(f"t-0/{name}")
+    if not has_checkpoint:
+        nodes.files(3).remove(HIGH_WATERMARKS)
     run(nodes, 3)
     nodes.advance(10)
     run(nodes, 2)

@@ -255,6 +255,8 @@ class LogDirectory:
             if len(names) > LOGS_PER_TURN:
                 yield volume.pause
         recovery_points, starts, high_watermarks, cleaned, self._topic_ids = checkpoints
+        if recovery_points.keys() - high_watermarks.keys() or HIGH_WATERMARKS not in names:
+            self.broker_epoch = -1  # Without that checkpoint, a lost log would go unnoticed, and count as complete.
         # A log takes precedence over a copy in the same directory.
         present = {key: name for parse in (parse_future, parse_folder) for name in names if (key := parse(name))}
         self.missing = {key: offset for key, offset in high_watermarks.items() if key not in present}
