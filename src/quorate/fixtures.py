@@ -1,7 +1,7 @@
 """The pytest plugin with a fixture for each service, such as ``kafka``, ``zookeeper`` and ``postgres``.
 
-Each test gets a new cluster, or for PostgreSQL a new database. The fixtures ``session_kafka`` and so on are separate
-clusters that keep their addresses and data for the whole session.
+Each test gets a new cluster, or a new database in a kept server. The fixtures ``session_kafka`` and so on are
+separate clusters that keep their addresses and data for the whole session.
 
 ``quorate_nodes`` in pyproject.toml or pytest.ini sets the number of members per service (default: 3). The marker
 ``quorate`` takes the arguments of ``Cluster``: ``@pytest.mark.quorate(kafka=Kafka(nodes=1, sasl="PLAIN"))``.
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
         Cluster,
         KafkaService,
         KvService,
+        MySqlService,
         PostgresService,
         RecordedHttpService,
         RedisService,
@@ -80,7 +81,7 @@ def _spec(node: pytest.Item | pytest.Collector, service: str) -> "Spec":
         specs = {name: spec_of(name, argument) for name, argument in marker.kwargs.items()}
         if service in specs:
             return specs[service]
-    if service in ("redis", "postgres"):  # They cannot fail over.
+    if service in ("redis", "postgres", "mysql", "mariadb"):  # They cannot fail over.
         return spec_of(service, 1)
     nodes = node.config.getini("quorate_nodes")
     if nodes not in ("1", "3", "5"):
@@ -224,6 +225,20 @@ def postgres(request: pytest.FixtureRequest) -> Iterator["PostgresService"]:
     """Return one real PostgreSQL server. ``postgres.url`` leads to an empty database."""
     with _cluster(request, "postgres") as cluster:
         yield cluster.postgres
+
+
+@pytest.fixture
+def mysql(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
+    """Return one real MySQL server, or else MariaDB. ``mysql.url`` leads to an empty database."""
+    with _cluster(request, "mysql") as cluster:
+        yield cluster.mysql
+
+
+@pytest.fixture
+def mariadb(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
+    """Return one real MariaDB server. ``mariadb.url`` leads to an empty database."""
+    with _cluster(request, "mariadb") as cluster:
+        yield cluster.mysql
 
 
 @pytest.fixture

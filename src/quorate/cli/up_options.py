@@ -12,6 +12,7 @@ from quorate.cluster import security
 from quorate.cluster.data_dir import MAX_NODES, PORTS_SPANNED, USUAL_BASE
 from quorate.cluster.description import Producer
 from quorate.cluster.services import HOST, SERVICES, default_services
+from quorate.cluster.services.database import DATABASES
 from quorate.cluster.services.table import ANY_HOST
 from quorate.common.address import is_host_port
 from quorate.common.text_table import printable
@@ -20,7 +21,12 @@ from quorate.ensembles.settings import KEY, SECRET, VALUE, canonical, checked
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import hide_arguments
 
-_PARTS = {"registry": ("consul", "zookeeper"), "eureka": ("consul",), "sentinel": ("sentinel", "redis")}
+_PARTS = {
+    "registry": ("consul", "zookeeper"),
+    "eureka": ("consul",),
+    "sentinel": ("sentinel", "redis"),
+    "mariadb": ("mysql",),
+}
 """The names in ``--services`` that stand for a service and those that it needs."""
 _STANDARD_PORTS = {
     "kafka": 9092,
@@ -30,12 +36,13 @@ _STANDARD_PORTS = {
     "sentinel": 26379,
     "redis": 6379,
     "postgres": 5432,
+    "mysql": 3306,
 }
 _OUTSIDE = ("192.0.2.1", 9)
 """An address from RFC 5737. It is only used to look up the default route."""
 _SETTING = re.compile(rf"(\w+)\.({KEY})=({VALUE})", re.ASCII)
 _PORT_MAX = 65536 - MAX_NODES
-_PROXIED = ("kafka", "zookeeper", "consul", "redis", "sentinel", "postgres", "http")
+_PROXIED = ("kafka", "zookeeper", "consul", "redis", "sentinel", "postgres", "mysql", "http")
 
 
 class ReplaceServices(argparse.Action):
@@ -59,8 +66,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="NAME[=N],…",
         default=",".join(default_services()),
         help="the services to start, each with an optional number of members (default: %(default)s); eureka "
-        "starts consul, registry starts consul and zookeeper, sentinel also starts redis, and postgres starts "
-        "an installed PostgreSQL",
+        "starts consul, registry starts consul and zookeeper, sentinel also starts redis, and postgres, mysql "
+        "and mariadb start the installed database server",
     )
     parser.add_argument(
         "--upstream",
@@ -202,6 +209,7 @@ def _ensembles(arguments: argparse.Namespace) -> Ensembles:
         bind=bind,
         host=host,
         host_ip=host_ip,
+        mariadb="mariadb" in _names(arguments),
     )
 
 
@@ -243,17 +251,23 @@ def services(arguments: argparse.Namespace) -> dict[str, int | None]:
             raise UsageError(f"--{option} has no effect, because all services are upstream")
     if proxied and (arguments.bind != HOST or arguments.advertise):
         raise UsageError(f"--bind and --advertise cannot be used with --upstream, whose proxies listen only on {HOST}")
-    if "postgres" in found:
-        _check_postgres(arguments, found["postgres"] or (arguments.nodes if len(found) == 1 else None))
-        found["postgres"] = 1
+    if _names(arguments) >= {"mysql", "mariadb"}:
+        raise UsageError("--services: expected either mysql or mariadb; a compose file can start both")
+    for name in sorted(found.keys() & DATABASES):
+        _check_database(arguments, name, found[name] or (arguments.nodes if len(found) == 1 else None))
+        found[name] = 1
     return found | dict.fromkeys(proxied)
 
 
-def _check_postgres(arguments: argparse.Namespace, count: int | None) -> None:
+def _names(arguments: argparse.Namespace) -> set[str]:
+    return {item.strip().partition("=")[0] for item in arguments.services.split(",")}
+
+
+def _check_database(arguments: argparse.Namespace, name: str, count: int | None) -> None:
     if count not in (None, 1):
-        raise UsageError(f"postgres has no replicas: expected 1 member, found {count}")
+        raise UsageError(f"{name} has no replicas: expected 1 member, found {count}")
     if _resolve("--bind", arguments.bind) != HOST:
-        raise UsageError(f"--bind cannot be used with postgres, which listens only on {HOST}")
+        raise UsageError(f"--bind cannot be used with {name}, which listens only on {HOST}")
 
 
 def upstream(arguments: argparse.Namespace) -> dict[str, list[str]]:

@@ -1,12 +1,14 @@
 """The state that the supervisor keeps for each child process."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 from quorate.cluster.launcher import Process, launch
 from quorate.cluster.member import MemberSpec
 from quorate.cluster.security import secured_probes
 from quorate.cluster.services import SERVICES, StatusProbe
+from quorate.cluster.services.database import DATABASES
 from quorate.common.address import split_host_port
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.runtime.process.sd_notify import ELECTING
@@ -48,10 +50,10 @@ class Child:
         self.name = member.name
         self.launch = launch
         """Starts the member's command."""
-        if member.service == "postgres" and not member.upstream:
-            from quorate.cluster import postgres_process
+        if member.service in DATABASES and not member.upstream:
+            from quorate.cluster import keeper
 
-            self.launch = postgres_process.launch
+            self.launch = partial(keeper.launch, member.service)
         self.role_probe = _role_probe(member) if member.polled_at else None
         self.probe_at = 0.0
         self.after: list[Child] = []

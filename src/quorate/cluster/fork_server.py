@@ -25,6 +25,7 @@ from typing import Final, NamedTuple
 from quorate.cluster import launcher
 from quorate.cluster.data_dir import CONTROL, wait_until_unlocked
 from quorate.cluster.services import SERVICES
+from quorate.cluster.services.database import DATABASES
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import QuorateError
 from quorate.runtime.process import pdeathsig
@@ -183,7 +184,7 @@ class _Server:
 
     def _preload(self, services: list[str]) -> None:
         for name in services:
-            if name in ("postgres", "http"):
+            if name in (*DATABASES, "http"):
                 continue  # None of its processes is forked.
             if launcher.preload(launcher.REDIS_PROXY if name == "redis" else SERVICES[name].command[1]):
                 for module in ("runtime.net.faults", "faults.injector", "ensembles.trial", *_MODULES.get(name, ())):

@@ -56,7 +56,7 @@ class MemberSpec(NamedTuple):
     polled_at: str = ""
     """For an external program, which cannot report its role: the address at which the supervisor asks for it."""
     proxy: Sequence[str] = ()
-    """For Redis and PostgreSQL: the process that holds its port and applies the fault rules."""
+    """For Redis and the databases: the process that holds its port and applies the fault rules."""
     upstream: Sequence[str] = ()
     """If the member is only a proxy: the addresses of the servers behind it."""
     master_name: str = ""

@@ -15,6 +15,7 @@ import re
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any
 
+from quorate.cluster.services.database import DATABASES
 from quorate.cluster.services.table import ADMIN, ClusterOptions, Security, Service, StatusProbe
 from quorate.common.extras import importing
 from quorate.errors import ConfigError
@@ -33,9 +34,11 @@ def read(file: str, started: Collection[str]) -> dict[str, Security]:
     from quorate.common import toml
 
     tables = toml.load(file)
-    if "postgres" in tables:
-        raise ConfigError("[postgres]: PostgreSQL always has a generated password, and no TLS; remove this table", file)
     for name in tables:
+        if product := DATABASES.get(name):
+            raise ConfigError(
+                f"[{name}]: {product} always has a generated password, and no TLS; remove this table", file
+            )
         if name not in started or name == "redis":
             expected = ", ".join(other for other in started if other != "redis")
             raise ConfigError(f"[{name}]: expected one of the started services {expected}", file)

@@ -11,7 +11,7 @@ from quorate.cluster.data_dir import USUAL_BASE, DataFolder
 from quorate.cluster.description import ClusterDescription, Site
 from quorate.cluster.member import MemberSpec
 from quorate.cluster.security import secured_options, table_of
-from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout, Service, postgres, sentinel
+from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout, Service, mysql, postgres, sentinel
 from quorate.cluster.services.table import Security
 from quorate.ensembles import formatting, settings
 from quorate.ensembles.kept_options import KeptOptions
@@ -44,7 +44,8 @@ class Ensembles(NamedTuple):
     bind: str = HOST
     host: str = HOST
     host_ip: str = HOST
-    """These three are as in ``ClusterOptions``."""
+    mariadb: bool = False
+    """These four are as in ``ClusterOptions``."""
 
     @property
     def services(self) -> list[str]:
@@ -79,8 +80,9 @@ class Ensembles(NamedTuple):
             kept.save()
 
         members = _members(folder, started, description.log_level)
-        if "postgres" in started:
-            sys.stderr.write(postgres.login_hint(folder.layout("postgres", 1, started)))
+        for name, login_hint in (("postgres", postgres.login_hint), ("mysql", mysql.login_hint)):
+            if name in started:
+                sys.stderr.write(login_hint(folder.layout(name, 1, started)))
         return members if upstream is None else members + upstream.proxies(folder)
 
     def _options(self, description: ClusterDescription, kept: KeptOptions, started: Sequence[str]) -> ClusterOptions:
@@ -102,6 +104,7 @@ class Ensembles(NamedTuple):
             temporary=description.temporary,
             faults=description.faults,
             safeguards=description.safeguards,
+            mariadb=self.mariadb,
         )
         if not kept.security:
             return options
@@ -120,8 +123,9 @@ def _members(folder: DataFolder, started: list[str], log_level: str) -> list[Mem
     """Return the members of these services. A service whose program is missing is removed from ``started``."""
     programs: dict[str, str] = {}
     for service in [SERVICES[name] for name in started]:
+        find = partial(mysql.find, mariadb=folder.options.mariadb) if service.name == "mysql" else service.program
         try:
-            programs[service.name] = service.program(folder.member(service.name, 1)) if service.program else ""
+            programs[service.name] = find(folder.member(service.name, 1)) if find else ""
         except UsageError as error:
             if service.optional:
                 raise

@@ -4,6 +4,7 @@ import re
 from typing import Final
 
 from quorate.cluster.services import ALIASES, SERVICES
+from quorate.cluster.services.database import DATABASES
 from quorate.errors import UsageError
 
 KEY: Final = r"[\w-]+(?:\.[\w-]+)*"
@@ -26,9 +27,10 @@ def checked(service: str, key: str, value: str) -> tuple[str, str]:
 
 def canonical(name: str, key: str) -> tuple[str, str]:
     """Return the one spelling of a setting's service and key."""
-    if name in ALIASES:
-        return ALIASES[name], f"eureka.{key}" if name == "eureka" else key
-    if name == "postgres":
+    if name == "eureka":
+        key = f"eureka.{key}"
+    name = ALIASES.get(name, name)
+    if name in DATABASES:
         return name, key.lower().replace("-", "_")
     return name, key.lower() if name in ("sentinel", "redis") else key
 

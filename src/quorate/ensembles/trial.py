@@ -11,6 +11,7 @@ import tempfile
 from collections.abc import Callable
 
 from quorate.cluster.services import HOST, MemberLayout, Service
+from quorate.cluster.services.database import DATABASES
 from quorate.common import properties
 from quorate.common.settings import JAVA_OPTIONS, IgnoredSettings, from_properties
 from quorate.common.time_units import MINUTE, SECOND
@@ -22,10 +23,10 @@ _REDIS_TIMEOUT = 1 * MINUTE
 
 def check(service: Service, layout: MemberLayout) -> None:
     """Raise UsageError if the member with this layout would refuse or ignore one of its settings."""
-    if service.name == "postgres":
-        from quorate.cluster.postgres_process import check_settings
+    if service.name in DATABASES:
+        from quorate.cluster import mysql_process, postgres_process
 
-        check_settings(layout)
+        (mysql_process if service.name == "mysql" else postgres_process).check_settings(layout)
         return
     with tempfile.TemporaryDirectory(prefix="quorate-") as scratch:
         folder = os.path.join(scratch, service.name, "1")

@@ -14,7 +14,7 @@ from typing import Final
 from quorate.cluster import launcher
 from quorate.cluster.data_dir import DataFolder
 from quorate.cluster.member import MemberSpec
-from quorate.cluster.services import HOST, SERVICES, http, postgres
+from quorate.cluster.services import HOST, SERVICES, http, mysql, postgres
 from quorate.common.address import join_host_port, split_host_port
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
@@ -29,6 +29,7 @@ _QUESTIONS: Final = {
     "redis": (command("INFO", "server"), rb"_mode:standalone"),
     "sentinel": (command("INFO", "server"), rb"_mode:sentinel"),
     "postgres": (postgres.SERVICE.probes[0].request, rb"\A[RE]\0\0"),
+    "mysql": (b"", mysql.GREETING),
     "http": (http.PROBE, rb"\AHTTP/1\."),
 }
 """For each service, a request, and a pattern that its response has."""
@@ -40,6 +41,7 @@ _LOGINS: Final = {
     "redis": _RESP_LOGIN,
     "sentinel": _RESP_LOGIN,
     "postgres": {"user": "PGUSER", "password": "PGPASSWORD", "database": "PGDATABASE"},
+    "mysql": {"user": "MYSQL_USER", "password": "MYSQL_PWD", "database": "MYSQL_DATABASE"},
     "http": {},
 }
 """The variables from which Quorate's helpers take their credentials. They are those that ``quorate run`` sets."""
@@ -71,6 +73,8 @@ class Upstream:
             if name == "postgres":
                 user = login.get("user", postgres.USER)
                 login = {"user": user, "password": "", "database": user, **login}
+            elif name == "mysql":
+                login = {"user": mysql.USER, "password": "", "database": "", **login}
             proxy = MemberSpec(
                 name,
                 1,

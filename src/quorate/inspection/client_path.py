@@ -133,6 +133,14 @@ async def _postgres(target: ClientTarget) -> None:
         raise AccessDeniedError(str(error)) from None  # A missing psql says nothing about the server.
 
 
+async def _mysql(target: ClientTarget) -> None:
+    from quorate.inspection.mysql import check_writable
+
+    if "user" not in target.credentials:
+        raise AccessDeniedError(f"the login of MySQL at {target.address} is not known")
+    await asyncio.to_thread(check_writable, target.address, target.credentials, target.timeout)
+
+
 _TRIALS: Final = {
     "zookeeper": _zookeeper,
     "kv": _kv,
@@ -141,4 +149,5 @@ _TRIALS: Final = {
     "sentinel": _sentinel,
     "redis": _redis,
     "postgres": _postgres,
+    "mysql": _mysql,
 }

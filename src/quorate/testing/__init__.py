@@ -11,6 +11,7 @@ empty, healthy ensemble.
 """
 
 from quorate.common.extras import require_servers
+from quorate.testing.mysql import MySqlService
 
 require_servers("quorate.testing")
 
@@ -27,7 +28,7 @@ from quorate.testing.kafka_container import KafkaContainer
 from quorate.testing.members import Member, Service
 from quorate.testing.postgres import PostgresService
 from quorate.testing.redis import RedisService, SentinelService
-from quorate.testing.specs import Kafka, Kv, Postgres, Redis, Registry, Sentinel, ZooKeeper
+from quorate.testing.specs import Kafka, Kv, MariaDb, MySql, Postgres, Redis, Registry, Sentinel, ZooKeeper
 from quorate.testing.store import KvService
 from quorate.testing.zookeeper import ZooKeeperService
 
@@ -41,7 +42,10 @@ __all__ = [
     "Kv",
     "KvService",
     "LoggedRequest",
+    "MariaDb",
     "Member",
+    "MySql",
+    "MySqlService",
     "Partition",
     "Postgres",
     "PostgresService",

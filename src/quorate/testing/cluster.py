@@ -17,10 +17,24 @@ from quorate.errors import UsageError
 from quorate.testing.consul import RegistryService
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
+from quorate.testing.mysql import MySqlService
 from quorate.testing.parts import ServiceSet
 from quorate.testing.postgres import PostgresService
 from quorate.testing.redis import RedisService, SentinelService
-from quorate.testing.specs import Kafka, Kv, Postgres, Redis, Registry, Sentinel, Spec, ZooKeeper, spec_of, text_of
+from quorate.testing.specs import (
+    Kafka,
+    Kv,
+    MariaDb,
+    MySql,
+    Postgres,
+    Redis,
+    Registry,
+    Sentinel,
+    Spec,
+    ZooKeeper,
+    spec_of,
+    text_of,
+)
 from quorate.testing.store import KvService
 from quorate.testing.supervisor_process import SupervisorProcess
 from quorate.testing.zookeeper import ZooKeeperService
@@ -45,6 +59,8 @@ class Cluster:
         kafka: int | Kafka = 0,
         redis: int | Redis = 0,
         postgres: int | Postgres = 0,
+        mysql: int | MySql = 0,
+        mariadb: int | MariaDb = 0,
         data_dir: str | os.PathLike[str] | None = None,
         log_level: Literal["debug", "info", "warning", "error"] = "info",
         fsync: bool = False,
@@ -59,6 +75,8 @@ class Cluster:
             kafka: The Kafka nodes.
             redis: Real Redis or Valkey servers without sentinels.
             postgres: One real PostgreSQL server.
+            mysql: One real MySQL server, or MariaDB if only that is installed.
+            mariadb: One real MariaDB server, in place of ``mysql``. The property ``mysql`` returns it.
             data_dir: A directory that is kept after ``close``. By default, a temporary one is used.
             log_level: The minimum level in the members' logs. With "debug", they include the messages of Paxos and Zab.
             fsync: Whether the members sync their files even in a temporary directory. With ``data_dir`` they always do.
@@ -77,7 +95,11 @@ class Cluster:
             "kafka": kafka,
             "redis": redis,
             "postgres": postgres,
+            "mysql": mysql,
+            "mariadb": mariadb,
         }
+        if mysql and mariadb:
+            raise UsageError("expected either mysql or mariadb; start a second cluster for the other")
         specs = [spec_of(name, argument) for name, argument in arguments.items() if argument]
         if not specs:
             raise UsageError(
@@ -169,6 +191,11 @@ class Cluster:
         """The PostgreSQL server."""
         return self._running().get(PostgresService)
 
+    @property
+    def mysql(self) -> MySqlService:
+        """The MySQL or MariaDB server."""
+        return self._running().get(MySqlService)
+
     def reset(self) -> None:
         """Delete the data of every service, without a restart."""
         self._running().reset()
@@ -247,4 +274,5 @@ def _ensembles(specs: Mapping[str, Spec]) -> Ensembles:
             security[name] = spec.security
     sizes = {name: spec.nodes for name, spec in specs.items()}
     ports = {name: spec.port for name, spec in specs.items() if spec.port}
-    return Ensembles(sizes, ports=ports, settings=settings, security=security)
+    mariadb = isinstance(specs.get("mysql"), MariaDb)
+    return Ensembles(sizes, ports=ports, settings=settings, security=security, mariadb=mariadb)

@@ -1,7 +1,7 @@
 """The clusters behind the pytest fixtures. Each test gets one that no earlier test can affect.
 
-A test gets a new cluster, which costs 0.1 to 0.3 s more than emptying an old one would. The exception is PostgreSQL,
-whose ``initdb`` is slow: its server is kept, and the next test gets a new database from the template.
+A test gets a new cluster, which costs 0.1 to 0.3 s more than emptying an old one would. The exception is a database
+server, which starts slowly: it is kept, and the next test gets a new database.
 
 A test may leave clients behind. They must neither reach a later cluster, nor lose their own too early: when a consumer
 of librdkafka is collected, it blocks until it has committed its offsets or its session has timed out.
@@ -18,7 +18,8 @@ from quorate.cluster.services import HOST
 from quorate.errors import QuorateError
 from quorate.testing.cluster import Cluster
 from quorate.testing.connections import peer_ports
-from quorate.testing.specs import Postgres, Spec
+from quorate.testing.database import DatabaseService
+from quorate.testing.specs import DatabaseSpec, Postgres, Spec
 
 _LINGERING_MAX: Final = 4
 """The number of clusters that keep running for their leftover clients."""
@@ -33,7 +34,7 @@ class Lease(NamedTuple):
     cluster: Cluster
     ports: frozenset[int]
     server_state: str
-    """For PostgreSQL: everything outside its databases, before the first test."""
+    """For a database server: everything outside its databases, before the first test."""
 
     @property
     def connected(self) -> bool:
@@ -45,14 +46,13 @@ class FixtureClusters:
     """Starts and stops the clusters of one pytest process."""
 
     def __init__(self) -> None:
-        self._postgres: Lease | None = None
+        self._databases: dict[str, Lease] = {}
         self._lingering: list[Lease] = []
         self._blocked: deque[socket.socket] = deque()
 
     def acquire(self, spec: Spec) -> Lease:
         """Return a running, empty cluster. Raises ClusterError if it cannot start."""
-        if isinstance(spec, Postgres) and (kept := self._postgres):
-            self._postgres = None
+        if kept := self._databases.pop(spec.name, None):
             if kept.spec == spec and _renew(kept):
                 return kept
             self._stop(kept)
@@ -63,7 +63,8 @@ class FixtureClusters:
         cluster = Cluster(**spec.argument).start()
         try:
             ports = frozenset(port for row in cluster._running().control.members() for port in row.ports.values())
-            return Lease(spec, cluster, ports, cluster.postgres._server_state() if isinstance(spec, Postgres) else "")
+            state = _database(spec, cluster)._server_state() if isinstance(spec, DatabaseSpec) else ""
+            return Lease(spec, cluster, ports, state)
         except BaseException:
             cluster.close()
             raise
@@ -78,8 +79,8 @@ class FixtureClusters:
         elif failed or lease.cluster.faults:
             # Its clients may be waiting to reconnect. pytest keeps those of a failed test, with its frames.
             self._stop(lease)
-        elif isinstance(lease.spec, Postgres) and self._postgres is None:
-            self._postgres = lease
+        elif isinstance(lease.spec, DatabaseSpec) and lease.spec.name not in self._databases:
+            self._databases[lease.spec.name] = lease
         else:
             lease.cluster.close()
 
@@ -107,15 +108,19 @@ class FixtureClusters:
             gc.collect()
         while self._lingering:
             self._lingering.pop().cluster.close()
-        if self._postgres is not None:
-            self._postgres.cluster.close()
+        for lease in self._databases.values():
+            lease.cluster.close()
         while self._blocked:
             self._blocked.pop().close()
 
 
+def _database(spec: Spec, cluster: Cluster) -> DatabaseService:
+    return cluster.postgres if isinstance(spec, Postgres) else cluster.mysql
+
+
 def _renew(lease: Lease) -> bool:
-    """Give PostgreSQL an empty database. Return False if a test has left more than data behind, such as a role."""
-    server = lease.cluster.postgres
+    """Give the server an empty database. Return False if a test has left more than data behind, such as a role."""
+    server = _database(lease.spec, lease.cluster)
     with suppress(QuorateError, OSError):
         if not server._has_clients():
             server.reset()

@@ -10,6 +10,7 @@ from quorate.testing.consul import RegistryService
 from quorate.testing.http import HttpService
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
+from quorate.testing.mysql import MySqlService
 from quorate.testing.postgres import PostgresService
 from quorate.testing.redis import RedisService, SentinelService
 from quorate.testing.specs import Spec
@@ -26,6 +27,7 @@ SERVICE_TYPES: Final[dict[str, type[Service]]] = {
     "redis": RedisService,
     "kafka": KafkaService,
     "postgres": PostgresService,
+    "mysql": MySqlService,
     "http": HttpService,
 }
 """The class of each service, in the order of resetting. The registry comes first, because it writes to ZooKeeper."""

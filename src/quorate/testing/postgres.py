@@ -1,14 +1,13 @@
 """The real PostgreSQL server of a test cluster."""
 
 from typing import Final
-from urllib.parse import quote
 
 from quorate.cluster.control_client import ClusterError
 from quorate.common.time_units import SECOND
 from quorate.inspection.errors import InspectionError
 from quorate.inspection.postgres import execute, libpq_variables
 from quorate.testing.blocking_client import TIMEOUT
-from quorate.testing.members import Service
+from quorate.testing.database import DatabaseService
 
 _OWN_DATABASE: Final = "template1"
 """The helpers connect to a database that ``reset`` does not drop."""
@@ -33,17 +32,11 @@ select nspname, nspacl from pg_namespace;
 """
 
 
-class PostgresService(Service):
+class PostgresService(DatabaseService):
     """A PostgreSQL server. Its one member, ``leader``, can be killed, stopped and paused."""
 
     name = "postgres"
-    leader_roles = ("primary",)
-
-    @property
-    def url(self) -> str:
-        """The URL of the database, with the superuser's name and password."""
-        user, password, database = (quote(self._credentials[key], safe="") for key in ("user", "password", "database"))
-        return f"postgresql://{user}:{password}@{self.addresses[0]}/{database}"
+    _scheme = "postgresql"
 
     def env(self) -> dict[str, str]:
         """Return ``DATABASE_URL``, and libpq's variables.
@@ -65,7 +58,6 @@ class PostgresService(Service):
         return bool(self._execute(self.addresses[0], f"select pid from {_CLIENTS}"))
 
     def _server_state(self) -> str:
-        """Return what clients can change and ``reset`` does not restore, for comparison."""
         return self._execute(self.addresses[0], _REMAINS)
 
     def _execute(self, address: str, script: str, database: str = _OWN_DATABASE) -> str:

@@ -174,10 +174,8 @@ class Redis(Spec):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Postgres(Spec):
-    """One real PostgreSQL server, without TLS. ``config`` has the keys of postgresql.conf."""
-
-    name = "postgres"
+class DatabaseSpec(Spec):
+    """One real database server."""
 
     def __post_init__(self) -> None:
         self._check("nodes", self.nodes == 1, "1, because it has no replicas")
@@ -185,8 +183,33 @@ class Postgres(Spec):
         super().__post_init__()
 
 
+@dataclass(frozen=True, kw_only=True)
+class Postgres(DatabaseSpec):
+    """One real PostgreSQL server, without TLS. ``config`` has the keys of postgresql.conf."""
+
+    name = "postgres"
+
+
+@dataclass(frozen=True, kw_only=True)
+class MySql(DatabaseSpec):
+    """One real MySQL server without TLS, or MariaDB if only that is installed. ``config`` has the keys of my.cnf."""
+
+    name = "mysql"
+
+
+@dataclass(frozen=True, kw_only=True)
+class MariaDb(DatabaseSpec):
+    """One real MariaDB server, without TLS. ``config`` has the keys of my.cnf."""
+
+    name = "mariadb"
+
+    @property
+    def services(self) -> dict[str, Spec]:
+        return {"mysql": self}
+
+
 SPECS: Final[dict[str, type[Spec]]] = {
-    kind.name: kind for kind in (ZooKeeper, Kv, Registry, Sentinel, Kafka, Redis, Postgres)
+    kind.name: kind for kind in (ZooKeeper, Kv, Registry, Sentinel, Kafka, Redis, Postgres, MySql, MariaDb)
 }
 """The specification of each keyword of ``Cluster``."""
 

@@ -12,21 +12,16 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from quorate.cluster import launcher
 from quorate.cluster.member import MemberSpec
+from quorate.cluster.services.database import ARGUMENTS, CREATION, DATA, PASSWORD, kept_password, proxy, server_port
 from quorate.cluster.services.table import HEADER, HOST, MemberLayout, Service, StatusProbe
 from quorate.errors import UsageError
 from quorate.runtime.process import syscalls
 
 USER = DATABASE = "postgres"
-DATA, PASSWORD, HBA = "data", "password", "pg_hba.conf"
-"""Entries of the member's directory. ``DATA`` exists only once it is complete."""
-CREATION = "creation.json"
-"""The file with the member's ``Database``."""
+HBA = "pg_hba.conf"
 PENDING = "pending.sql"
 """The file with statements, one per line, that run once before the next start."""
-CLOCK_SHIFT = "clock-shift"
-"""The file with the seconds by which the server's clock is ahead after its next start. It needs libfaketime."""
 PROGRAM_SETTINGS = {
     "archive_mode": "off",
     "jit_provider": "llvmjit",
@@ -44,8 +39,6 @@ _SAFE_SETTINGS = re.compile(
 _PATH_SETTINGS = re.compile(r".*(file|filename|dir|directory|path|command|library|libraries)")
 _SAFE_LIBRARIES = {"pg_stat_statements", "auto_explain", "pgoutput"}
 
-_FILE = "arguments.json"
-"""The settings for the server's command line, which overrides postgresql.conf and postgresql.auto.conf."""
 _PROGRAMS = ("postgres", "initdb")
 _PACKAGE_FOLDERS = (
     "/usr/lib/postgresql/*/bin",
@@ -87,7 +80,7 @@ def member(number: int, folder: str, port: int, database: Database) -> MemberSpe
         "postgres",
         number,
         folder,
-        [find(folder), os.path.join(folder, _FILE)],
+        [find(folder), os.path.join(folder, ARGUMENTS)],
         files=_configuration(port, database),
         ports={"server": port},
         endpoints={"postgres": address},
@@ -99,16 +92,7 @@ def member(number: int, folder: str, port: int, database: Database) -> MemberSpe
 def _files(layout: MemberLayout) -> dict[str, str]:
     password = _credentials(layout)["password"]
     database = Database(password=password, settings=layout.options.settings.get("postgres", {}))
-    port = layout.ports["backend" if layout.options.faults else "server"]
-    return {**_configuration(port, database), PASSWORD: password}
-
-
-def _proxy(layout: MemberLayout) -> list[str]:
-    """Return the command that holds the clients' port, and applies the fault rules."""
-    if not layout.options.faults:
-        return []
-    ports = layout.ports
-    return launcher.python("quorate.faults.proxy", "postgres", str(ports["server"]), f"{HOST}:{ports['backend']}")
+    return {**_configuration(server_port(layout), database), PASSWORD: password}
 
 
 def _configuration(port: int, database: Database) -> dict[str, str]:
@@ -117,7 +101,7 @@ def _configuration(port: int, database: Database) -> dict[str, str]:
     own = {name.lower().replace("-", "_"): value for name, value in database.settings.items()}
     method = "scram-sha-256" if database.password else "trust"
     return {
-        _FILE: json.dumps({**defaults, **own, **managed}, indent=2) + "\n",
+        ARGUMENTS: json.dumps({**defaults, **own, **managed}, indent=2) + "\n",
         CREATION: json.dumps(database._asdict(), indent=2) + "\n",
         # Only the server that creates the data has a unix socket, in a directory that no other user can enter.
         HBA: f"{HEADER}\nlocal all all trust\nhost all,replication all {HOST}/32 {method}\n",
@@ -125,21 +109,7 @@ def _configuration(port: int, database: Database) -> dict[str, str]:
 
 
 def _credentials(layout: MemberLayout) -> dict[str, str]:
-    return {"user": USER, "password": _password(layout.folder), "database": DATABASE}
-
-
-@functools.cache
-def _password(folder: str) -> str:
-    """Return the password of the data in ``folder``, or a new one if there is no data. Raises UsageError."""
-    if not os.path.lexists(os.path.join(folder, DATA)):
-        return os.urandom(16).hex()
-    try:
-        with open(os.path.join(folder, PASSWORD), encoding="ascii", errors="replace") as file:
-            return file.read(1024).strip()
-    except OSError as error:
-        raise UsageError(
-            f"{error.filename} cannot be read: {error.strerror}; expected the password of {USER}"
-        ) from None
+    return {"user": USER, "password": kept_password(layout.folder, USER), "database": DATABASE}
 
 
 def login_hint(layout: MemberLayout) -> str:
@@ -201,7 +171,7 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
 SERVICE = Service(
     name="postgres",
     command=(),
-    file=_FILE,
+    file=ARGUMENTS,
     files=_files,
     ports={"server": 85, "backend": 95},
     endpoints={"postgres": "server"},
@@ -212,7 +182,7 @@ SERVICE = Service(
     credentials=_credentials,
     managed=r"port|listen_addresses|unix_socket_.*|data_directory|(config|hba|ident|external_pid)_file|logging_collector",
     program=find,
-    proxy=_proxy,
+    proxy=functools.partial(proxy, "postgres"),
     no_clock_advance_reason="the server is an external program that uses the system's clock",
     optional=True,
 )

@@ -61,6 +61,8 @@ class ClusterOptions(NamedTuple):
     """True if faults may be injected."""
     safeguards: bool = True
     """False if the members must protect their clients no more than the originals do, as in a test."""
+    mariadb: bool = False
+    """True if the service mysql must be MariaDB."""
 
     @property
     def local_host(self) -> str:
@@ -215,7 +217,8 @@ class Service(NamedTuple):
     """Returns what a client needs to authenticate, by name. ``cluster.discovery`` passes it to the commands.
 
     The names are ``mechanism``, ``user``, ``password``, ``token``, and the files ``ca``, ``certificate`` and ``key``.
-    PostgreSQL also has ``database``. With ``unverified``, Quorate's clients accept any certificate of the member.
+    A database server also has ``database``, and MySQL ``admin_password``.
+    With ``unverified``, Quorate's clients accept any certificate of the member.
     """
     login: ProbeLogin | None = None
     """None if the probes need no authentication."""

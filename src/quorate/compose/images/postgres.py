@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from quorate.cluster.member import MemberSpec
 from quorate.cluster.services import postgres
+from quorate.cluster.services.database import CREATION, DATA
 from quorate.compose.container import Container
 from quorate.compose.files import Permission
 from quorate.compose.images.postgres_init import ADMIN, RestrictedInit, identifier
@@ -130,8 +131,8 @@ class Postgres(Server):
 
     def _promotion(self, home: Home) -> dict[str, str]:
         """Return the file that makes the user of existing data a superuser, if this start is the first to allow it."""
-        creation = Path(home.folder, postgres.CREATION)
-        if not creation.exists() or not Path(home.folder, postgres.DATA).exists():
+        creation = Path(home.folder, CREATION)
+        if not creation.exists() or not Path(home.folder, DATA).exists():
             return {}
         container = self.container
         was_restricted = json.loads(creation.read_bytes())["user"] == ADMIN

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from quorate.cluster.description import ClusterDescription
-from quorate.cluster.services.postgres import CLOCK_SHIFT
+from quorate.cluster.services.database import CLOCK_SHIFT
 from quorate.common.address import join_host_port, split_host_port
 from quorate.errors import UsageError
 from quorate.explore.application.apps import HOST

@@ -1,0 +1,57 @@
+"""Sessions of Quorate's helpers in MySQL and MariaDB."""
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from quorate.cluster.services.mysql import ADMIN
+from quorate.common import extras
+from quorate.common.address import split_host_port
+from quorate.faults import HELPER
+from quorate.inspection.errors import AccessDeniedError, InspectionError
+
+if TYPE_CHECKING:
+    from pymysql.cursors import Cursor
+
+_DENIALS: Final = (1044, 1045, 1142, 1227)
+"""The error codes for a database, a login, a table and a privilege."""
+
+
+def admin_login(credentials: Mapping[str, str]) -> dict[str, str]:
+    """Return the login with the most rights, without a database. An upstream server has only the user's."""
+    if "admin_password" in credentials:
+        return {"user": ADMIN, "password": credentials["admin_password"], "database": ""}
+    return {**credentials, "database": ""}
+
+
+@contextmanager
+def session(address: str, login: Mapping[str, str], timeout_s: float) -> Iterator["Cursor"]:
+    """Yield a cursor in autocommit mode. Raises InspectionError if the login or a statement fails."""
+    with extras.importing("servers", "A session in MySQL"):
+        import pymysql
+
+    host, port = split_host_port(address)
+    try:
+        with pymysql.connect(
+            host=host,
+            port=port,
+            user=login["user"],
+            password=login["password"].encode(),
+            database=login["database"] or None,
+            autocommit=True,
+            ssl_disabled=True,
+            program_name=HELPER,
+            connect_timeout=timeout_s,
+            read_timeout=timeout_s,
+        ) as connection:
+            yield connection.cursor()
+    except pymysql.Error as error:
+        kind = AccessDeniedError if error.args[0] in _DENIALS else InspectionError
+        raise kind(f"MySQL at {address}: {error.args[-1]}") from None
+
+
+def check_writable(address: str, login: Mapping[str, str], timeout_s: float) -> None:
+    """Log in, and raise InspectionError if the server is read-only. Any real write would leave a table behind."""
+    with session(address, login, timeout_s) as cursor:
+        if cursor.execute("show global variables where variable_name = 'read_only' and value <> 'OFF'"):
+            raise InspectionError(f"MySQL at {address} is read-only")

@@ -1,0 +1,93 @@
+"""The real MySQL or MariaDB server of a test cluster."""
+
+from contextlib import suppress
+from typing import Any, Final
+
+from quorate.cluster.control_client import ClusterError
+from quorate.cluster.services.mysql import ADMIN
+from quorate.common.time_units import SECOND
+from quorate.inspection.errors import InspectionError
+from quorate.inspection.mysql import admin_login, session
+from quorate.testing.blocking_client import TIMEOUT
+from quorate.testing.database import DatabaseService
+
+SYSTEM_DATABASES: Final = ("information_schema", "mysql", "performance_schema", "sys")
+_CLIENTS: Final = (
+    "select id from information_schema.processlist "
+    f"where user not in ('{ADMIN}', 'system user', 'event_scheduler', 'unauthenticated user')"
+)
+_REMAINS: Final = (
+    "show global variables where variable_name not like 'gtid%'",
+    "show tables from mysql",
+    *(f"select * from mysql.{table}" for table in ("user", "db", "tables_priv", "plugin")),
+)
+
+
+class MySqlService(DatabaseService):
+    """A MySQL or MariaDB server. Its one member, ``leader``, can be killed, stopped and paused."""
+
+    name = "mysql"
+    _scheme = "mysql"
+
+    def admin_url(self, address: str = "") -> str:
+        """Return a URL without a database, whose user has all rights. ``address`` is by default the first member's."""
+        address = address or self.addresses[0]
+        return self._url(address, admin_login(self._parts.credentials[address]))
+
+    def env(self) -> dict[str, str]:
+        """Return ``DATABASE_URL``, and the variables of the ``mysql`` client and of the image.
+
+        They are ``MYSQL_HOST``, ``MYSQL_TCP_PORT``, ``MYSQL_PWD``, ``MYSQL_USER`` and ``MYSQL_DATABASE``.
+        """
+        host, _, port = self.addresses[0].rpartition(":")
+        return {
+            "DATABASE_URL": self.url,
+            "MYSQL_HOST": host,
+            "MYSQL_TCP_PORT": port,
+            "MYSQL_USER": self._credentials["user"],
+            "MYSQL_PWD": self._credentials["password"],
+            "MYSQL_DATABASE": self._credentials["database"],
+        }
+
+    def reset(self) -> None:
+        """Drop all databases, with their sessions and prepared transactions, and create an empty one. Users remain."""
+        for address in self.addresses:
+            self._end_transactions(address)
+            names = [name for (name,) in self._execute(address, "show databases") if name not in SYSTEM_DATABASES]
+            statements = [f"drop database {_identifier(name)}" for name in names]
+            if first := self._parts.credentials[address]["database"]:
+                statements.append(f"create database if not exists {_identifier(first)}")
+            self._execute(address, "set foreign_key_checks = 0", *statements)
+        super().reset()
+
+    def _end_transactions(self, address: str) -> None:
+        clients = set(self._execute(address, _CLIENTS))
+        while clients:  # A prepared transaction belongs to its session until that has ended.
+            for (number,) in clients:
+                with suppress(ClusterError):  # It may have ended meanwhile.
+                    self._execute(address, f"kill {number}")
+            clients &= set(self._execute(address, _CLIENTS))
+        for format_id, length, _, xid in self._execute(address, "set character_set_results = binary", "xa recover"):
+            self._execute(address, f"xa rollback x'{xid[:length].hex()}', x'{xid[length:].hex()}', {format_id}")
+
+    def _has_clients(self) -> bool:
+        return bool(self._execute(self.addresses[0], _CLIENTS))
+
+    def _server_state(self) -> str:
+        return repr(self._execute(self.addresses[0], *_REMAINS))
+
+    def _execute(self, address: str, *statements: str) -> list[tuple[Any, ...]]:
+        """Return the rows of all statements. Raises ClusterError."""
+        rows: list[tuple[Any, ...]] = []
+        try:
+            with session(address, admin_login(self._parts.credentials[address]), TIMEOUT / SECOND) as cursor:
+                for statement in statements:
+                    cursor.execute(statement)
+                    rows += cursor.fetchall()
+        except InspectionError as error:
+            raise ClusterError(str(error)) from None
+        return rows
+
+
+def _identifier(name: str) -> str:
+    return "`" + name.replace("`", "``") + "`"
