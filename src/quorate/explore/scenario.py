@@ -32,7 +32,7 @@ TEMPLATE: Final = """\
 # DATABASE_URL, libpq's variables, KAFKA_BOOTSTRAP_SERVERS, REDIS_URL, HTTP_URL, SMTP_HOST and SMTP_PORT.
 # SCRATCH names a private folder for files such as PID files and cookies.
 
-services = ["postgres"]  # also kafka, redis, zookeeper and consul
+services = ["postgres"]  # also mysql, mariadb, kafka, redis, zookeeper and consul
 # compose = "compose.yaml"  # take the servers from this file instead
 # topics = ["orders", "payments:3"]
 
@@ -106,6 +106,8 @@ class Scenario:
 
     path: Path
     services: Sequence[str]
+    wants_mariadb: bool
+    """Whether the service ``mysql`` must be MariaDB."""
     compose: str
     topics: Mapping[str, int]
     """The number of partitions of each topic."""
@@ -227,7 +229,9 @@ def load(path: Path, *, has_recording: bool = False) -> Scenario:
     except ValueError as error:
         raise UsageError(f"{path}: expected a scenario in TOML: {error}") from None
     top.allow_only(_KEYS)
-    services = top.choices("services", SERVICES)
+    services = top.choices("services", (*SERVICES, "mariadb"))
+    if "mysql" in services and "mariadb" in services:
+        raise top.error("services", "either mysql or mariadb; a compose file can start both")
     compose = top.text("compose", "the path of a Compose file")
     if bool(services) == bool(compose):
         raise top.error("services", f"either some of {', '.join(SERVICES)}, or the key compose")
@@ -246,7 +250,8 @@ def load(path: Path, *, has_recording: bool = False) -> Scenario:
         raise http.error("fake", "a command that listens on $PORT")
     return Scenario(
         path=path,
-        services=services,
+        services=tuple("mysql" if name == "mariadb" else name for name in services),
+        wants_mariadb="mariadb" in services,
         compose=compose,
         topics=_topics(top),
         schema=top.text("schema"),

@@ -18,6 +18,7 @@ from typing import Final
 from quorate.cli import duration, interrupts, output, up_options
 from quorate.cli.commands.run import report
 from quorate.cluster.description import ClusterDescription, Producer
+from quorate.cluster.services import mysql
 from quorate.ensembles.producer import Ensembles
 from quorate.errors import QuorateError, UsageError
 from quorate.explore import known_findings
@@ -195,7 +196,11 @@ def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescri
     else:
         sizes = {name: None if name in upstream else 1 for name in scenario.services}
         settings = {"kafka": _KAFKA_SETTINGS} if sizes.get("kafka") else {}
-        producer = Ensembles(sizes, upstream=upstream, settings=settings)
+        producer = Ensembles(sizes, upstream=upstream, settings=settings, mariadb=scenario.wants_mariadb)
+        if sizes.get("mysql"):
+            program = mysql.find(mariadb=scenario.wants_mariadb)
+            if notice := mysql.fallback_notice(program, scenario.wants_mariadb):
+                report(f"warning: {notice}")
     # The search has its own proxies. It needs the cluster's only for upstream servers, and its clock for sessions.
     faults = bool(upstream or {"zookeeper", "consul"} & set(producer.services))
     return ClusterDescription([producer], faults=faults, timeout=max(_CLUSTER_TIMEOUT, scenario.timeout))

@@ -29,6 +29,7 @@ from quorate.explore.stores.zookeeper import ZooKeeperStore
 from quorate.faults.http_recorder import HttpRecorder, HttpResponse
 from quorate.faults.proxy import Proxy
 from quorate.inspection.errors import AlreadyExistsError
+from quorate.inspection.mysql import admin_login
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
 from quorate.testing.parts import ServiceSet
@@ -124,7 +125,10 @@ class Servers:
             peers = SQL_SERVICES if is_sql else (service.name,)
             is_first = not any(each.service in peers for each in self._stores.servers)
             prefix = "" if is_first else (member.container or service.name) + ("." if is_sql else "/")
-            url = _url(member.address, services.credentials.get(member.address, {}))
+            login = services.credentials.get(member.address, {})
+            if service.name == "mysql":
+                login = admin_login(login) | {"database": login["database"]}
+            url = _url(member.address, login)
             store = self._store(service.name, url, is_upstream=is_upstream)
             self._stores.servers.append(PlacedStore(service.name, store, prefix, is_upstream))
 

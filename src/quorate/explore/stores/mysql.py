@@ -19,7 +19,7 @@ from quorate.explore.data import FIRST_NEW_ID, DataEntry, EntryKind
 from quorate.explore.footprints import Catalog, ForeignKey
 from quorate.explore.stores.store import Contents, SqlStore, StoreBusyError, StoreError
 
-with importing("mysql", "Searching an application on MySQL or MariaDB"):
+with importing("servers", "Searching an application on MySQL or MariaDB"):
     import pymysql
     from pymysql.constants import ER
     from pymysql.converters import escape_string
@@ -224,7 +224,8 @@ class MySqlStore(SqlStore):
                 host=url.hostname,
                 port=url.port or 3306,
                 user=unquote(url.username or ""),
-                password=unquote(url.password or ""),
+                password=unquote(url.password or "").encode(),
+                ssl_disabled=True,
                 autocommit=True,
                 init_command=_SESSION,
             )
@@ -243,10 +244,10 @@ class MySqlStore(SqlStore):
 
     def _catalog(self) -> Catalog:
         return Catalog(
-            indirect_readers=frozenset(name.lower() for (name,) in self._list(_READERS)),
-            indirect_writers=frozenset(name.lower() for (name,) in self._list(_WRITERS)),
+            indirect_readers=frozenset(name for (name,) in self._list(_READERS)),
+            indirect_writers=frozenset(name for (name,) in self._list(_WRITERS)),
             foreign_keys=tuple(
-                ForeignKey(child.lower(), parent.lower(), bool(cascades))
+                ForeignKey(child, parent, bool(cascades))
                 for child, parent, cascades in self._list(_FOREIGN_KEYS)
             ),
         )

@@ -3,6 +3,7 @@
 from enum import Enum
 
 from quorate.explore.data import NEW_ID, TIME, ChangeKind, Difference
+from quorate.explore.scenario import SQL_SERVICES
 from quorate.explore.verdict.findings import Trial
 from quorate.explore.verdict.noise import NAME
 
@@ -129,7 +130,7 @@ def _diagnose_race(trial: Trial, difference: Difference) -> Diagnosis:
     deletions = " ".join(event.text for event in trial.events if event.text.startswith(("DEL ", "UNLINK ")))
     names = [change.entry.fields.get(NAME, change.entry.resource).rpartition("/")[2] for change in difference.changes]
     are_cleared_keys = names and all(name in deletions for name in names)
-    if are_cleared_keys and any(event.receiver == "postgres" for event in trial.events):
+    if are_cleared_keys and any(event.receiver in SQL_SERVICES for event in trial.events):
         return Diagnosis.STALE_CACHE
     kinds = {change.kind for change in difference.changes}
     if kinds & {ChangeKind.DOUBLED, ChangeKind.EXTRA} or difference.impossible:

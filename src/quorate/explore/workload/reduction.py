@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from quorate.explore.footprints import Footprint, union
 from quorate.explore.plan import Experiment, Kind, Step, Workload
+from quorate.explore.scenario import SQL_SERVICES
 
 _LOOP_MIN: Final = 3
 """A statement that is sent this often is paused only once. Two occurrences are often the two sides of a transfer."""
@@ -120,5 +121,5 @@ def needless_kills(experiments: Sequence[Experiment], workload: Workload) -> Ite
 
 
 def _is_blind_write(step: Step) -> bool:
-    is_write = step.point.service == "postgres" and step.point.operation in ("INSERT", "UPDATE", "DELETE")
+    is_write = step.point.service in SQL_SERVICES and step.point.operation in ("INSERT", "UPDATE", "DELETE")
     return is_write and "select" not in step.point.variant.split() and step.footprint.is_exact

@@ -1,0 +1,119 @@
+"""The search on real MySQL and MariaDB servers: their store, and the verdicts of the SQL recipes."""
+
+import asyncio
+import re
+from collections.abc import Iterator
+from contextlib import closing
+from itertools import product
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import pymysql
+import pytest
+from pymysql.constants import CLIENT
+from tests.integration.explore.test_recipes import DIAGNOSES
+from tests.integration.explore.test_stores import changes
+from tests.support.clusters import running_cluster
+from tests.support.mysql_recipes import port_recipe
+from tests.support.scenarios import explore
+
+from quorate.explore.footprints import Catalog, ForeignKey
+from quorate.explore.stores.mysql import MySqlStore
+from quorate.explore.stores.store import StoreBusyError
+from quorate.testing import Cluster
+
+pytestmark = [pytest.mark.compat, pytest.mark.timeout(1200)]
+
+SCHEMA = """
+    CREATE TABLE `Users` (id int AUTO_INCREMENT PRIMARY KEY, name text, size int AS (length(name)) STORED,
+        weight float, active bit(1), token binary(16), settings json, place point, born timestamp(6) NULL,
+        kind enum('2', '1'), city varchar(9) CHARACTER SET gbk);
+    CREATE TABLE history (id bigint AUTO_INCREMENT PRIMARY KEY, owner int, step text,
+        FOREIGN KEY (owner) REFERENCES `Users` (id) ON DELETE CASCADE);
+    CREATE TABLE users_seq (next_val bigint); INSERT INTO users_seq VALUES (1);
+    CREATE DATABASE `other %s`; CREATE TABLE `other %s`.stock (amount int); INSERT INTO `other %s`.stock VALUES (10);
+    CREATE TRIGGER z_first BEFORE INSERT ON `Users` FOR EACH ROW SET NEW.name = concat(NEW.name, 'n');
+    CREATE TRIGGER a_second BEFORE INSERT ON `Users` FOR EACH ROW SET NEW.name = concat(NEW.name, 'a');
+    CREATE TRIGGER added AFTER INSERT ON `Users` FOR EACH ROW INSERT INTO history (owner, step) VALUES (NEW.id, NEW.name);
+    INSERT INTO `Users` VALUES (1, 'It''s \\\\An', DEFAULT, 1.2345678, 1, unhex(repeat('ff00', 8)), '{"a": [1]}',
+        point(1, 2), now(6), '1', '北京')
+"""
+
+
+@pytest.fixture(scope="module", params=["mysql", "mariadb"])
+def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    with running_cluster(**{request.param: 1}) as started:
+        yield started
+
+
+@pytest.fixture
+def url(cluster: Cluster) -> str:
+    cluster.mysql.reset()
+    execute(cluster.mysql.url, SCHEMA).close()
+    return cluster.mysql.url
+
+
+def execute(url: str, script: str) -> "pymysql.Connection[Any]":
+    """Run statements on a new connection, and return it."""
+    address = urlsplit(url)
+    connection = pymysql.connect(
+        host=address.hostname,
+        port=address.port or 0,
+        user=address.username,
+        password=address.password or "",
+        database=address.path[1:],
+        autocommit=True,
+        client_flag=CLIENT.MULTI_STATEMENTS,
+    )
+    with connection.cursor() as cursor:
+        cursor.execute(script)
+    return connection
+
+
+def test_restore_fires_no_trigger_and_keeps_every_value(url: str) -> None:
+    writes = """
+        UPDATE `Users` SET active = 0; UPDATE `other %s`.stock SET amount = 9; UPDATE users_seq SET next_val = next_val + 50;
+        INSERT INTO `Users` (name) VALUES ('Le')"""
+    found = changes(lambda: MySqlStore(url), lambda: execute(url, writes).close())
+    assert [line for line in found if not line.startswith("extra row Users")] == [
+        "changed row Users (id=1): active is 0, expected 1",
+        "changed row other %s.stock: amount is 9, expected 10",
+        "extra row history: id=<id>, owner=<id>, step=Lena",
+    ]
+
+
+def test_open_transaction_makes_the_store_busy_and_loses_no_trigger(url: str) -> None:
+    async def run() -> Catalog:
+        store = MySqlStore(url)
+        try:
+            saved = await store.save()
+            with (
+                closing(execute(url, "UPDATE `Users` SET active = 0; BEGIN; SELECT * FROM `Users`")),
+                pytest.raises(StoreBusyError),
+            ):
+                await store.restore(saved)
+            execute(url, "XA START 'left'; DELETE FROM `Users`; XA END 'left'; XA PREPARE 'left'").close()
+            await store.restore(saved)
+            assert await store.save() == saved
+            return await store.catalog()
+        finally:
+            await store.close()
+
+    assert asyncio.run(run()) == Catalog(
+        frozenset(), frozenset(["Users"]), (ForeignKey("history", "Users", cascades=True),)
+    )
+
+
+@pytest.mark.parametrize(
+    ("service", "name", "fixed"),
+    [
+        pytest.param(*case, marks=() if case == ("mariadb", "sql_check_then_act", False) else pytest.mark.soak)
+        for case in product(
+            ["mysql", "mariadb"], [name for name in DIAGNOSES if name.startswith("sql_")], [False, True]
+        )
+    ],
+)
+def test_recipe_has_the_same_verdict_as_on_postgres(tmp_path: Path, service: str, name: str, fixed: bool) -> None:
+    output = explore(port_recipe(name, tmp_path, service), 0 if fixed else 1, "--jobs=1", FIXED=str(int(fixed)))
+    assert re.findall(r"FINDING \d+: (.*?) \(", output) == ([] if fixed else [DIAGNOSES[name].title])
