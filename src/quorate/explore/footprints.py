@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from quorate.faults.protocols.postgres import PostgresRequest
 from quorate.faults.protocols.redis import RedisRequest
 from quorate.faults.protocols.sql import Statement
+from quorate.faults.protocols.sql_request import SqlRequest
 from quorate.faults.request import Request
 
 KEYS: Final = " (keys)"
@@ -90,8 +90,8 @@ def _intersect(first: frozenset[tuple[str, str]], second: frozenset[tuple[str, s
 
 def footprint_of(service: str, request: Request, catalog: Catalog) -> Footprint:
     """Return the footprint of a request. It is empty if the request touches no data, as BEGIN or a ping."""
-    if isinstance(request, PostgresRequest):
-        footprints = [_of_statement(statement, catalog) for statement in request.statements]
+    if isinstance(request, SqlRequest):
+        footprints = [_of_statement(service, statement, catalog) for statement in request.statements]
         if request.write:  # A commit publishes the writes of earlier requests.
             tables = request.names["table"]
             is_known = tables and not request.names["function"] and catalog.indirect_writers.isdisjoint(tables)
@@ -125,20 +125,20 @@ def _with_children(tables: set[str], catalog: Catalog) -> set[str]:
     return tables if children <= tables else _with_children(tables | children, catalog)
 
 
-def _of_statement(statement: Statement, catalog: Catalog) -> Footprint:
+def _of_statement(service: str, statement: Statement, catalog: Catalog) -> Footprint:
     tables = {table for table in statement.tables if not table.startswith("pg_")}
     reads = {*tables, *statement.names} if tables else set()
     if not catalog.indirect_readers.isdisjoint(statement.names):
         reads.add(_EVERYTHING)
+    deletes = "delete" in statement.names or statement.command in ("TRUNCATE", "REPLACE")
     writes: set[str] = set()
     if statement.locks:
         writes = tables or {"advisory lock"}
     if statement.writes:
-        deletes = "delete" in statement.names or statement.command == "TRUNCATE"
         reached = _with_children(tables, catalog) if deletes else tables
         is_indirect = statement.calls or not catalog.indirect_writers.isdisjoint(reached)
         writes = {_EVERYTHING} if is_indirect or not tables else reached
         reads |= {key.parent + KEYS for key in catalog.foreign_keys if key.child in tables}
-    if statement.locks or "delete" in statement.names:
+    if statement.locks or deletes:
         writes = writes | {key.parent + KEYS for key in catalog.foreign_keys if key.parent in writes}
-    return _named("postgres", reads, writes)
+    return _named(service, reads, writes)

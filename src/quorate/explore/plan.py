@@ -11,7 +11,7 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from quorate.explore.footprints import Footprint, stable_name, union
-from quorate.faults.protocols.postgres import PostgresRequest
+from quorate.faults.protocols.sql_request import SqlRequest
 from quorate.faults.request import Request
 
 OCCURRENCES: Final = 3
@@ -77,7 +77,7 @@ class Point(NamedTuple):
             if values and selector not in _INCIDENTAL_SELECTORS:
                 names = {name if selector in _LITERAL_SELECTORS else stable_name(name) for name in values}
                 resources.append(",".join(sorted(names)))
-        statements = request.statements if isinstance(request, PostgresRequest) else ()
+        statements = request.statements if isinstance(request, SqlRequest) else ()
         variant = {stable_name(name) for statement in statements if statement.tables for name in statement.names}
         # A client sends a script's text once per connection or server, and then its hash. Both are the same step.
         operation = request.operation.replace("EVALSHA", "EVAL")

@@ -10,7 +10,7 @@ from typing import Final
 
 from quorate import builds as builds  # This selects the compiled code, so it precedes the imports of the servers.
 
-SERVICES: Final = ("kafka", "zookeeper", "consul", "kv", "redis", "postgres", "http")
+SERVICES: Final = ("kafka", "zookeeper", "consul", "kv", "redis", "postgres", "mysql", "http")
 """The services that rules can name."""
 ACTIONS: Final = ("drop_response", "drop_request", "error", "delay", "delay_response", "crash", "kill_client", "expire")
 SELECTORS: Final = (

@@ -10,11 +10,12 @@ from typing import Final
 
 CAPTURE_MAX: Final = 64 << 10
 """The number of bytes that are kept of one message. BullMQ's longest Lua scripts must fit."""
+ROWS_MAX: Final = 3
 
 
 @dataclass(slots=True)
 class Prepared:
-    """A statement of PostgreSQL, with the bodies of the messages that describe it."""
+    """An SQL statement, with the bodies of the messages that describe it."""
 
     sql: bytes = b""
     parameter_types: bytes = b""
@@ -23,19 +24,19 @@ class Prepared:
 
 @dataclass(slots=True)
 class Execution:
-    """One execution of a statement of PostgreSQL."""
+    """One execution of an SQL statement."""
 
     statement: Prepared
     bind: bytes = b""
-    """The body of its Bind message. A simple Query has none."""
+    """The body of its Bind message or COM_STMT_EXECUTE. A simple Query has none."""
     rows: list[bytes] = field(default_factory=list)
-    """The bodies of its first DataRow messages."""
+    """The bodies of its first rows."""
     tag: bytes = b""
 
 
 @dataclass(slots=True, repr=False)
 class Capture:
-    """The start of a request and of its response. A request to PostgreSQL has ``executions`` instead."""
+    """The start of a request and of its response. A request to an SQL database has ``executions`` instead."""
 
     sent: bytes = b""
     received: bytes = b""

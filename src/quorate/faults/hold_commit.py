@@ -3,19 +3,24 @@
 In autocommit mode, ``INSERT … WHERE NOT EXISTS`` takes its snapshot, writes and commits without a round trip, so no
 pause between requests can show its race. In the extended protocol, only the Sync commits (the manual's section
 "Pipelining"). The fault therefore sends a Flush instead, and holds the Sync. It translates a simple Query first.
+For MySQL, it sends a BEGIN before the statement, and holds a COMMIT.
 """
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final, cast
 
 import sqlparse
 
 from quorate.faults.kinds import Hold
 from quorate.faults.policy import Exchange, Link
+from quorate.faults.protocols import mysql_wire
 from quorate.faults.protocols import postgres_wire as wire
 from quorate.faults.protocols.postgres import PostgresRequest
 from quorate.faults.protocols.sql import analyze
+
+if TYPE_CHECKING:  # A search without MySQL does not wait for the import of sqlglot.
+    from quorate.faults.protocols.mysql import MySqlRequest
 
 _NOT_IN_SIMPLE_RESPONSE: Final = b"12nAS"
 """ParseComplete, BindComplete and NoData, and the two kinds of notification, which the interceptor passes on itself."""
@@ -34,7 +39,10 @@ class HoldCommit(Hold):
 
     def before(self, link: Link, exchange: Exchange, message: bytes) -> bytes:
         request = exchange.request
-        assert isinstance(request, PostgresRequest)
+        if not isinstance(request, PostgresRequest):
+            cast("MySqlRequest", request).on_executed = self._on_executed
+            super().before(link, exchange, mysql_wire.query("COMMIT"))
+            return mysql_wire.query("BEGIN") + message
         count = sum(statement.command != "COMMIT" for statement in request.statements)
         if request.extended:
             work, commit = message[: -wire.HEAD], b""
@@ -54,7 +62,8 @@ class HoldCommit(Hold):
             self._on_executed(not error and not all(tag.endswith(" 0") for tag in writes))
 
     def after(self, link: Link, exchange: Exchange, response: bytes) -> None:
-        assert isinstance(exchange.request, PostgresRequest)
-        if not exchange.request.extended:
+        if not isinstance(exchange.request, PostgresRequest):
+            link.replace_response(exchange, "", mysql_wire.as_autocommitted(response))
+        elif not exchange.request.extended:
             kept = [(kind, body) for kind, body in wire.messages(response) if kind not in _NOT_IN_SIMPLE_RESPONSE]
             link.replace_response(exchange, "", b"".join(wire.message(kind, body) for kind, body in kept))

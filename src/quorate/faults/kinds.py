@@ -110,6 +110,7 @@ class Error(RuleFault):
 
     def before(self, link: Link, exchange: Exchange, message: bytes) -> bytes:
         exchange.stopped_by = self
+        exchange.request.injected_error = self.name
         return link.mark(exchange)
 
     def after(self, link: Link, exchange: Exchange, response: bytes) -> None:

@@ -26,6 +26,7 @@ from quorate.faults.framing import InputBudget
 from quorate.faults.injector import Injector
 from quorate.faults.interceptor import Interceptor
 from quorate.faults.policy import FaultPolicy
+from quorate.faults.protocols.mysql_wire import HandshakeRewriter
 from quorate.faults.protocols.postgres_wire import PlaintextRewriter
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -63,6 +64,8 @@ class Proxy:
             make = partial(SentinelRewriter, self._route)
         elif service == "postgres":
             make = PlaintextRewriter
+        elif service == "mysql":
+            make = HandshakeRewriter
         connectors = [partial(self._env.connect, *server, timeout=_CONNECT_TIMEOUT) for server in servers]
         if service in SERVICES and service not in self._adapters:
             self._adapters[service] = protocols.load(service).adapters()

@@ -48,6 +48,8 @@ class Request:
     """The further operations by which rules select it: those of the other statements in a batch of SQL."""
     capture: Capture | None = None
     """Its bytes, if the policy ``keeps_values``."""
+    injected_error: str = ""
+    """The error that it gets instead of being executed. ``Adapter.no_op`` may have to imitate its side effects."""
 
     @property
     def text(self) -> str:

@@ -44,8 +44,8 @@ class RuleBook:
         ``ancestor`` is the default of that field.
         """
         fields = {_choice("field", name, FIELDS): value for name, value in fields.items() if value not in (None, "")}
-        if fields.get("service") == "postgres" and "postgres" not in self._services:
-            raise UsageError("rules for postgres need `--services postgres` or `--upstream postgres=HOST:PORT`")
+        if (name := fields.get("service")) in ("postgres", "mysql") and name not in self._services:
+            raise UsageError(f"rules for {name} need `--services {name}` or `--upstream {name}=HOST:PORT`")
         service = _choice("service", fields.get("service"), self._services)
         protocol = protocols.load(service)
         kind = KINDS[_choice("action", fields.get("action"), ACTIONS)]

@@ -1,40 +1,17 @@
 """``HoldCommit`` pauses a request between its statements and its commit, and the client notices only the delay."""
 
-import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from queue import SimpleQueue
 
 import psycopg
 import pytest
 from tests.support.clusters import running_cluster
-from tests.support.fault_policies import through_proxy
+from tests.support.fault_policies import CommitHolder, through_proxy
 from tests.support.limits import TIMEOUT_S
 
-from quorate.faults.hold_commit import HoldCommit
-from quorate.faults.policy import Exchange, Fault, FaultPolicy
-from quorate.faults.protocols.postgres import PostgresRequest
-from quorate.faults.request import RequestOutcome
 from quorate.testing import Cluster
 
 pytestmark = pytest.mark.slow
-
-
-class CommitHolder(FaultPolicy):
-    def __init__(self) -> None:
-        self.held: SimpleQueue[tuple[bool, Callable[[], object]]] = SimpleQueue()
-        """For each held commit, whether it has rows, and the function that releases it from any thread."""
-        self._hold = HoldCommit(self._executed)
-
-    def _executed(self, has_rows: bool) -> None:
-        loop = asyncio.get_running_loop()
-        self.held.put((has_rows, lambda: loop.call_soon_threadsafe(self._hold.release)))
-
-    def arrived(self, exchange: Exchange) -> Fault | None:
-        return self._hold if isinstance(exchange.request, PostgresRequest) and exchange.request.is_transaction else None
-
-    def responded(self, exchange: Exchange, outcome: RequestOutcome) -> Fault | None:
-        return self.arrived(exchange)
 
 
 @pytest.fixture(scope="module")

@@ -38,7 +38,21 @@ def shown(service: str, capture: Capture, fault: str = "") -> tuple[str, str]:
     ],
 )
 def test_a_statement_shows_the_damaged_columns_and_no_secret(sql: str, expected: str) -> None:
-    assert statements.describe(Execution(Prepared(sql.encode())), Formatter(Secrets(), {"paid"})) == (expected, "")
+    for service, text in ("postgres", sql), ("mysql", sql.replace('"', "`")):
+        execution = Execution(Prepared(text.encode()))
+        assert statements.describe(service, execution, Formatter(Secrets(), {"paid"})) == (expected, "")
+
+
+@pytest.mark.parametrize(
+    ("sql", "expected"),
+    [
+        (r"""UPDATE t SET a = 'it\'s', token = "x" # y""", "UPDATE t SET a = 'it's', token = '***'"),
+        ("REPLACE t (token) VALUE (_binary'x')", "REPLACE t (token) VALUE ('***')"),
+        ("INSERT IGNORE INTO t (token) VALUES ('x')", "INSERT IGNORE INTO t (token) VALUES ('***')"),
+    ],
+)
+def test_the_syntax_of_mysql_shows_no_secret(sql: str, expected: str) -> None:
+    assert shown("mysql", Capture(executions=[Execution(Prepared(sql.encode()))])) == (expected, "")
 
 
 @pytest.mark.parametrize(

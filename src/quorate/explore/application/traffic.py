@@ -25,8 +25,8 @@ from quorate.faults import kinds
 from quorate.faults.clients import Sender
 from quorate.faults.hold_commit import HoldCommit
 from quorate.faults.policy import Exchange, Fault, FaultPolicy
-from quorate.faults.protocols.postgres import PostgresRequest
 from quorate.faults.protocols.redis import RedisRequest
+from quorate.faults.protocols.sql_request import SqlRequest
 from quorate.faults.request import Request, RequestOutcome
 
 _READS_MAX: Final = OCCURRENCES + 1
@@ -330,13 +330,13 @@ class Traffic:
 
 
 def _digest(request: Request) -> int | None:
-    if not isinstance(request, PostgresRequest):
+    if not isinstance(request, SqlRequest):
         return None
     return hash(request.outcome) if request.operation == "INSERT" else request.digest  # Each run returns a new id.
 
 
 def _is_transaction(request: Request) -> bool:
-    return isinstance(request, PostgresRequest) and request.is_transaction
+    return isinstance(request, SqlRequest) and request.is_transaction
 
 
 class Tap(FaultPolicy):

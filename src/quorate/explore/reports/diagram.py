@@ -79,4 +79,8 @@ def _service(entry: DataEntry, events: Sequence[Event]) -> str:
         is_stream = any(event.text == f"XADD {entry.resource}" for event in events)
         if is_stream or not any(name.partition(".")[0] == "value" for name in entry.fields):
             return "redis"
+    if entry.kind is EntryKind.ROW:
+        queries = [event for event in events if event.receiver in ("postgres", "mysql")]
+        if queries:
+            return max(queries, key=lambda event: entry.resource in event.text).receiver
     return _SERVICES[entry.kind]

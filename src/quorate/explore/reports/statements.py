@@ -5,11 +5,12 @@ column of each value, which decides whether it is masked, and to shorten the lis
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
 from quorate.explore import payloads
-from quorate.explore.reports import postgres_values
+from quorate.explore.reports import mysql_values, postgres_values
 from quorate.explore.reports.values import Formatter
 from quorate.explore.secrets import is_secret_name
 from quorate.faults.capture import CAPTURE_MAX, Execution
@@ -21,47 +22,67 @@ _COLUMN_OR_PLACEHOLDER: Final = re.compile(
     r"|\$(?P<index>\d+)|\b(?:WHERE|AND|OR|LIMIT|CASE|END)\b",
     re.IGNORECASE,
 )
-_INSERT: Final = re.compile(r"(INSERT INTO [^(]+)\(([^()]+)\)( ?VALUES ?\()?", re.IGNORECASE)
+_INSERT: Final = re.compile(r"(\b(?:INSERT|REPLACE) [^(=]+)\(([^()]+)\)( ?VALUES? ?\()?", re.IGNORECASE)
 _COLUMN_LIST: Final = re.compile(r"\b(SELECT|SET|RETURNING) (.+?)(?= FROM | WHERE | RETURNING |;|$)", re.IGNORECASE)
 _UNQUOTED: Final = re.compile(r"-?\d+(\.\d+)?|true|false|NULL|''|\?")
 
 
-def describe(execution: Execution, formatter: Formatter) -> tuple[str, str]:
+def describe(service: str, execution: Execution, formatter: Formatter) -> tuple[str, str]:
     """Return the statement and its result. Raises ValueError if its text was not captured completely."""
     if not 0 < len(execution.statement.sql) < CAPTURE_MAX:
         raise ValueError("the statement is unknown or too long")
     sql = execution.statement.sql.decode(errors="replace")
-    tables = [table for statement in analyze(sql).statements for table in statement.tables]
+    if service == "mysql":
+        from quorate.faults.protocols import mysql_sql  # It needs sqlglot.
+
+        script, rows = mysql_sql.analyze(sql), mysql_values.rows(execution)
+        value_of = partial(_mysql_value, iter(mysql_values.parameters(execution)))
+        text, values = _without_values(sql, mysql_sql.COMMENT_OR_VALUE, value_of)
+    else:
+        script, rows = analyze(sql), postgres_values.rows(execution)
+        value_of = partial(_postgres_value, postgres_values.parameters(execution))
+        text, values = _without_values(sql, COMMENT_OR_VALUE, value_of)
+    tables = [table for statement in script.statements for table in statement.tables]
     table = tables[0] if tables else ""
-    text, values = _without_values(sql, postgres_values.parameters(execution))
     if len(tables) == 1 and "excluded." not in text.lower():
         text = re.sub(rf"(?<![\w.]){re.escape(table)}\.", "", text)
     columns = _compared_columns(text) | _inserted_columns(text)
     shown = [formatter.value(f"{table}.{columns.get(index, '')}", value) for index, value in enumerate(values)]
     literals = [value if _UNQUOTED.fullmatch(value) else f"'{value}'" for value in shown]
     statement = _PLACEHOLDER.sub(lambda found: literals[int(found[1])], _abridged(text, formatter))
-    return statement, _result(execution, table, formatter)
+    return statement, _result(rows, execution.tag, table, formatter)
 
 
-def _without_values(sql: str, parameters: Sequence[str | bytes]) -> tuple[str, list[str | bytes]]:
+def _without_values(
+    sql: str, comment_or_value: re.Pattern[str], value_of: Callable[[re.Match[str]], str | bytes]
+) -> tuple[str, list[str | bytes]]:
     values: list[str | bytes] = []
 
     def replace(found: re.Match[str]) -> str:
-        token = found[0]
         if found["name"] or found["comment"]:
-            return token.strip('"') if found["name"] else " "
-        if _PLACEHOLDER.fullmatch(token):
-            index = int(token[1:]) - 1
-            values.append(parameters[index] if index < len(parameters) else "?")
-        elif found["tag"]:
-            values.append(token.replace(found["tag"], ""))
-        elif "'" in token:
-            values.append(token.lstrip("Ee")[1:-1].replace("''", "'") if token.endswith("'") else "?")
-        else:
-            values.append(token)
+            return found[0].strip('"`') if found["name"] else " "
+        values.append(value_of(found))
         return f"${len(values) - 1}"
 
-    return " ".join(COMMENT_OR_VALUE.sub(replace, sql).split()), values
+    return " ".join(comment_or_value.sub(replace, sql).split()), values
+
+
+def _postgres_value(parameters: Sequence[str | bytes], found: re.Match[str]) -> str | bytes:
+    token = found[0]
+    if _PLACEHOLDER.fullmatch(token):
+        index = int(token[1:]) - 1
+        return parameters[index] if index < len(parameters) else "?"
+    if found["tag"]:
+        return token.replace(found["tag"], "")
+    if "'" in token:
+        return token.lstrip("Ee")[1:-1].replace("''", "'") if token.endswith("'") else "?"
+    return token
+
+
+def _mysql_value(parameters: Iterator[str | bytes], found: re.Match[str]) -> str | bytes:
+    if found["string"]:
+        return mysql_values.unquoted(found["string"])
+    return next(parameters, "?") if found[0] == "?" else found[0]
 
 
 def _compared_columns(text: str) -> dict[int, str]:
@@ -120,16 +141,16 @@ def _abridged(text: str, formatter: Formatter) -> str:
     return _COLUMN_LIST.sub(abridge, text)
 
 
-def _result(execution: Execution, table: str, formatter: Formatter) -> str:
+def _result(decoded: Sequence[Sequence[tuple[str, str | bytes]]], tag: bytes, table: str, formatter: Formatter) -> str:
     rows = []
-    for row in postgres_values.rows(execution):
+    for row in decoded:
         fields: dict[str, str] = {}
         for name, value in row:
             # A join may repeat a name. SQLAlchemy puts the table's name before each column's.
             unique = f"{len(fields)}.{name}" if name in fields else name.removeprefix(f"{table}_")
             fields |= payloads.fields(unique, value)
         rows.append(formatter.fields(fields, table))
-    count = execution.tag.rpartition(b" ")[2]
+    count = tag.rpartition(b" ")[2]
     if not count.isdigit() or 0 < int(count) == len(rows):
         return " | ".join(rows)
     total = "1 row" if int(count) == 1 else f"{int(count) or 'no'} rows"

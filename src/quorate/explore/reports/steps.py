@@ -63,8 +63,8 @@ def _values(event: Event, formatter: Formatter) -> tuple[str, str]:
     return "", ""
 
 
-def _postgres(event: Event, capture: Capture, formatter: Formatter) -> tuple[str, str]:
-    described = [statements.describe(execution, formatter) for execution in capture.executions]
+def _sql(event: Event, capture: Capture, formatter: Formatter) -> tuple[str, str]:
+    described = [statements.describe(event.receiver, execution, formatter) for execution in capture.executions]
     return "; ".join(text for text, _ in described), "; ".join(result for _, result in described if result)
 
 
@@ -154,7 +154,8 @@ def _http(event: Event, capture: Capture, formatter: Formatter) -> tuple[str, st
 
 
 _DECODERS: Final[dict[str, Callable[[Event, Capture, Formatter], tuple[str, str]]]] = {
-    "postgres": _postgres,
+    "postgres": _sql,
+    "mysql": _sql,
     "redis": _redis,
     "kafka": _kafka,
     "http": _http,

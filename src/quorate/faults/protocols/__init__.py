@@ -18,6 +18,8 @@ def load(service: str) -> Protocol:
             from quorate.faults.protocols.redis import PROTOCOL
         case "postgres":
             from quorate.faults.protocols.postgres import PROTOCOL
+        case "mysql":
+            from quorate.faults.protocols.mysql import PROTOCOL
         case "http":
             from quorate.faults.protocols.http import PROTOCOL
         case _:

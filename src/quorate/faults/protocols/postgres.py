@@ -18,7 +18,8 @@ from quorate.faults.capture import Capture
 from quorate.faults.protocols import postgres_wire as wire
 from quorate.faults.protocols.postgres_capture import ExecutionTracker
 from quorate.faults.protocols.sql import Script, Statement, analyze
-from quorate.faults.request import Request, RequestOutcome
+from quorate.faults.protocols.sql_request import ENDS, PART_BYTES, SELECTORS, SqlRequest
+from quorate.faults.request import RequestOutcome
 
 _WITH_TABLES: Final = (
     *("SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "COPY", "TRUNCATE", "LOCK", "CALL", "DECLARE", "COMMIT"),
@@ -43,17 +44,12 @@ ERRORS: Final = {
     "out_of_memory": "53200",
 }
 """The SQLSTATE by the name that the manual's appendix A gives it."""
-SELECTORS: Final = ("table", "function", "client")
 
 _ERROR_NAMES: Final = {code: name for name, code in ERRORS.items()}
-_ENDS: Final = ("COMMIT", "ROLLBACK", "PREPARE_TRANSACTION")
 _BATCHED: Final = (wire.PARSE, wire.BIND, wire.DESCRIBE, wire.EXECUTE, wire.CLOSE)
 _PROMPTS: Final = b"RGW"
 """The messages after which the server waits for the client: authentication, and the start of a COPY."""
 _ASYNCHRONOUS: Final = b"NAS"
-_PART_BYTES: Final = 1 << 20
-"""A longer batch or result passes in parts, so that the proxy's memory stays bounded."""
-_TEXT_MAX: Final = 300
 _BUILT_IN_WRITERS: Final = frozenset(("pg_notify", "lo_create", "lo_from_bytea", "lo_put", "lo_unlink"))
 _WRITERS_QUERY: Final = (
     "select distinct proname from pg_catalog.pg_proc where oid >= 16384 and provolatile = 'v' and prolang > 13"
@@ -63,19 +59,13 @@ _UNKNOWN: Final = Script([], "")
 
 
 @dataclass(slots=True, kw_only=True)
-class PostgresRequest(Request):
-    """A request, and what its response has said so far."""
+class PostgresRequest(SqlRequest):
+    """All that one ReadyForQuery answers."""
 
-    statements: Sequence[Statement] = ()
     extended: bool = False
     """Whether it ends with a Sync."""
-    is_transaction: bool = False
-    """Whether it is a whole transaction that writes, and whose commit ``HoldCommit`` can separate from the rest."""
     on_progress: Callable[[Sequence[str], str], None] | None = None
     """Called after each of its statements, with the command tags so far, and the name of the error or ""."""
-    outcome: RequestOutcome = field(default_factory=RequestOutcome)
-    digest: int | None = None
-    """A checksum of its rows and command tags, if the adapter ``keeps_values`` and has seen them whole."""
 
 
 @dataclass(slots=True)
@@ -128,7 +118,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
             return max(int.from_bytes(buffer[:4]), 4) if len(buffer) >= 4 else 0
         while (at := self._request_end) + wire.HEAD <= len(buffer):
             end = self._request_end = wire.end_of(buffer, at)
-            if buffer[at] not in _BATCHED or end > _PART_BYTES:
+            if buffer[at] not in _BATCHED or end > PART_BYTES:
                 self._request_end = 0
                 return end
         return 0
@@ -216,23 +206,10 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         is_long_poll = _is_long_poll(statements)
         if is_long_poll:
             statements[-1] = statements[-1]._replace(writes=False)
-        committed = self._predict(statements)
-        main = max(statements, key=lambda one: (one.command in _ENDS, one.writes, one.command != "BEGIN"))
-        named = committed or [one for one in statements if one.writes] or statements
-        return PostgresRequest(
-            _operation(main),
-            {
-                "table": sorted({table for one in named for table in one.tables}),
-                "function": sorted({function for one in named for function in one.calls}),
-            },
-            write=bool(committed),
-            blocking=is_long_poll,
-            client=self._client or "",
-            streams=any(one.command == "COPY" and one.writes for one in statements),
-            statement="; ".join(dict.fromkeys(script.text for script in scripts))[:_TEXT_MAX],
-            also=[_operation(one) for one in statements],
-            statements=statements,
-        )
+        request = PostgresRequest("", {}, blocking=is_long_poll, client=self._client or "", statements=statements)
+        request.streams = any(one.command == "COPY" and one.writes for one in statements)
+        request.describe(scripts, self._predict(statements), OPERATIONS)
+        return request
 
     def _predict(self, statements: list[Statement]) -> list[Statement]:
         """Return the writes that the statements commit if they succeed."""
@@ -241,7 +218,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         for statement in statements:
             if statement.command == "BEGIN":
                 in_block = True
-            elif statement.command in _ENDS:
+            elif statement.command in ENDS:
                 committed += [] if statement.command == "ROLLBACK" else writes
                 in_block, writes = False, []
             elif statement.writes and statement not in writes:
@@ -259,7 +236,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         while (at := self._response_end) + wire.HEAD <= len(buffer):
             kind, end = buffer[at], wire.end_of(buffer, at)
             if kind in (wire.ROW, wire.COPY_DATA):
-                is_last = end > _PART_BYTES and self._question is None
+                is_last = end > PART_BYTES and self._question is None
             elif end > len(buffer):
                 return 0
             else:
@@ -308,7 +285,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         for statement, tag in zip(statements, results.tags, strict=False):
             verb, no_rows = tag.rstrip("0123456789 "), tag.endswith(" 0")
             shapes[f"{verb} 0" if no_rows else verb] = None
-            if statement.command in _ENDS:
+            if statement.command in ENDS:
                 effect |= self._has_changes and tag != "ROLLBACK"
                 self._has_changes = False
                 if tag == "ROLLBACK" and statement.command != "ROLLBACK":
@@ -344,7 +321,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
     def no_op(self, request: PostgresRequest) -> bytes:
         """Return a request that leaves the transaction as a real error would: ended by a commit, and else failed."""
         statements, request.statements = request.statements, ()
-        if statements[0].command in _ENDS:
+        if statements[0].command in ENDS:
             return wire.own_request("rollback")
         begin = ["begin"] if statements[0].command == "BEGIN" and statements[1:] else []
         return wire.own_request(*begin, "select 'a fault rule refused the request'::int")
@@ -366,11 +343,7 @@ def _commits_last(request: PostgresRequest) -> bool:
     commands = [statement.command for statement in request.statements]
     if not request.extended and commands[-1] == "COMMIT":
         commands.pop()
-    return not request.streams and {*_ENDS, "COMMIT_PREPARED"}.isdisjoint(commands)
-
-
-def _operation(statement: Statement) -> str:
-    return statement.command if statement.command in OPERATIONS else "OTHER"
+    return not request.streams and {*ENDS, "COMMIT_PREPARED"}.isdisjoint(commands)
 
 
 PROTOCOL: Final = Protocol(

@@ -6,10 +6,9 @@ A driver prepares and describes a statement once, so the bytes of a later reques
 from collections import deque
 from typing import Final
 
-from quorate.faults.capture import CAPTURE_MAX, Capture, Execution, Prepared
+from quorate.faults.capture import CAPTURE_MAX, ROWS_MAX, Capture, Execution, Prepared
 from quorate.faults.protocols import postgres_wire as wire
 
-_ROWS_MAX: Final = 3
 _EXECUTIONS_MAX: Final = 10
 
 
@@ -61,7 +60,7 @@ class ExecutionTracker:
                 pass  # After an error, the server skips the rest of the request.
             return
         first = self._awaited[0] if self._awaited else None
-        if first is None or (kind == wire.ROW and isinstance(first, Execution) and len(first.rows) == _ROWS_MAX):
+        if first is None or (kind == wire.ROW and isinstance(first, Execution) and len(first.rows) == ROWS_MAX):
             return
         body = bytes(buffer[start : min(end, start + CAPTURE_MAX)])
         if isinstance(first, Prepared):

@@ -23,7 +23,7 @@ _EQUAL_ROWS: Final = re.compile(r"(\([^()]*\))(?:\s*,\s*\1)+")
 _QUOTED_WORD: Final = re.compile(r'"(\w+)"')
 _COLUMN: Final = r"[\w.]+(?: AS \w+| ?= ?[\w?:]+)?"
 _MANY_COLUMNS: Final = re.compile(rf"(?<![\w.])((?:{_COLUMN}, ?){{3}}){_COLUMN}(?:, ?{_COLUMN})+")
-_CACHED_LENGTH_MAX: Final = 16 << 10
+CACHED_LENGTH_MAX: Final = 16 << 10
 _SYNONYMS: Final = {"START": "BEGIN", "END": "COMMIT", "ABORT": "ROLLBACK", "TABLE": "SELECT", "VALUES": "SELECT"}
 _CHANGES: Final = ("insert", "update", "delete", "merge")
 _OTHER_WRITES: Final = ("TRUNCATE", "CALL", "DO", "NOTIFY", "CREATE", "ALTER", "DROP", "REFRESH", "GRANT", "REVOKE")
@@ -49,6 +49,8 @@ class Statement(NamedTuple):
     """True for PREPARE."""
     names: frozenset[str] = frozenset()
     """All of its identifiers and keywords. They include every table that it names, whatever the syntax."""
+    autocommit: bool | None = None
+    """The value that it gives to that variable of MySQL."""
 
 
 class Script(NamedTuple):
@@ -60,17 +62,22 @@ class Script(NamedTuple):
 
 def analyze(sql: str) -> Script:
     """Return the statements in any text, also in an invalid one."""
-    text = COMMENT_OR_VALUE.sub(lambda found: found["name"] or (" " if found["comment"] else "?"), sql)
-    text = _EQUAL_ROWS.sub(r"\1", _LIST.sub("?", text))
-    return _script(text) if len(text) <= _CACHED_LENGTH_MAX else _script.__wrapped__(text)
+    text = without_values(sql, COMMENT_OR_VALUE)
+    return _script(text) if len(text) <= CACHED_LENGTH_MAX else _script.__wrapped__(text)
+
+
+def without_values(sql: str, comment_or_value: re.Pattern[str]) -> str:
+    """Return a text without comments, and with one placeholder for each value or list of values."""
+    text = comment_or_value.sub(lambda found: found["name"] or (" " if found["comment"] else "?"), sql)
+    return _EQUAL_ROWS.sub(r"\1", _LIST.sub("?", text))
 
 
 @lru_cache(maxsize=1024)
 def _script(text: str) -> Script:
-    return Script([_statement(words) for words in _split(text) if words], _abridged(text))
+    return Script([_statement(words) for words in _split(text) if words], abridged(text))
 
 
-def _abridged(text: str) -> str:
+def abridged(text: str) -> str:
     """Shorten the lists of columns that an ORM writes, which would hide the table and the condition."""
     line = _QUOTED_WORD.sub(r"\1", " ".join(text.split()))
     return _MANY_COLUMNS.sub(r"\1…", line)
