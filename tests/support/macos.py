@@ -47,6 +47,10 @@ def _in_procfs(path: object) -> bool:
 def audit(event: str, arguments: tuple[Any, ...]) -> None:
     if event in ("open", "os.listdir", "os.scandir") and _in_procfs(arguments[0]):
         raise _error(errno.ENOENT)
+    if event == "socket.bind" and isinstance(arguments[1], tuple):
+        host = str(arguments[1][0])
+        if host.startswith("127.") and host != "127.0.0.1":
+            raise _error(errno.EADDRNOTAVAIL)
     if event in ("socket.bind", "socket.connect", "socket.sendto") and isinstance(path := arguments[1], str | bytes):
         if len(os.fsencode(path)) > SOCKET_PATH_MAX:
             raise OSError("AF_UNIX path too long")
@@ -72,7 +76,7 @@ def control(fd: int, command: int, *arguments: Any) -> Any:
 
 
 def function(library: ctypes.CDLL, name: str) -> Any:
-    if name in ("prctl", "mallopt", "malloc_trim"):
+    if name in ("prctl", "unshare", "mallopt", "malloc_trim"):
         raise AttributeError(name)
     return _function(library, name)
 

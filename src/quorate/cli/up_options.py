@@ -80,9 +80,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--compose",
         metavar="FILE",
+        nargs="?",
+        const="",
         action=ReplaceServices,
         default=[],
-        help="start this compose file's servers, except those of --services and --upstream (may be repeated)",
+        help="start the servers of compose.yaml or FILE, except those of --services and --upstream (may be repeated)",
     )
     add_compose_arguments(parser)
     parser.add_argument(
@@ -180,11 +182,13 @@ def containers(
     from pathlib import Path
 
     from quorate.compose.composition import Composition
+    from quorate.compose.document import default_files
     from quorate.compose.files import Permission
 
     skipped = [name for names in arguments.compose_skip for name in names.split(",")]
     permissions = [Permission(name) for name in arguments.compose_allow]
-    composition = Composition([Path(each) for each in files], permissions, skipped, replaced, publishes=publishes)
+    paths = [path for file in files for path in ([Path(file)] if file else default_files())]
+    composition = Composition(paths, permissions, skipped, replaced, publishes=publishes)
     sys.stderr.writelines(f"quorate: {printable(line)}\n" for line in composition.report)
     return composition
 

@@ -145,6 +145,8 @@ class ControlServer:
             ports=dict(member.ports),
             address=member.address,
             endpoints=dict(member.endpoints),
+            names=list(member.names),
+            named=dict(member.named),
             published=dict(member.published),
             log=member.log,
             role=child.role,
@@ -228,7 +230,6 @@ class ControlServer:
         if self.faults.rules is None:
             from quorate.faults.rule_book import RuleBook
 
-            # The PostgreSQL of a compose file has no proxy.
             intercepted = [child.member.service for child in self._children if child.ours or child.member.proxy]
             self.faults.rules = RuleBook(self._folder, intercepted, self._access.upstream, self._owner)
         return self.faults.rules

@@ -50,6 +50,10 @@ class MemberSpec(NamedTuple):
     """The name of the container for which it stands. Commands accept that in place of ``name``."""
     network: "ContainerNetwork | None" = None
     """Its own address and names. The supervisor passes them to ``command`` and ``proxy`` as variables."""
+    names: Sequence[str] = ()
+    """The host names of its container."""
+    named: Mapping[str, str] = {}
+    """Its own address for each address that it has under ``names``. Those share one host."""
     published: Mapping[str, str] = {}
     """Its own address for each published one that it leaves to the cluster's owner, which is a search."""
 

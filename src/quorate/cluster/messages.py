@@ -24,6 +24,8 @@ class MemberStatus(NamedTuple):
     ports: Mapping[str, int]
     address: str
     endpoints: Mapping[str, str]
+    names: Sequence[str]
+    named: Mapping[str, str]
     published: Mapping[str, str]
     log: str
     role: str

@@ -15,21 +15,24 @@ from quorate.cluster.data_dir import container_folder
 from quorate.cluster.description import Site
 from quorate.cluster.services import SERVICES
 from quorate.errors import UsageError
-from quorate.runtime.net.container import allocate_addresses
+from quorate.runtime.net.container import MACHINE, allocate_addresses, has_addresses
 
 _FILE: Final = "containers.json"
 OWN: Final = "address"
 """The file in a container's folder that has the address with which its data was written."""
 
 
-def assign(site: Site, names: Sequence[str]) -> dict[str, str]:
-    """Reserve and return the address of each container that the folder has ever had. Raises UsageError."""
+def assign(site: Site, names: Sequence[str], *, can_share: bool) -> dict[str, str]:
+    """Reserve and return the address of each container that the folder has ever had. Raises UsageError.
+
+    Containers that ``can_share`` an address all get 127.0.0.1 on a system that has no other.
+    """
     folder = site.data.path
     if site.description.temporary:
-        return dict(zip(names, allocate_addresses(len(names), os.path.abspath(folder)), strict=True))
+        return dict(zip(names, _allocate(len(names), folder, "", can_share), strict=True))
     subnet, earlier = _recorded(Path(folder, _FILE))
     known = list(dict.fromkeys([*earlier, *names]))
-    addresses = allocate_addresses(len(known), os.path.abspath(folder), subnet)
+    addresses = _allocate(len(known), folder, subnet, can_share)
     for name in names:
         for address in _own_addresses(folder, name) & set(addresses):
             old, new = addresses.index(address), known.index(name)
@@ -39,6 +42,15 @@ def assign(site: Site, names: Sequence[str]) -> dict[str, str]:
         record = {"subnet": addresses[0].rpartition(".")[0], "containers": known}
         site.data.write_file(_FILE, json.dumps(record, indent=2) + "\n")
     return dict(zip(known, addresses, strict=True))
+
+
+def _allocate(count: int, folder: str, subnet: str, can_share: bool) -> list[str]:
+    has_shared = subnet == MACHINE.rpartition(".")[0]
+    if has_shared and not can_share:
+        raise UsageError(f"the containers of {folder} share {MACHINE}, but these cannot; name another --data-dir")
+    if has_shared or (can_share and not subnet and not has_addresses()):
+        return [MACHINE] * count
+    return allocate_addresses(count, os.path.abspath(folder), subnet)
 
 
 def _own_addresses(folder: str, name: str) -> set[str]:

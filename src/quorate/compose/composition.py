@@ -4,7 +4,7 @@ import itertools
 import os
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -15,7 +15,7 @@ from quorate.cluster.description import Site
 from quorate.cluster.member import MemberSpec
 from quorate.cluster.services import seats
 from quorate.compose import addresses, images
-from quorate.compose.container import Build, Container, build_of
+from quorate.compose.container import Build, Container, Instruction, build_of
 from quorate.compose.document import MALFORMED, Definition, Document
 from quorate.compose.files import Permission, Project, project_folder
 from quorate.compose.network import Network, ServiceReplica
@@ -29,6 +29,9 @@ _INSTALLERS: Final = r"wget|curl|tar|unzip|pip3?|confluent-hub|(user|group)(add|
 """The commands with which Dockerfiles add tools. If a server needs one of their files, that is an error later."""
 _CREATION: Final = re.compile(r"--create\b|SCRAM-SHA-\d+=")
 """The signs of an init job that creates Kafka's topics or users."""
+_JVM_SETTING: Final = re.compile(r"(?i)jmx|log4j|\b(num\.[\w.]+|background)\.threads")
+"""The settings that only tune or monitor a JVM. Warnings about them would bury the others."""
+_NO_TOPICS: Final = "its topics and users are not created; create the topics with --topic, and the users in your tests"
 _MALFORMED: Final = "its keys or its command have an unexpected form; check them with `docker compose config`"
 
 
@@ -71,6 +74,8 @@ class Composition:
         self._replaced = replaced
         self._publishes = publishes
         self._left_out: dict[str, str] = {}
+        self._job_warnings: dict[str, str] = {}
+        self._unknown_images: set[str] = set()
         if unknown := set(skipped) - self._document.services.keys():
             raise UsageError(f"--compose-skip {min(unknown)}: expected one of {', '.join(self._document.services)}")
         self._replicas = list(self._active_replicas(skipped))
@@ -78,6 +83,7 @@ class Composition:
         with trial_stage() as trial:
             members = self._members(servers, trial, dict.fromkeys(servers, seats.Seat()))
         self.services = list(dict.fromkeys(member.service for member in members))
+        self._can_share_address = _can_share_address(members)
         self.report = list(self._report(servers, members))
         if not members and not replaced:
             reasons = "".join(f"; {line}" for line in self.report)
@@ -87,13 +93,15 @@ class Composition:
     def members(self, site: Site) -> list[MemberSpec]:
         """Return one member for each container. Raises UsageError."""
         description = site.description
-        assigned = addresses.assign(site, [replica.name for replica in self._replicas])
+        names = [replica.name for replica in self._replicas]
+        assigned = addresses.assign(site, names, can_share=self._can_share_address)
         servers = self._servers([assigned[replica.name] for replica in self._replicas])
         seated = self._seats(servers, assigned.keys(), description.data_dir)
         for server in servers:
             with self._refusing(server):
                 server.recall(os.path.abspath(description.data_dir))
-        stage = Stage(site.folder, site.free_port, description.temporary, description.safeguards)
+        proxies = description.faults and self._publishes
+        stage = Stage(site.folder, site.free_port, description.temporary, description.safeguards, proxies)
         members = self._members(servers, stage, seated)
         for server, member in zip(servers, members, strict=True):
             for host, port in _listening(member):
@@ -150,6 +158,8 @@ class Composition:
                 servers += self._servers_of(replica, network)
             except NotAServerError as reason:
                 self._left_out[replica.definition.name] = str(reason)
+                if reason.warning:
+                    self._job_warnings[replica.definition.name] = reason.warning
                 jobs += [(replica.definition, call) for call in reason.calls]
         for definition, call in jobs:
             with _refusing(definition):
@@ -157,6 +167,8 @@ class Composition:
                     self._left_out[definition.name] = (
                         "the broker creates its topics and users; the rest of it is not run"
                     )
+                elif _CREATION.search(" ".join(call.arguments)):
+                    self._job_warnings[definition.name] = f"it names no broker that starts, so {_NO_TOPICS}"
         # Generated ids follow this order. Unlike that of the file, it is the same at each start.
         oldest_first = sorted(servers, key=lambda server: IPv4Address(server.container.network.address))
         for server in oldest_first:
@@ -174,6 +186,8 @@ class Composition:
                 raise NotAServerError(error.reason) from None
             image = images.find(build.image) or images.running(build.command(definition.keys))
             if image is None:
+                if not definition.keys.get("build"):
+                    self._unknown_images.add(str(definition.name))
                 raise NotAServerError(build.image or "it names no image")
             if definition.errors:
                 raise definition.errors[0]
@@ -181,13 +195,13 @@ class Composition:
         container = Container(replica.name, definition.name.origin, build.image, view, self._project)
         if not self._publishes:
             container.network, container.relayed_ports = view._replace(published={}), view.published
+        container.host_names = network.names[replica.name]
         container.notices += [image.notice] if image.notice else []
         container.notices += [f"the variable {name} is not set, so it is empty" for name in definition.unset]
         with _refusing(definition, container):
             container.files.working_dir = image.server.WORKING_DIR
-            _build(container, build)
-            container.configure(definition.keys, self._document.shared_files)
-            servers = _start(container, image.server)
+            errors = list(_configure(container, build, definition, self._document))
+            servers = _start_despite(errors, container, image.server)
         if kept_servers := [server for server in servers if server.service not in self._replaced]:
             return kept_servers
         raise NotAServerError(f"the options provide {servers[0].service}")
@@ -203,6 +217,10 @@ class Composition:
                 member = server.member(home)
                 identity = {seats.FILE: seated[server].encode(), addresses.OWN: server.container.network.address}
                 member = home.with_files(member, identity)._replace(published=_relayed(server.container, member))
+                has_own_address = server.container.network.address != MACHINE
+                member = member._replace(
+                    names=server.container.host_names, named=member.named if has_own_address else {}
+                )
                 for address in _listening(member):
                     if owners.setdefault(address, member.container) != member.container:
                         raise ConfigError(f"{owners[address]} has the port {address[1]} too")
@@ -222,9 +240,17 @@ class Composition:
             if closed:
                 server.container.notices.append(f"nothing listens on port {', '.join(closed)}")
             for notice in dict.fromkeys(server.container.notices):
-                notices.setdefault(notice.removeprefix("the environment: "), []).append(member.container)
+                if not _JVM_SETTING.search(notice):
+                    notices.setdefault(notice.removeprefix("the environment: "), []).append(member.container)
         for name, reason in self._left_out.items():
             yield f"not starting {name} ({reason})"
+        if others := " ".join(sorted(self._unknown_images)):
+            yield (
+                f"to run the other images beside Quorate: docker compose up --no-deps {others}; "
+                "if one is a variant of a supported server, name the usual image in a second --compose file"
+            )
+        for name, warning in self._job_warnings.items():
+            yield f"warning: {name}: {warning}"
         for notice, names in notices.items():
             yield f"warning: {', '.join(names)}: {notice}"
 
@@ -251,19 +277,41 @@ def _refusing(definition: Definition, container: Container | None = None) -> Ite
     raise origin.error(f"{name}: {message}{unset}. To run without this service, pass --compose-skip {name}")
 
 
-def _build(container: Container, build: Build) -> None:
-    for instruction in build.instructions:
-        if instruction.keyword != "RUN":
-            container.build(instruction, build.context, build.arguments)
-            continue
-        origin, folder = instruction.text.origin, container.files.working_dir
-        shell = Shell(container.files, {**build.arguments, **container.environment}, {}, _INSTALLERS, origin)
+def _configure(container: Container, build: Build, definition: Definition, document: Document) -> Iterator[ConfigError]:
+    """Apply the Dockerfile and the service's keys. Yield the errors, which matter only if it is a server."""
+    steps = [partial(_build, container, build, instruction) for instruction in build.instructions]
+    for step in [*steps, partial(container.configure, definition.keys, document.shared_files)]:
         try:
-            shell.run(instruction.words)
-        except UnsupportedError as what:
-            raise what.config_error(origin, "COPY the result of this RUN instead") from None
+            step()
+        except ConfigError as error:
+            yield error
+
+
+def _build(container: Container, build: Build, instruction: Instruction) -> None:
+    if instruction.keyword != "RUN":
+        container.build(instruction, build.context, build.arguments)
+        return
+    origin, folder = instruction.text.origin, container.files.working_dir
+    shell = Shell(container.files, {**build.arguments, **container.environment}, {}, _INSTALLERS, origin)
+    try:
+        shell.run(instruction.words)
+    except UnsupportedError as what:
+        raise what.config_error(origin, "COPY the result of this RUN instead") from None
+    finally:
         container.files.working_dir = folder
-        container.notices += [f"`{call.program}` in its Dockerfile is not run" for call in shell.calls]
+    container.notices += [f"`{call.program}` in its Dockerfile is not run" for call in shell.calls]
+
+
+def _start_despite(errors: Sequence[ConfigError], container: Container, kind: type[Server]) -> list[Server]:
+    """Like ``_start``. The first of the ``errors`` is raised for a server, and is only a warning for a job."""
+    if not errors:
+        return _start(container, kind)
+    try:
+        with suppress(ConfigError, *MALFORMED):
+            _start(container, kind)
+    except NotAServerError as reason:
+        raise NotAServerError(str(reason), warning=f"nothing of it takes effect: {errors[0]}") from None
+    raise errors[0]
 
 
 def _start(container: Container, kind: type[Server]) -> list[Server]:
@@ -282,9 +330,8 @@ def _start(container: Container, kind: type[Server]) -> list[Server]:
         if container.network.published or container.relayed_ports or re.search(kind.SIGNATURE, shell.text):
             way_out = "mount the finished configuration, and set a plain `command` in a second --compose file"
             raise what.config_error(origin, way_out) from None
-        if _CREATION.search(shell.text):
-            raise what.config_error(origin, "create its topics with --topic, and its users in your tests") from None
-        raise NotAServerError("it runs a script or a client") from None
+        warning = str(what.config_error(origin, _NO_TOPICS)) if _CREATION.search(shell.text) else ""
+        raise NotAServerError("it runs a script or a client", warning=warning) from None
     calls = [call for call in shell.calls if re.fullmatch(starts, call.program) and kind.is_start(call)]
     if not calls:
         raise NotAServerError("it runs a script or a client", shell.calls)
@@ -297,6 +344,13 @@ def _start(container: Container, kind: type[Server]) -> list[Server]:
     if len(calls) > CONTAINERS_MAX:
         raise origin.error(f"its script starts {len(calls)} servers, expected at most {CONTAINERS_MAX}")
     return [kind(container.process(number, call.environment), call, tools) for number, call in enumerate(calls, 1)]
+
+
+def _can_share_address(members: Sequence[MemberSpec]) -> bool:
+    """Return whether the members work on one address: no two have the same port, and none can have a peer."""
+    services = [member.service for member in members if member.network]
+    ports = [port for member in members for port in {port for _, port in _listening(member)}]
+    return len(set(services)) == len(services) and len(set(ports)) == len(ports)
 
 
 def _number(server: Server, members: Sequence[MemberSpec]) -> int:

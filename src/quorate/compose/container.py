@@ -49,6 +49,7 @@ class Container:
         self.network = network
         self.relayed_ports: Mapping[int, int] = {}
         """The published ports on which a search listens. They are not in ``network``."""
+        self.host_names: list[str] = []
         self.project = project
         self.files = Files(project)
         self.environment: dict[str, str] = {"HOSTNAME": network.hostname}
@@ -73,8 +74,8 @@ class Container:
 
     def published(self, port: int) -> int:
         """Return this machine's port for one of the container's, or 0."""
-        ports = [outside for host, outside in self.network.listening(port) if host == MACHINE]
-        return ports[0] if ports else 0
+        ports = (outside for outside, inside in self.network.published.items() if inside == port)
+        return next(ports, port if self.network.address == MACHINE else 0)
 
     def endpoint(self, port: int) -> str:
         """Return the address at which clients on this machine reach one of the container's ports."""
@@ -138,12 +139,6 @@ class Container:
 
     def configure(self, keys: Mapping[str, Any], shared_files: Mapping[tuple[str, str], Mount]) -> None:
         """Apply the keys of the service, which override the image. Raises ConfigError."""
-        for path, origin, required, variables in keys.get("env_file") or ():
-            if required or path.exists():
-                self.environment |= parse_env_file(self.project.read_text(path, origin), str(path), variables)
-        for name, value in (keys.get("environment") or {}).items():
-            if isinstance(value, str):
-                self.environment[name] = value
         if keys.get("entrypoint") is not None:
             self.entrypoint, self.command = list(keys["entrypoint"]), []
         if keys.get("command") is not None:
@@ -157,6 +152,12 @@ class Container:
                 options = {"source": entry} if isinstance(entry, str) else entry
                 target = posixpath.join(folder, options.get("target") or options["source"])
                 self.files.mount(target, shared_files[section, options["source"]])
+        for path, origin, required, variables in keys.get("env_file") or ():
+            if required or path.exists():
+                self.environment |= parse_env_file(self.project.read_text(path, origin), str(path), variables)
+        for name, value in (keys.get("environment") or {}).items():
+            if isinstance(value, str):
+                self.environment[name] = value
         for key in ("volumes_from", "post_start"):
             if keys.get(key):
                 self.notices.append(f"`{key}` has no effect")

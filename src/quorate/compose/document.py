@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from quorate.compose.files import Mount, Project
 from quorate.compose.text import Interpolation, Origin, Override, Text, parse_env_file, parse_yaml
-from quorate.errors import ConfigError
+from quorate.errors import ConfigError, UsageError
 
 MALFORMED: Final = (ValueError, TypeError, LookupError, AttributeError)
 """The exceptions that a value of an unexpected shape causes."""
@@ -224,3 +224,14 @@ def _volume(entry: Any, scope: _Scope) -> tuple[str, Mount | None]:
         source, target = entry.split(":")[:2] if ":" in entry else ("", entry)
         is_bind, origin = source.startswith((".", "/", "~")), entry.origin
     return os.path.normpath(target), Mount(scope.path(source), origin) if is_bind else None
+
+
+def default_files() -> list[Path]:
+    """Return the files that Docker Compose reads if none is named. Raises UsageError."""
+    if listed := os.environ.get("COMPOSE_FILE"):
+        return [Path(name) for name in listed.split(os.pathsep)]
+    names = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
+    for path in filter(Path.is_file, map(Path, names)):
+        overrides = [path.with_suffix(f".override.{suffix}") for suffix in ("yml", "yaml")]
+        return [path, *filter(Path.is_file, overrides)][:2]
+    raise UsageError(f"--compose: {Path.cwd()} has none of {', '.join(names)}; name the file")

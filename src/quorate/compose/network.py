@@ -14,6 +14,7 @@ from quorate.runtime.net.container import MACHINE, ContainerNetwork
 DOCKER_HOST: Final = "host.docker.internal"
 _ADDRESS: Final = r"|\d+\.\d+\.\d+\.\d+|\[?[\da-fA-F]*:[\da-fA-F]*:[\da-fA-F:.]*\]?"
 _PORTS: Final = re.compile(rf"(?:(?:(?:{_ADDRESS}):)?(\d*)(?:-(\d+))?:)?(\d+)(?:-(\d+))?(?:/(?i:(tcp|udp|sctp)))?")
+_HOST_NAME: Final = re.compile(r"(?!localhost$|[\d.]+$)[\w.-]+", re.ASCII)
 _LAST_PORT: Final = 65535
 
 
@@ -37,6 +38,8 @@ class Network:
         self._replicas = {each.name: each for each in replicas}
         self._addresses = dict(zip(self._replicas, addresses, strict=True))
         self._hosts = {DOCKER_HOST: MACHINE}
+        self.names: dict[str, list[str]] = {name: [] for name in self._replicas}
+        """The host names of each container."""
 
     def add_names(self, replica: ServiceReplica) -> None:
         """Register a container's names. A name that several replicas share is that of the first."""
@@ -50,6 +53,8 @@ class Network:
             if options:
                 names += [options.get("ipv4_address"), *(options.get("aliases") or ())]
         for name in filter(None, names):
+            if name.lower() not in self._hosts and _HOST_NAME.fullmatch(name):
+                self.names[replica.name].append(name.lower())
             self._hosts.setdefault(name.lower(), self._address(replica))
 
     def view(self, replica: ServiceReplica) -> ContainerNetwork:
@@ -64,7 +69,8 @@ class Network:
         for name, target in pairs:
             hosts[name.lower()] = hosts.get(target, MACHINE)
         address = self._address(replica)
-        published = {} if address == MACHINE else _published(self._owner(replica))
+        owner = self._owner(replica)
+        published = {} if owner.definition.keys.get("network_mode") == "host" else _published(owner)
         return ContainerNetwork(address, str(keys.get("hostname") or replica.name), hosts, published)
 
     def _owner(self, replica: ServiceReplica) -> ServiceReplica:

@@ -12,11 +12,14 @@ from functools import cached_property
 from pathlib import Path
 from typing import ClassVar, Final, NamedTuple, Self
 
+from quorate.cluster import launcher
+from quorate.cluster.data_dir import unavailable_reason
 from quorate.cluster.member import MemberSpec
 from quorate.cluster.services.seats import Seat
 from quorate.cluster.services.table import properties_file
 from quorate.compose.container import Container
 from quorate.compose.shell import Call
+from quorate.runtime.net.container import MACHINE
 
 _ROOT: Final = "root"
 
@@ -24,9 +27,10 @@ _ROOT: Final = "root"
 class NotAServerError(Exception):
     """A container of a known image is left out. ``calls`` are those of an init job."""
 
-    def __init__(self, reason: str, calls: Sequence[Call] = ()) -> None:
+    def __init__(self, reason: str, calls: Sequence[Call] = (), warning: str = "") -> None:
         super().__init__(reason)
         self.calls = calls
+        self.warning = warning
 
 
 class Stage(NamedTuple):
@@ -36,6 +40,8 @@ class Stage(NamedTuple):
     free_port: Callable[[], int]
     temporary: bool = True
     safeguards: bool = False
+    proxies: bool = False
+    """Whether a database gets a proxy for fault rules."""
 
 
 @contextmanager
@@ -96,6 +102,7 @@ class Home:
     def member(self, command: Sequence[str], ports: dict[str, int], client_port: int) -> MemberSpec:
         """Return the member. Its variables are not the container's, some of which would make Python run code."""
         service, container = self._server.service, self._server.container
+        own = [f"{container.network.address}:{port}" for port in ports.values()]
         return MemberSpec(
             service,
             self.number,
@@ -106,6 +113,29 @@ class Home:
             endpoints={service: container.endpoint(client_port)} if client_port else {},
             container=container.name,
             network=container.network,
+            named={address: address for address in own},
+        )
+
+    def database(self, inside: int, make: Callable[[int], MemberSpec]) -> MemberSpec:
+        """Return the member of an SQL server whose port in the container is ``inside``.
+
+        ``make`` returns the server for a port of 127.0.0.1. Only its proxy listens on the container's address.
+        """
+        service, container = self._server.service, self._server.container
+        port = container.published(inside) or self.stage.free_port()
+        address, host = f"{MACHINE}:{port}", container.network.address
+        # A server of the user's that listens on all addresses has this one too. The name must not lead there.
+        named = {} if unavailable_reason(inside, host) else {f"{host}:{inside}": address}
+        if not self.stage.proxies:
+            return make(port)._replace(named=named)
+        backend = self.stage.free_port()
+        listeners = ",".join([address] if host == MACHINE else [*named, address])
+        return make(backend)._replace(
+            proxy=launcher.python("quorate.faults.proxy", service, listeners, f"{MACHINE}:{backend}"),
+            ports={"server": port, "backend": backend},
+            endpoints={service: address},
+            polled_at=address,
+            named=named,
         )
 
 

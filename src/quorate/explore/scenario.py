@@ -217,10 +217,11 @@ _KEYS: Final = (
 )
 
 
-def load(path: Path, *, has_recording: bool = False) -> Scenario:
+def load(path: Path, *, has_recording: bool = False, compose: str = "") -> Scenario:
     """Read a scenario. Raises UsageError, which names the key and what was expected.
 
     With ``has_recording``, the requests come from a browser or from a file, so the scenario need not have any.
+    ``compose`` names a compose file that replaces the scenario's own servers.
     """
     try:
         top = _Table(f"{path}: ", tomllib.loads(path.read_text(encoding="utf-8-sig")))
@@ -229,10 +230,10 @@ def load(path: Path, *, has_recording: bool = False) -> Scenario:
     except ValueError as error:
         raise UsageError(f"{path}: expected a scenario in TOML: {error}") from None
     top.allow_only(_KEYS)
-    services = top.choices("services", (*SERVICES, "mariadb"))
+    services = [] if compose else top.choices("services", (*SERVICES, "mariadb"))
     if "mysql" in services and "mariadb" in services:
         raise top.error("services", "either mysql or mariadb; a compose file can start both")
-    compose = top.text("compose", "the path of a Compose file")
+    compose = compose or top.text("compose", "the path of a Compose file")
     if bool(services) == bool(compose):
         raise top.error("services", f"either some of {', '.join(SERVICES)}, or the key compose")
     if top.texts("topics") and services and "kafka" not in services:

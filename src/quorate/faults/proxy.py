@@ -1,9 +1,10 @@
 """The proxy, which gives a server that is not Quorate's the same faults per request as a member.
 
-The supervisor runs it as ``python -m quorate.faults.proxy SERVICE PORT ADDRESS…``. It listens on loopback, and connects
-only to these addresses and to those that their servers announce. It sends requests of its own only for a rule: one
-without effect in place of a dropped request, one that ends the client's session, or one that asks which commands or
-functions write.
+The supervisor runs it as ``python -m quorate.faults.proxy SERVICE [HOST:]PORT,… ADDRESS…``.
+
+It listens on loopback, and connects only to these addresses and to those that their servers announce. It sends requests
+of its own only for a rule: one without effect in place of a dropped request, one that ends the client's session, or one
+that asks which commands or functions write.
 """
 
 import logging
@@ -51,7 +52,7 @@ class Proxy:
         self._listeners: list[Listener] = []
         self._forwarders: WeakSet[Forwarder] = WeakSet()
 
-    def listen(self, service: str, servers: Sequence[Address], port: int = 0) -> Address:
+    def listen(self, service: str, servers: Sequence[Address], port: int = 0, host: str = _HOST) -> Address:
         """Relay the connections to ``port`` to the first of ``servers`` that accepts them."""
         make: Callable[[], Rewriter] = Rewriter
         if service == "kafka":
@@ -79,7 +80,7 @@ class Proxy:
                 self._env.loop, self._policy, self._adapters[service](), forwarder, self._sessions, self._budget
             )
 
-        listener = self._env.listen(_HOST, port, accept)
+        listener = self._env.listen(host, port, accept)
         self._listeners.append(listener)
         address = listener.address
         log.info("%s:%d leads to %s at %s", *address, service, ", ".join(join_host_port(*one) for one in servers))
@@ -102,7 +103,7 @@ class Proxy:
 
 def main(arguments: Sequence[str]) -> int:
     """Run the proxy until a stop signal, and return the exit status."""
-    service, port, *addresses = arguments
+    service, listeners, *addresses = arguments
     # A proxy that reports no role shares the log of its server, whose last line must tell why it did not start.
     level = logging.INFO if SOCKET in os.environ else logging.ERROR
     logging.basicConfig(level=level, format="%(asctime)s %(levelname)-5s %(name)s: %(message)s")
@@ -110,7 +111,10 @@ def main(arguments: Sequence[str]) -> int:
     def start(env: AsyncioEnvironment) -> loop.Stopper:
         assert env.interception is not None
         servers = [split_host_port(address) for address in addresses]
-        Proxy(env, Injector(env.interception)).listen(service, servers, int(port))
+        proxy = Proxy(env, Injector(env.interception))
+        for listener in listeners.split(","):
+            host, _, port = listener.rpartition(":")
+            proxy.listen(service, servers, int(port), host or _HOST)
         env.report_role(PROXY)
         return lambda stopped: stopped()
 

@@ -15,6 +15,7 @@ from quorate.cluster.description import ClusterDescription, Producer
 from quorate.ensembles.producer import Ensembles
 from quorate.errors import UsageError
 from quorate.testing.consul import RegistryService
+from quorate.testing.frameworks import framework_variables
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
 from quorate.testing.mysql import MySqlService
@@ -37,6 +38,7 @@ from quorate.testing.specs import (
 )
 from quorate.testing.store import KvService
 from quorate.testing.supervisor_process import SupervisorProcess
+from quorate.testing.variables import cluster_variables
 from quorate.testing.zookeeper import ZooKeeperService
 
 _RUNNING: "weakref.WeakSet[Cluster]" = weakref.WeakSet()
@@ -195,6 +197,12 @@ class Cluster:
     def mysql(self) -> MySqlService:
         """The MySQL or MariaDB server."""
         return self._running().get(MySqlService)
+
+    def env(self) -> dict[str, str]:
+        """Return the variables of all services, with those for Spring and Quarkus, as ``quorate run`` sets them."""
+        parts = self._running()
+        variables = cluster_variables(parts, parts.names)
+        return variables | framework_variables(variables)
 
     def reset(self) -> None:
         """Delete the data of every service, without a restart."""

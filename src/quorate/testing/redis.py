@@ -15,6 +15,7 @@ from quorate.inspection.errors import InspectionError, UnreachableError
 from quorate.inspection.sentinel import SentinelInspector
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import Member, Service, wait_for
+from quorate.testing.urls import server_url
 
 _QUERY_TIMEOUT: Final = 1 * SECOND
 """The timeout for one sentinel's view, which is asked again or replaced by the others'."""
@@ -53,12 +54,18 @@ class RedisService(_RespService):
     leader_roles = ("master",)
     _greeting = (("CLIENT", "SETNAME", HELPER),)
 
+    @property
+    def url(self) -> str:
+        """The URL of the first master, with its password. While there is no master, that of the first server."""
+        address = next((member.address for member in self._leading()), self.addresses[0])
+        return server_url(self.name, address, self._parts.credentials.get(address, {}))
+
     def env(self) -> dict[str, str]:
-        """Return ``REDIS_HOSTS``, which begins with the first master, and those that apply of the following.
+        """Return ``REDIS_URL``, ``REDIS_HOSTS``, which begins with the first master, and any of the following.
 
         They are ``REDIS_PASSWORD``, ``_CA_FILE``, ``_CERT_FILE`` and ``_KEY_FILE``.
         """
-        return self._env("REDIS", HOSTS=",".join(self.addresses), PASSWORD=self.password)
+        return self._env("REDIS", URL=self.url, HOSTS=",".join(self.addresses), PASSWORD=self.password)
 
     def reset(self) -> None:
         """Delete all keys, scripts and functions."""

@@ -357,11 +357,6 @@ def test_the_usual_scripts_of_confluents_image(load: Load) -> None:
     assert "orders" in str(lines(load(services, {"start": start, "job": job})["a"], "first-start.json"))
 
 
-def test_the_topics_of_a_job_are_not_left_out_silently(load: Load) -> None:
-    with pytest.raises(ConfigError, match=r"job: line 1 .*`seq`.*--topic.*--compose-skip job"):
-        load(MASTER + "job: {image: apache/kafka, command: sh -c 'seq 3; kafka-topics.sh --create --topic a'}")
-
-
 def test_a_broker_without_roles_gets_a_controller_unless_that_would_bypass_its_logins(load: Load) -> None:
     services = """
         a:
@@ -375,3 +370,34 @@ def test_a_broker_without_roles_gets_a_controller_unless_that_would_bypass_its_l
     assert "listener.security.protocol.map=IN:PLAINTEXT,OUT:PLAINTEXT,CONTROLLER:PLAINTEXT" in settings
     with pytest.raises(ConfigError, match="CONTROLLER is not listed"):
         load(services.replace("OUT:PLAINTEXT", "OUT:SASL_PLAINTEXT"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("job", "line"),
+    [
+        (
+            "image: apache/kafka, command: sh -c 'seq 3; kafka-topics.sh --create --topic a'",
+            "warning: job: .*line 1 .*`seq`.*--topic",
+        ),
+        ("image: apache/kafka, command: kafka-topics.sh --create --topic a", "warning: job: it names no broker"),
+        ("build: .", "warning: job: .*Dockerfile:2"),
+        ("image: redis, command: redis-cli ping, env_file: absent", "warning: job: .*absent"),
+        ("image: postgres, entrypoint: /entrypoint.sh, volumes: ['./backup:/entrypoint.sh']", "not starting job"),
+        ("image: mongo", "docker compose up --no-deps job;"),
+    ],
+)
+def test_what_is_no_server_is_reported_but_not_refused(tmp_path: Path, job: str, line: str) -> None:
+    (tmp_path / "Dockerfile").write_text('FROM redis\nRUN --mount=type=cache,target=/a make\nENTRYPOINT ["cron"]\n')
+    (tmp_path / "backup").write_text("#!/bin/sh\npg_dump | gzip\n")
+    (tmp_path / "compose.yml").write_text(f"services:\n  {MASTER}  job: {{{job}}}")
+    assert re.search(line, "\n".join(Composition([tmp_path / "compose.yml"]).report))
+
+
+@pytest.mark.slow
+def test_jvm_settings_get_no_warning(tmp_path: Path) -> None:
+    variables = "JMX_PORT=1, KAFKA_JMX_PORT=1, KAFKA_NUM_IO_THREADS=3, KAFKA_NUM_PARTITION=3"
+    (tmp_path / "compose.yml").write_text(f"services: {{a: {{image: apache/kafka, environment: [{variables}]}}}}")
+    report = "\n".join(Composition([tmp_path / "compose.yml"]).report)
+    assert "KAFKA_NUM_PARTITION" in report
+    assert not re.search("(?i)jmx|threads", report)

@@ -36,6 +36,12 @@ from quorate.runtime.process import syscalls
 _INCOMPLETE: Final = 3
 _NOISY_LOGGERS: Final = ("mail.log", "quorate.faults.forwarder")
 """They warn about each login, and about each connection to a process that the search has killed."""
+_WITHOUT_PROCFS: Final = (
+    "warning: this system has no procfs, like macOS, so these checks are off:",
+    "- whether an app uses a server of your own, where its writes are repeated, but neither undone nor compared",
+    "- whether a silent app is still computing; raise `quiet` if it is slow",
+    "- whether an app leaves processes behind outside its process group",
+)
 _CLUSTER_TIMEOUT: Final = 300.0
 _KAFKA_SETTINGS: Final = {"log.message.timestamp.after.max.ms": str(2 * LATER_MAX * 1000)}
 """Kafka must accept the records of an app whose clock the search has advanced."""
@@ -65,6 +71,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="use these running servers of postgres, mysql, kafka, redis, zookeeper or consul (may be repeated)",
     )
     add("--reset", metavar="COMMAND", default="", help="a shell command that resets the upstream data before each run")
+    add(
+        "--compose",
+        metavar="FILE",
+        nargs="?",
+        const="",
+        action="append",
+        default=[],
+        help="take the servers from compose.yaml or FILE, not from the scenario (may be repeated)",
+    )
     up_options.add_compose_arguments(parser)
 
 
@@ -78,7 +93,8 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.json and arguments.json.endswith(".toml"):
         raise UsageError(f"--json {arguments.json} would overwrite that file; put the scenario before --json")
     recording = _recording(arguments, path)
-    scenario = load(path, has_recording=arguments.record or recording is not None)
+    compose = ", ".join(file or "the compose file" for file in arguments.compose)
+    scenario = load(path, compose=compose, has_recording=arguments.record or recording is not None)
     if (scenario.traffic or arguments.record or recording) and (arguments.upstream or arguments.reset):
         raise UsageError(
             "--upstream and --reset need [actions]: recorded traffic needs servers that the search may restore"
@@ -97,6 +113,9 @@ def run(arguments: argparse.Namespace) -> int:
     )
     # A path that cannot be written is found now, and a killed search does not leave an earlier, clean report.
     _write_reports(arguments, Result(str(path), error="the search did not finish"))
+    if not syscalls.read_procfs("self/stat"):
+        for line in _WITHOUT_PROCFS:
+            report(line)
     for name in _NOISY_LOGGERS:
         logging.getLogger(name).setLevel(logging.ERROR)
     terminal = TerminalReport(sys.stderr if arguments.json == "-" else sys.stdout, report)
@@ -185,7 +204,8 @@ def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescri
             raise UsageError(f"--upstream {name} needs --reset COMMAND: the search resets only its own servers")
     producer: Producer
     if scenario.compose:
-        producer = up_options.containers([str(scenario.folder / scenario.compose)], arguments, (), publishes=False)
+        files = arguments.compose or [str(scenario.folder / scenario.compose)]
+        producer = up_options.containers(files, arguments, (), publishes=False)
         if "postgres" in producer.services and "programs" not in arguments.compose_allow:
             raise UsageError(
                 f"{scenario.compose}: only a superuser can restore PostgreSQL's data between runs; "
@@ -221,6 +241,7 @@ def _jobs(scenario: Scenario, arguments: argparse.Namespace, per_processor: int)
 def _command(arguments: argparse.Namespace) -> str:
     argv = ["quorate", "explore", arguments.scenario, *(f"--upstream={server}" for server in arguments.upstream)]
     argv += ["--recording", arguments.recording] if arguments.recording else []
+    argv += [f"--compose={file}" for file in arguments.compose]
     argv += [f"--compose-skip={names}" for names in arguments.compose_skip]
     argv += [f"--compose-allow={permission}" for permission in arguments.compose_allow]
     return shlex.join([*argv, "--reset", arguments.reset] if arguments.reset else argv)

@@ -27,9 +27,10 @@ from quorate.cluster.description import ClusterDescription
 from quorate.common.text_table import printable
 from quorate.errors import QuorateError, UsageError
 from quorate.inspection.errors import AlreadyExistsError
-from quorate.runtime.process import pdeathsig, syscalls
+from quorate.runtime.process import host_names, pdeathsig, syscalls
 from quorate.testing.kafka import KafkaService
 from quorate.testing.supervisor_process import SupervisorProcess
+from quorate.testing.variables import cluster_variables, unresolved_names
 
 NO_CLUSTER: Final = 125
 _NOT_EXECUTABLE: Final = 126
@@ -104,11 +105,24 @@ def run(arguments: argparse.Namespace) -> int:
             return _SIGNALLED + number
         try:
             environment = started.result()
+            names = _host_names(supervisor.data_dir)
         except (QuorateError, OSError) as error:
             report(str(error))
             return NO_CLUSTER
-        with unsupported_requests.reported(supervisor.data_dir, report):
-            return _execute(words, environment, signals, mask) or _check_rules(supervisor.data_dir)
+        with unsupported_requests.reported(supervisor.data_dir, report), host_names.provided(names) as hosts:
+            return _execute(words, environment | hosts, signals, mask) or _check_rules(supervisor.data_dir)
+
+
+def _host_names(data_dir: str) -> dict[str, str]:
+    """Return the IP address for each container's name that can resolve, and report the others."""
+    with closing(ControlClient(data_dir)) as control:
+        members = control.members()
+    names = {name: min(member.named).rpartition(":")[0] for member in members if member.named for name in member.names}
+    if names and not host_names.is_supported():
+        names = {}
+    for line in unresolved_names(members, names):
+        report(line)
+    return names
 
 
 def command(arguments: argparse.Namespace, name: str) -> list[str]:
@@ -196,8 +210,7 @@ def prepare(
             except AlreadyExistsError:
                 where = "the upstream Kafka" if "kafka" in parts.upstream else supervisor.data_dir
                 warn(f"warning: {where} already has the topic {topic.name}, which is not changed")
-        for service in parts.all():
-            variables |= service.env()
+        variables |= cluster_variables(parts, parts.names)
         variables |= parts.control.describe().faults_api
     if "PGHOST" in variables:
         # libpq prefers these to PGHOST, so the command would reach another database.
@@ -208,8 +221,11 @@ def prepare(
 def _execute(words: list[str], environment: dict[str, str], signals: Collection[int], mask: Collection[int]) -> int:
     """Run the command with the signal ``mask``, forward the ``signals`` to it, and return its exit status."""
     die_with_parent = pdeathsig.die_with_parent(signal.SIGTERM)
+    add_names = host_names.preexec(environment)
 
     def before_exec() -> None:
+        if add_names:
+            add_names()
         die_with_parent()
         # Only here is the pid known before the command can add a rule.
         with suppress(QuorateError), closing(ControlClient(environment[discovery.VARIABLE])) as control:

@@ -100,7 +100,6 @@ class Postgres(Server):
         container = self.container
         default_port = container.environment.get("PGPORT") or self._variable("PORT_NUMBER") or "5432"
         inside, _ = self._settings.get("port", (default_port, None))
-        port = container.published(int(inside)) or home.stage.free_port()
         scripts = list(self._scripts())
         if Permission.PROGRAMS in container.project.permissions:
             texts = [(each.path, f'\\connect "{each.database}" \\\\ {each.text}') for each in scripts]
@@ -119,7 +118,7 @@ class Postgres(Server):
             for number, (path, text) in enumerate(texts)
         ]
         database = database._replace(init_files=files)
-        member = postgres.member(home.number, home.folder, port, database)
+        member = home.database(int(inside), lambda port: postgres.member(home.number, home.folder, port, database))
         method = "trust" if self._trusts else "md5"  # With md5, a password that is stored for SCRAM uses SCRAM.
         rules = f"local all all trust\nhost all,replication {ADMIN} all reject\nhost all,replication all all {method}\n"
         return member._replace(

@@ -15,7 +15,7 @@ from quorate.errors import QuorateError
 from quorate.explore.application.idle import process_tree
 from quorate.explore.application.reaped_process import ReapedProcess
 from quorate.explore.scenario import App
-from quorate.runtime.process import faketime
+from quorate.runtime.process import faketime, host_names
 from quorate.runtime.process.syscalls import process_status, read_procfs
 
 HOST: Final = "127.0.0.1"
@@ -54,6 +54,7 @@ class Command:
             stderr=subprocess.STDOUT,
             env=environment,
             cwd=folder,
+            preexec_fn=host_names.preexec(environment),
             start_new_session=True,
         )
         self.pid = self._process.pid

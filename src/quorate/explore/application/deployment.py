@@ -32,6 +32,7 @@ from quorate.explore.verdict.findings import ANY_APP
 from quorate.faults.forwarder import Address
 from quorate.faults.proxy import Proxy
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process import host_names
 from quorate.runtime.process.syscalls import read_procfs
 from quorate.testing.frameworks import framework_variables
 
@@ -109,6 +110,7 @@ class Deployment:
         self._unattributed = ""
         """A shared address that was used on a system that does not tell by which process."""
         self._bypasses = BypassDetector(scenario.outside)
+        self._hosts: Mapping[str, str] = {}
         self._direct: Mapping[str, str]
         self._fake: AppProcess
 
@@ -117,6 +119,7 @@ class Deployment:
     async def wire(self, ports: Iterator[int]) -> None:
         """Open the proxies, and prepare the environment of each process."""
         scenario, servers = self._scenario, self._servers
+        self._hosts = self._cleanup.enter_context(host_names.provided(servers.host_names))
         # A command may store one of these addresses, for example as a webhook, and then any app may use it.
         stored = Tap(self.traffic, ANY_APP, ANY_APP, is_server=True)
         for_commands = await self._outside_variables(stored, self._proxy(stored))
@@ -212,7 +215,7 @@ class Deployment:
     def _environment(self, variables: Mapping[str, str]) -> dict[str, str]:
         """Return a process's environment. Only ``[env]`` passes on the addresses of the user's own servers."""
         environment = {name: value for name, value in os.environ.items() if not _is_address(name, value)}
-        environment |= {**variables, **framework_variables(variables)}
+        environment |= {**variables, **framework_variables(variables), **self._hosts}
         for name, value in self._scenario.env.items():
             template, known = Template(value), os.environ | environment
             unknown = [identifier for identifier in template.get_identifiers() if identifier not in known]

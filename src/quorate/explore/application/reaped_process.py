@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorate.errors import QuorateError
-from quorate.runtime.process import interpreter
+from quorate.runtime.process import host_names, interpreter
 
 _OUTPUT_MAX: Final = 1 << 20
 _COLOR: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z]|\r")
@@ -36,6 +36,7 @@ class ReapedProcess:
                 stderr=subprocess.STDOUT,
                 env=environment,
                 cwd=cwd,
+                preexec_fn=host_names.preexec(environment),
                 # It must survive Ctrl-C, and a SIGKILL of this group.
                 start_new_session=True,
             )

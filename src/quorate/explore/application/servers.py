@@ -1,14 +1,14 @@
 """The temporary cluster of one job: its data, and the variables that lead to it."""
 
 import asyncio
-import re
+import logging
 from collections.abc import Collection, Mapping
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
-from urllib.parse import quote
 
 from quorate.cluster.description import ClusterDescription
+from quorate.cluster.messages import MemberStatus
 from quorate.cluster.services.database import CLOCK_SHIFT
 from quorate.common.address import join_host_port, split_host_port
 from quorate.errors import UsageError
@@ -30,14 +30,19 @@ from quorate.faults.http_recorder import HttpRecorder, HttpResponse
 from quorate.faults.proxy import Proxy
 from quorate.inspection.errors import AlreadyExistsError
 from quorate.inspection.mysql import admin_login
+from quorate.runtime.net.container import allocate_addresses
+from quorate.runtime.process import host_names
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
 from quorate.testing.parts import ServiceSet
 from quorate.testing.supervisor_process import SupervisorProcess
+from quorate.testing.urls import SCHEMES, server_url
+from quorate.testing.variables import cluster_variables, rerouted, unresolved_names
 from quorate.testing.zookeeper import ZooKeeperService
 from quorate.zookeeper.client.session import UnsentError
 
-_ADDRESS: Final = re.compile(r"[\w.-]+:\d+\b")
+log = logging.getLogger(__name__)
+
 _LOCK_DELAY: Final = 15.0
 """The seconds for which Consul, by default, refuses the lock of an expired session to all others."""
 
@@ -79,6 +84,8 @@ class Servers:
         self._supervisor = SupervisorProcess(description)
         self.shared: dict[str, Destination] = {}
         """The server for each address in the application's own settings. The search must listen on these."""
+        self.host_names: dict[str, str] = {}
+        """The IP address in ``shared`` for each name of a container."""
         self._stores = StoreSet()
         self._stores.servers.append(PlacedStore("messages", self.messages))
 
@@ -96,20 +103,35 @@ class Servers:
                     services.get(KafkaService).create_topic(name, partitions)
             for service in services.all():
                 if service.name in SERVICES:
-                    self.variables |= service.env()
                     self.addresses[service.name] = list(service.addresses)
                     self.pids += [member.pid for member in service if member.pid]
-            if "redis" in self.addresses:
-                password = self.variables.get("REDIS_PASSWORD")
-                login = f"default:{quote(password, safe='')}@" if password else ""
-                self.variables["REDIS_URL"] = f"redis://{login}{self.addresses['redis'][0]}"
+            self.variables = cluster_variables(services, SERVICES)
             for service in services.all():
                 if service.name in SERVICES:
                     self._add_stores(services, service)
-            for member in services.control.members():
-                for published, address in member.published.items():
-                    has_data = address == member.address or member.service == "kafka"
-                    self.shared[published] = Destination(member.service if has_data else "", address)
+            members = services.control.members()
+        for member in members:
+            self._share(member, member.published)
+        self._add_names([member for member in members if member.named])
+        for line in unresolved_names([member for member in members if member.service in SERVICES], self.host_names):
+            log.warning(line)
+
+    def _share(self, member: MemberStatus, routes: Mapping[str, str]) -> None:
+        for shared, address in routes.items():
+            has_data = address == member.address or member.service == "kafka"
+            self.shared[shared] = Destination(member.service if has_data else "", address)
+
+    def _add_names(self, members: Collection[MemberStatus]) -> None:
+        """Give each container a second address, on which the search listens, and to which its names lead."""
+        if not members or not host_names.is_supported():
+            return
+        hosts = {split_host_port(named)[0] for member in members for named in member.named}
+        aliases = dict(zip(hosts, allocate_addresses(len(hosts), self._supervisor.data_dir), strict=True))
+        for member in members:
+            for named, address in member.named.items():
+                host, port = split_host_port(named)
+                self._share(member, {join_host_port(aliases[host], port): address})
+                self.host_names |= dict.fromkeys(member.names, aliases[host])
 
     def _add_stores(self, services: ServiceSet, service: Service) -> None:
         """Add a store for each server that has data of its own. Raises UsageError for a second cluster."""
@@ -128,7 +150,7 @@ class Servers:
             login = services.credentials.get(member.address, {})
             if service.name == "mysql":
                 login = admin_login(login) | {"database": login["database"]}
-            url = _url(member.address, login)
+            url = server_url(service.name, member.address, login) if service.name in SCHEMES else ""
             store = self._store(service.name, url, is_upstream=is_upstream)
             self._stores.servers.append(PlacedStore(service.name, store, prefix, is_upstream))
 
@@ -137,13 +159,13 @@ class Servers:
             case "postgres":
                 from quorate.explore.stores.postgres import PostgresStore  # It needs the extra.
 
-                return PostgresStore(f"postgresql:{url}")
+                return PostgresStore(url)
             case "mysql":
                 from quorate.explore.stores.mysql import MySqlStore  # It needs the extra.
 
-                return MySqlStore(f"mysql:{url}", only_named=is_upstream)
+                return MySqlStore(url, only_named=is_upstream)
             case "redis":
-                return RedisStore(f"redis:{url}")
+                return RedisStore(url)
             case "kafka":
                 self.kafka = KafkaStore(self.variables)
                 return self.kafka
@@ -158,12 +180,7 @@ class Servers:
         for service, addresses in self.addresses.items():
             for address in addresses:
                 routes[address] = join_host_port(*proxy.listen(service, [split_host_port(address)]))
-        variables = {}
-        for name, value in self.variables.items():
-            variables[name] = _ADDRESS.sub(lambda found: routes.get(found[0], found[0]), value)
-        if "postgres" in self.addresses:
-            variables["PGHOST"], _, variables["PGPORT"] = routes[self.addresses["postgres"][0]].rpartition(":")
-        return variables
+        return rerouted(self.variables, routes)
 
     async def save(self) -> Snapshot:
         return Snapshot(await self._stores.save(), self.ports)
@@ -266,9 +283,3 @@ class Servers:
                 await each.store.close()
         finally:
             await asyncio.to_thread(self._supervisor.close)
-
-
-def _url(address: str, login: Mapping[str, str]) -> str:
-    """Return a server's URL without its scheme."""
-    user, password, database = (quote(login.get(key, ""), safe="") for key in ("user", "password", "database"))
-    return f"//{user}:{password}@{address}/{database}"

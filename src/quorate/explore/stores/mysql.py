@@ -247,8 +247,7 @@ class MySqlStore(SqlStore):
             indirect_readers=frozenset(name for (name,) in self._list(_READERS)),
             indirect_writers=frozenset(name for (name,) in self._list(_WRITERS)),
             foreign_keys=tuple(
-                ForeignKey(child, parent, bool(cascades))
-                for child, parent, cascades in self._list(_FOREIGN_KEYS)
+                ForeignKey(child, parent, bool(cascades)) for child, parent, cascades in self._list(_FOREIGN_KEYS)
             ),
         )
 

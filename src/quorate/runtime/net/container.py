@@ -69,7 +69,7 @@ class ContainerNetwork(NamedTuple):
     def listening(self, port: int) -> list[tuple[str, int]]:
         """Return the addresses and ports on which the container's ``port`` listens, its own first."""
         published = [(MACHINE, outside) for outside, inside in self.published.items() if inside == port]
-        return [(self.address, port), *published]
+        return list(dict.fromkeys([(self.address, port), *published]))
 
 
 def current() -> ContainerNetwork | None:
@@ -153,6 +153,16 @@ def allocate_addresses(count: int, seed: str, required_subnet: str = "") -> list
         "each container needs a loopback address, and none is free; on macOS, add them with: "
         f"for n in $(seq {count + 1}); do sudo ifconfig lo0 alias 127.1.0.$n up; done"
     )
+
+
+def has_addresses() -> bool:
+    """Return whether the system has loopback addresses for containers. By default, macOS has only 127.0.0.1."""
+    with socket.socket(type=socket.SOCK_DGRAM) as probe:
+        try:
+            probe.bind(("127.1.0.1", 0))
+        except OSError:
+            return False
+    return True
 
 
 def _reserve(gateway: str) -> bool:

@@ -23,6 +23,11 @@ SOCKET_PATH_MAX: Final = 103
 """The longest path of a unix socket on macOS, in bytes. Linux allows 107."""
 _OPEN_MAX: Final = 10_240
 """The limit on open files that macOS always grants (setrlimit(2))."""
+_CLONE_NEWNS: Final = 0x20000
+_CLONE_NEWUSER: Final = 0x10000000
+_MS_BIND: Final = 0x1000
+_MS_REC: Final = 0x4000
+_MS_SLAVE: Final = 0x80000
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _AIO_NUMBERS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2), "riscv64": (0, 1, 4, 2)}
@@ -486,6 +491,30 @@ def children() -> list[int]:
     pids = [name for name in os.listdir("/proc") if name.isdigit()] if _PROCFS else []
     parent = [str(os.getpid())]
     return [int(pid) for pid in pids if read_procfs(f"{pid}/stat").rpartition(")")[2].split()[1:2] == parent]
+
+
+def has_namespaces() -> bool:
+    """Return whether ``mount_privately`` may work. Call this before a fork, so that the child imports nothing."""
+    return bool(_PROCFS and _c_function("unshare") and _c_function("mount"))
+
+
+def mount_privately(source: str, target: str) -> None:
+    """Put one file in the place of another, for this forked child and its descendants. Raises OSError.
+
+    Root gets no user namespace, in which it would lose its rights over other users.
+    """
+    unshare, mount = _c_function("unshare"), _c_function("mount")
+    user, group = os.geteuid(), os.getegid()
+    if unshare is None or mount is None or unshare(_CLONE_NEWNS | (_CLONE_NEWUSER if user else 0)):
+        raise OSError("the system allows no mount namespace")
+    if user:
+        for name, text in (("setgroups", "deny"), ("uid_map", f"{user} {user} 1"), ("gid_map", f"{group} {group} 1")):
+            with open(f"/proc/self/{name}", "wb", buffering=0) as file:
+                file.write(text.encode())
+    # Without the first call, the mount could propagate to the whole machine.
+    is_private = mount(None, b"/", None, _MS_REC | _MS_SLAVE, None) == 0
+    if not is_private or mount(os.fsencode(source), os.fsencode(target), None, _MS_BIND, None):
+        raise OSError(f"{source} cannot be mounted on {target}")
 
 
 def has_parent_death_signal() -> bool:
