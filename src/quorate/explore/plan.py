@@ -262,7 +262,7 @@ def _pauses(
             # A competitor that sees a new write may take a path that no recording shows.
             follows_write = bool(previous and previous.is_effect and previous.footprint.conflicts_with(competitor))
             # Requests of one process may share a connection, on which the competitor would wait behind the paused one.
-            may_block = shares_process and step.point.service not in ("postgres", "http", "smtp")
+            may_block = shares_process and step.point.service not in ("postgres", "mysql", "http", "smtp")
             if has_conflicted and (conflicts or follows_write):
                 if previous and (step.is_poll or may_block):
                     yield Kind.PAUSE_RESPONSE, previous

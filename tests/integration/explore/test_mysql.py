@@ -35,7 +35,8 @@ SCHEMA = """
     CREATE DATABASE `other %s`; CREATE TABLE `other %s`.stock (amount int); INSERT INTO `other %s`.stock VALUES (10);
     CREATE TRIGGER z_first BEFORE INSERT ON `Users` FOR EACH ROW SET NEW.name = concat(NEW.name, 'n');
     CREATE TRIGGER a_second BEFORE INSERT ON `Users` FOR EACH ROW SET NEW.name = concat(NEW.name, 'a');
-    CREATE TRIGGER added AFTER INSERT ON `Users` FOR EACH ROW INSERT INTO history (owner, step) VALUES (NEW.id, NEW.name);
+    CREATE TRIGGER added AFTER INSERT ON `Users` FOR EACH ROW
+        INSERT INTO history (owner, step) VALUES (NEW.id, NEW.name);
     INSERT INTO `Users` VALUES (1, 'It''s \\\\An', DEFAULT, 1.2345678, 1, unhex(repeat('ff00', 8)), '{"a": [1]}',
         point(1, 2), now(6), '1', '北京')
 """
@@ -73,7 +74,8 @@ def execute(url: str, script: str) -> "pymysql.Connection[Any]":
 
 def test_restore_fires_no_trigger_and_keeps_every_value(url: str) -> None:
     writes = """
-        UPDATE `Users` SET active = 0; UPDATE `other %s`.stock SET amount = 9; UPDATE users_seq SET next_val = next_val + 50;
+        UPDATE `Users` SET active = 0; UPDATE `other %s`.stock SET amount = 9;
+        UPDATE users_seq SET next_val = next_val + 50;
         INSERT INTO `Users` (name) VALUES ('Le')"""
     found = changes(lambda: MySqlStore(url), lambda: execute(url, writes).close())
     assert [line for line in found if not line.startswith("extra row Users")] == [
