@@ -63,6 +63,7 @@ nav:
       - testing/node.md
       - testing/run.md
       - testing/compose.md
+      - testing/mysql.md
       - testing/faults.md
       - testing/recipes.md
       - testing/traffic.md

@@ -13,7 +13,7 @@ from quorate.cluster.services.mysql import USER, Database
 from quorate.common import extras
 from quorate.errors import UsageError
 
-with extras.importing("servers", "An init file of MySQL"):
+with extras.importing("mysql", "An init file of MySQL"):
     import pymysql
     from pymysql.constants import CLIENT
 

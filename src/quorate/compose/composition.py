@@ -87,7 +87,7 @@ class Composition:
         self.report = list(self._report(servers, members))
         if not members and not replaced:
             reasons = "".join(f"; {line}" for line in self.report)
-            message = f"no service is a server of Kafka, ZooKeeper, Redis, Consul or PostgreSQL{reasons}"
+            message = f"no service is a server of Kafka, ZooKeeper, Redis, Consul, PostgreSQL or MySQL{reasons}"
             raise ConfigError(message, str(paths[0]), 1)
 
     def members(self, site: Site) -> list[MemberSpec]:

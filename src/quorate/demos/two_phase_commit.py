@@ -1,6 +1,7 @@
 """Two-phase commit: a transfer between two banks happens at both or at neither, even if its coordinator dies.
 
 Each bank is a separate key-value store. A third store, with three members, holds the coordinators' decisions.
+PostgreSQL and MySQL, if they are installed, each record the transfer in the same transaction.
 """
 
 import os
@@ -10,10 +11,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from quorate.common.time_units import SECOND
+from quorate.demos.mysql_ledger import MySqlServer, temporary_server
 from quorate.demos.narration import TIMEOUT, Demo, until_killed
 from quorate.kv.client.sync import Client
 from quorate.testing import Cluster
-from quorate.transactions import AbortedError, Branch, Kv, Participant, Postgres, VotedNoError
+from quorate.transactions import AbortedError, Branch, Kv, MariaDB, MySQL, Participant, Postgres, VotedNoError
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.sync import Coordinator
@@ -47,7 +49,15 @@ class Bank(Narrated, Kv):
 
 
 class Ledger(Narrated, Postgres):
-    """The optional third participant."""
+    """An optional participant, with a row for each transfer."""
+
+
+class MySqlLedger(Narrated, MySQL):
+    """The same in MySQL."""
+
+
+class MariaDbLedger(Narrated, MariaDB):
+    """The same in MariaDB."""
 
 
 class NarratedLog(KvLog):
@@ -80,6 +90,7 @@ class Program:
     bank_a: str
     bank_b: str
     decisions: str
+    mysql: MySqlServer | None
 
     @contextmanager
     def coordinator(self, crash: str = "") -> Iterator[Coordinator]:
@@ -87,6 +98,9 @@ class Program:
         participants: list[Narrated] = [Bank("bank-a", self.bank_a), Bank("bank-b", self.bank_b)]
         if self.demo.postgres:
             participants.append(Ledger("postgres", self.demo.postgres))
+        if self.mysql:
+            kind = MySqlLedger if self.mysql.product == "MySQL" else MariaDbLedger
+            participants.append(kind(self.mysql.name, **self.mysql.arguments))
         for participant in participants:
             participant.demo = self.demo
         with Client(self.decisions) as store:
@@ -104,6 +118,8 @@ class Program:
             bank_b.put("bob", b"%d" % (int(bank_b.get("bob")) + 30))
             if self.demo.postgres:
                 tx.enlist("postgres").execute(f"insert into quorate_demo_{self.demo.id} values (30)")
+            if self.mysql:
+                tx.enlist(self.mysql.name).cursor().execute("insert into transfers values (30)")
             meanwhile()
 
     def transfer_in_two_writes(self) -> None:
@@ -126,13 +142,14 @@ def run(demo: Demo) -> None:
 
         postgres_ledger.create(demo.postgres, demo.id)
     with (
+        temporary_server() as mysql,
         Cluster(kv=1) as a,
         Cluster(kv=1) as b,
         Cluster(kv=3) as log,
         Client(a.kv.hosts, timeout=TIMEOUT / SECOND) as bank_a,
         Client(b.kv.hosts, timeout=TIMEOUT / SECOND) as bank_b,
     ):
-        program = Program(demo, a.kv.hosts, b.kv.hosts, log.kv.hosts)
+        program = Program(demo, a.kv.hosts, b.kv.hosts, log.kv.hosts, mysql)
 
         def balances() -> dict[str, int]:
             alice, bob = (int(item.value) for item in (*bank_a.list(), *bank_b.list()))
@@ -142,7 +159,10 @@ def run(demo: Demo) -> None:
             found = balances()
             if demo.postgres:
                 rows = postgres_ledger.count(demo.postgres, demo.id)
-                demo.check(rows == transfers, "Rows in PostgreSQL: {rows}", rows=rows)
+                demo.check(rows == transfers, "Rows in {product}: {rows}", product="PostgreSQL", rows=rows)
+            if mysql:
+                rows = mysql.execute("select amount from transfers")
+                demo.check(rows == transfers, "Rows in {product}: {rows}", product=mysql.product, rows=rows)
             demo.check((found["alice"], found["bob"]) == (100 - 30 * transfers, 100 + 30 * transfers), text, **found)
 
         def check_in_doubt() -> None:

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing
 from typing import Final, NamedTuple
 
-from quorate.errors import QuorateError
+from quorate.errors import MissingExtraError, QuorateError
 from quorate.inspection.errors import AccessDeniedError, NotFoundError
 
 
@@ -138,7 +138,10 @@ async def _mysql(target: ClientTarget) -> None:
 
     if "user" not in target.credentials:
         raise AccessDeniedError(f"the login of MySQL at {target.address} is not known")
-    await asyncio.to_thread(check_writable, target.address, target.credentials, target.timeout)
+    try:
+        await asyncio.to_thread(check_writable, target.address, target.credentials, target.timeout)
+    except MissingExtraError as error:
+        raise AccessDeniedError(str(error)) from None  # A missing driver says nothing about the server.
 
 
 _TRIALS: Final = {

@@ -29,6 +29,13 @@ def framework_variables(variables: Mapping[str, str]) -> dict[str, str]:
         found["SPRING_DATASOURCE_URL"] = url
         found["SPRING_DATASOURCE_USERNAME"] = variables["PGUSER"]
         found["SPRING_DATASOURCE_PASSWORD"] = variables["PGPASSWORD"]
+    elif "MYSQL_HOST" in variables:
+        # The first option is for MySQL 9 without TLS. With the second, MariaDB's driver accepts the URL too.
+        options = "allowPublicKeyRetrieval=true&permitMysqlScheme=true"
+        url = "jdbc:mysql://{MYSQL_HOST}:{MYSQL_TCP_PORT}/{MYSQL_DATABASE}".format_map(variables)
+        found["SPRING_DATASOURCE_URL"] = f"{url}?{options}"
+        found["SPRING_DATASOURCE_USERNAME"] = variables["MYSQL_USER"]
+        found["SPRING_DATASOURCE_PASSWORD"] = variables["MYSQL_PWD"]
     scheme = "rediss" if "REDIS_CA_FILE" in variables else "redis"
     if master := variables.get("REDIS_HOSTS", "").partition(",")[0]:
         found["SPRING_DATA_REDIS_HOST"], _, found["SPRING_DATA_REDIS_PORT"] = master.rpartition(":")

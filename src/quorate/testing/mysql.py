@@ -10,6 +10,7 @@ from quorate.inspection.errors import InspectionError
 from quorate.inspection.mysql import admin_login, session
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.database import DatabaseService
+from quorate.testing.urls import server_url
 
 SYSTEM_DATABASES: Final = ("information_schema", "mysql", "performance_schema", "sys")
 _CLIENTS: Final = (
@@ -27,12 +28,11 @@ class MySqlService(DatabaseService):
     """A MySQL or MariaDB server. Its one member, ``leader``, can be killed, stopped and paused."""
 
     name = "mysql"
-    _scheme = "mysql"
 
     def admin_url(self, address: str = "") -> str:
         """Return a URL without a database, whose user has all rights. ``address`` is by default the first member's."""
         address = address or self.addresses[0]
-        return self._url(address, admin_login(self._parts.credentials[address]))
+        return server_url(self.name, address, admin_login(self._parts.credentials[address]))
 
     def env(self) -> dict[str, str]:
         """Return ``DATABASE_URL``, and the variables of the ``mysql`` client and of the image.

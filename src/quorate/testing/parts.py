@@ -26,8 +26,8 @@ SERVICE_TYPES: Final[dict[str, type[Service]]] = {
     "sentinel": SentinelService,
     "redis": RedisService,
     "kafka": KafkaService,
-    "postgres": PostgresService,
     "mysql": MySqlService,
+    "postgres": PostgresService,  # It follows MySQL, so its DATABASE_URL prevails.
     "http": HttpService,
 }
 """The class of each service, in the order of resetting. The registry comes first, because it writes to ZooKeeper."""

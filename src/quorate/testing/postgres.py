@@ -36,7 +36,6 @@ class PostgresService(DatabaseService):
     """A PostgreSQL server. Its one member, ``leader``, can be killed, stopped and paused."""
 
     name = "postgres"
-    _scheme = "postgresql"
 
     def env(self) -> dict[str, str]:
         """Return ``DATABASE_URL``, and libpq's variables.

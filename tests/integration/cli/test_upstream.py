@@ -189,7 +189,10 @@ def test_tls_is_reported() -> None:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ("--upstream kv=a:1", "with one of kafka, zookeeper, consul, redis, sentinel, postgres, http, found 'kv'"),
+        (
+            "--upstream kv=a:1",
+            "with one of kafka, zookeeper, consul, redis, sentinel, postgres, mysql, http, found 'kv'",
+        ),
         ("--upstream kafka=a", "--upstream kafka: expected HOST:PORT, found 'a'"),
         ("--upstream redis=redis://ann:secret@a:1", "found 'a:1'"),
         ("--upstream redis=a:1,b:1", "use --upstream sentinel"),

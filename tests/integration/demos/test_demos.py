@@ -14,7 +14,7 @@ from pathlib import Path
 import psutil
 import psycopg
 import pytest
-from tests.support.databases import Postgres, path_with_postgres, why_no_postgres
+from tests.support.databases import INSTALLED, Postgres, path_with_postgres, why_no_mariadb, why_no_postgres
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, restore_signals, wait_until
 
@@ -95,14 +95,16 @@ def test_a_demo_shows_its_point(name: str) -> None:
 
 
 @pytest.mark.slow
-def test_all_demos_end_with_a_table_in_the_language_of_the_locale() -> None:
-    if reason := why_no_postgres():
+def test_all_demos_end_with_a_table_in_the_language_of_the_locale(monkeypatch: pytest.MonkeyPatch) -> None:
+    if reason := why_no_postgres() or why_no_mariadb():
         pytest.skip(reason)
+    monkeypatch.setenv("PATH", str(INSTALLED / "mariadb/bin"), prepend=os.pathsep)
     output = passed("all", "--step", locale="zh_CN.UTF-8")  # Without a terminal, --step does not wait.
     *_, summary = output.split("\n\n")
     verdicts = dict(re.findall(r"^(\w+) +(?:\d+ s +)?(\S+)", summary.partition("\n")[2], re.MULTILINE))
     assert verdicts == dict.fromkeys(MECHANISMS, "通过")
     assert "PostgreSQL 中的记录数：2" in output
+    assert re.search("(MySQL|MariaDB) 中的记录数：2", output)
     assert "该行的值为 200" in output
     assert output.startswith("--step ")
     assert re.findall(r"已把 (\w+?)\b", output) == ["COMMIT", "ABORT", "COMMIT"]

@@ -46,11 +46,14 @@ class Database(NamedTuple):
     password: str = ""
     init_files: Sequence[str] = ()
     """The paths of the SQL files that root runs in the first database."""
+    selected: str = ""
+    """The database that those files select. Clients get it if there is no ``name``."""
 
     @property
     def credentials(self) -> dict[str, str]:
         user, password = (self.user, self.password) if self.user else (USER, self.root_password)
-        return {"user": user, "password": password, "database": self.name, "admin_password": self.admin_password}
+        name = self.name or self.selected
+        return {"user": user, "password": password, "database": name, "admin_password": self.admin_password}
 
 
 def configuration(port: int, database: Database, settings: Mapping[str, str | None]) -> dict[str, str]:

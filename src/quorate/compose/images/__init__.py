@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from quorate.compose.images.consul import Consul
 from quorate.compose.images.kafka import Kafka
+from quorate.compose.images.mysql import MySql
 from quorate.compose.images.postgres import Postgres
 from quorate.compose.images.redis import Redis
 from quorate.compose.images.redpanda import Redpanda
@@ -33,6 +34,7 @@ IMAGES: Final = (
     Image(r"consul", Consul),
     Image(r"postgres(ql)?", Postgres),
     Image(r"postgis|pgvector|timescaledb(-ha)?", Postgres, "the installed PostgreSQL runs, with its own extensions"),
+    Image(r"mysql(-server)?|mariadb", MySql),
 )
 _PROGRAMS: Final = {"consul": "consul", Redis.SIGNATURE: "redis"}
 """The programs that need nothing from their images but a command line, each with its usual image."""

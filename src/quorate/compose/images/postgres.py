@@ -1,27 +1,23 @@
 """PostgreSQL's images: the official one and Bitnami's. The server is the installed one, on one port of 127.0.0.1."""
 
-import gzip
 import json
-import posixpath
 import re
-import zlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from quorate.cluster.member import MemberSpec
 from quorate.cluster.services import postgres
 from quorate.cluster.services.database import CREATION, DATA
 from quorate.compose.container import Container
 from quorate.compose.files import Permission
+from quorate.compose.images.database import Script, client_calls, first_variable, init_scripts, write_scripts
 from quorate.compose.images.postgres_init import ADMIN, RestrictedInit, identifier
 from quorate.compose.server import Home, NotAServerError, Server, is_on
-from quorate.compose.shell import Call, Shell
-from quorate.compose.shell_syntax import UnsupportedError
+from quorate.compose.shell import Call
 from quorate.compose.text import Origin
 from quorate.errors import ConfigError
 
-_INIT_FOLDER: Final = "/docker-entrypoint-initdb.d"
 _SHORT_OPTIONS: Final = {"-p": "port", "-N": "max_connections", "-B": "shared_buffers", "-h": "listen_addresses"}
 _LINE: Final = re.compile(r"\s*([\w.]+)\s*=?\s*(?:'((?:''|[^'])*)'|([^\s#]*))")
 _OWN: Final = re.compile(
@@ -29,14 +25,6 @@ _OWN: Final = re.compile(
 )
 """The settings that depend on the machine, and are left out."""
 _PLAIN_NAME: Final = re.compile(r"\w[\w.@ -]*")
-
-
-class _Script(NamedTuple):
-    """SQL for psql, and the file in the container from which it comes."""
-
-    text: str
-    database: str
-    path: str
 
 
 class Postgres(Server):
@@ -74,15 +62,10 @@ class Postgres(Server):
         self._settings |= self._command_line
 
     def _variable(self, *names: str) -> str:
-        """Return the first of some variables that is set, directly or through a file."""
-        variables = self.container.environment
-        for prefix in ("POSTGRESQL", "POSTGRES") if "bitnami" in self.container.image else ("POSTGRES",):
-            for name in names if "bitnami" in self.container.image else names[:1]:
-                if path := variables.get(f"{prefix}_{name}_FILE"):
-                    return self.container.files.read_text(path).rstrip("\n")
-                if value := variables.get(f"{prefix}_{name}"):
-                    return str(value)
-        return ""
+        if "bitnami" not in self.container.image:
+            return first_variable(self.container, [f"POSTGRES_{names[0]}"])
+        prefixes = ("POSTGRESQL", "POSTGRES")
+        return first_variable(self.container, (f"{prefix}_{name}" for prefix in prefixes for name in names))
 
     def _options(self, arguments: list[str]) -> Iterator[tuple[str, str]]:
         words = iter(arguments)
@@ -100,7 +83,7 @@ class Postgres(Server):
         container = self.container
         default_port = container.environment.get("PGPORT") or self._variable("PORT_NUMBER") or "5432"
         inside, _ = self._settings.get("port", (default_port, None))
-        scripts = list(self._scripts())
+        scripts = list(init_scripts(container, self._database, self._shell_script))
         if Permission.PROGRAMS in container.project.permissions:
             texts = [(each.path, f'\\connect "{each.database}" \\\\ {each.text}') for each in scripts]
             database = postgres.Database(self._user, self._password, self._database, self._checked_settings())
@@ -113,11 +96,7 @@ class Postgres(Server):
                 self._settings[name] = self._command_line.get(name, (value, container.files.origin(path, line)))
             hint = f". It ran without the rights of a superuser; {Permission.PROGRAMS.hint}"
             database = postgres.Database(ADMIN, settings=self._checked_settings(), init_hint=hint)
-        files = [
-            home.write(f"root/{number}/{posixpath.basename(path).removesuffix('.gz')}", text)
-            for number, (path, text) in enumerate(texts)
-        ]
-        database = database._replace(init_files=files)
+        database = database._replace(init_files=write_scripts(home, texts))
         member = home.database(int(inside), lambda port: postgres.member(home.number, home.folder, port, database))
         method = "trust" if self._trusts else "md5"  # With md5, a password that is stored for SCRAM uses SCRAM.
         rules = f"local all all trust\nhost all,replication {ADMIN} all reject\nhost all,replication all all {method}\n"
@@ -155,41 +134,21 @@ class Postgres(Server):
                 found[name] = value
         return found
 
-    def _scripts(self) -> Iterator[_Script]:
-        files = self.container.files
-        for path in files.children(_INIT_FOLDER):
-            if path.endswith(".sql"):
-                yield _Script(files.read_text(path), self._database, path)
-            elif path.endswith(".sql.gz"):
-                try:
-                    yield _Script(gzip.decompress(files.read(path)).decode(), self._database, path)
-                except (OSError, EOFError, zlib.error) as error:
-                    raise ConfigError(f"it cannot be unpacked: {error}", path, 1) from None
-            elif path.endswith(".sh"):
-                yield from self._shell_script(path)
-            elif path.endswith((".sql.xz", ".sql.zst")):
-                raise ConfigError("this compression is not read, expected .sql or .sql.gz", path, 1)
-
-    def _shell_script(self, path: str) -> Iterator[_Script]:
+    def _shell_script(self, path: str) -> Iterator[Script]:
         """Yield the SQL that a script would give to psql and createdb."""
         container = self.container
-        variables = {**container.environment, "POSTGRES_USER": self._user, "POSTGRES_DB": self._database}
-        shell = Shell(container.files, variables, {}, "psql|createdb", container.files.origin(path, 1))
-        try:
-            shell.run([path])
-        except UnsupportedError as what:
-            raise what.config_error(container.files.origin(path, 1), "use a .sql file") from None
-        for call in shell.calls:
+        variables = {"POSTGRES_USER": self._user, "POSTGRES_DB": self._database}
+        for call in client_calls(container, path, "psql|createdb", variables):
             operands = call.operands("-U", "--username", "-v", "--set", "-c", "--command", "-f", "--file", "-O", "-h")
             default = self._user if self._user == self._database else postgres.DATABASE
             database = _plain(next(iter(call.values("-d", "--dbname") + operands), default))
             if call.program == "createdb":
-                yield _Script(f"create database {identifier(database)}", postgres.DATABASE, path)
+                yield Script(f"create database {identifier(database)}", postgres.DATABASE, path)
                 continue
-            scripts = [_Script(text, database, path) for text in call.values("-c", "--command")]
+            scripts = [Script(text, database, path) for text in call.values("-c", "--command")]
             for file in map(container.files.absolute, call.values("-f", "--file")):
-                scripts.append(_Script(container.files.read_text(file), database, file))
-            yield from scripts or [_Script(call.input, database, path)]
+                scripts.append(Script(container.files.read_text(file), database, file))
+            yield from scripts or [Script(call.input, database, path)]
 
 
 def _plain(name: str) -> str:

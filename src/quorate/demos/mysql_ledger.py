@@ -1,0 +1,54 @@
+"""The temporary MySQL or MariaDB server of the two-phase commit demo, with a table of transfers."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib.util import find_spec
+from typing import Any, NamedTuple
+
+from quorate.cluster.services import mysql
+from quorate.common.time_units import SECOND
+from quorate.demos.narration import TIMEOUT
+from quorate.errors import UsageError
+from quorate.inspection.mysql import session
+from quorate.testing import Cluster
+
+
+class MySqlServer(NamedTuple):
+    """A running server. ``product`` is "MySQL" or "MariaDB"."""
+
+    product: str
+    address: str
+    login: dict[str, str]
+
+    @property
+    def name(self) -> str:
+        return self.product.lower()
+
+    @property
+    def arguments(self) -> dict[str, Any]:
+        """The participant's keyword arguments."""
+        host, _, port = self.address.rpartition(":")
+        return {"host": host, "port": int(port), **self.login}
+
+    def execute(self, statement: str) -> int:
+        """Return the number of rows. Raises QuorateError."""
+        with session(self.address, self.login, TIMEOUT / SECOND) as cursor:
+            return cursor.execute(statement)
+
+
+@contextmanager
+def temporary_server() -> Iterator[MySqlServer | None]:
+    """Yield a new server, or None if it or its driver is not installed."""
+    try:
+        product = mysql.product(mysql.find())
+    except UsageError:
+        product = ""
+    if not product or not find_spec("pymysql"):
+        yield None
+        return
+    # A participant must sync its votes.
+    with Cluster(mysql=1, fsync=True) if product == "MySQL" else Cluster(mariadb=1, fsync=True) as cluster:
+        login = {"user": mysql.USER, "password": cluster.mysql.env()["MYSQL_PWD"], "database": mysql.DATABASE}
+        server = MySqlServer(product, cluster.mysql.addresses[0], login)
+        server.execute("create table transfers (amount int)")
+        yield server
