@@ -92,7 +92,7 @@ def _value(stream: BytesIO, kind: int, *, is_unsigned: bool = False) -> str | by
     if code := _NUMBERS.get(kind):
         layout = struct.Struct("<" + (code.upper() if is_unsigned and code not in "fd" else code))
         (number,) = layout.unpack(stream.read(layout.size))
-        return f"{number:.7g}" if code == "f" else str(number)
+        return f"{number:.7g}" if code == "f" else str(number).removesuffix(".0")
     data = _string(stream)
     if kind in (_TIMESTAMP, _DATE, _DATETIME):
         year, month, day, *time = struct.unpack("<H5BI", data.ljust(11, b"\0"))
