@@ -59,7 +59,7 @@ _ALTERNATIONS_MIN: Final = 4
 _MULTIPART_FIELD: Final = re.compile(r'; name="([^"]+)"\r\n(?:[^\r]+\r\n)*\r\n([^\r]*)')
 _NO_SECRET: Final = re.compile(r"|true|false|null|none|-?\d{1,3}|<\w+>|[*?]+|\[\]|\{\}", re.IGNORECASE)
 _KNOWN_LENGTH_MIN: Final = 6
-_COMMON_WORDS: Final = ("password", "secret", "postgres", "mysql", "mariadb", "root", "quorate")
+_COMMON_WORDS: Final = ("password", "secret", "postgres", "mariadb", "quorate")
 """Like shorter values, these passwords are masked only under their names, because any report may contain them."""
 
 

@@ -22,15 +22,15 @@ class Selection(TypedDict, total=False):
     query: str
     """A name in the query of an HTTP request, such as ``cas`` or ``acquire``."""
     table: str
-    """A table of PostgreSQL, without its schema. A commit has the tables that its transaction has written."""
+    """An SQL table, without its schema. A commit has the tables that its transaction has written."""
     function: str
-    """A function of PostgreSQL that may write."""
+    """An SQL function that may write."""
     script: str
     """The SHA-1 hash of a script of Redis, or the name of a function."""
     command: str
     """A command in the transaction of Redis's ``EXEC``."""
     client: str
-    """Kafka's client id, the name of a client of Redis, PostgreSQL or the store, or HTTP's User-Agent."""
+    """Kafka's client id, the name of a client of Redis, an SQL database or the store, or HTTP's User-Agent."""
     application: bool
     """Whether the requests of Quorate's helpers, such as ``kafka.produce``, are ignored. The default is False."""
     skip: int

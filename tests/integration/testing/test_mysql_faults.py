@@ -81,6 +81,21 @@ def test_an_update_counts_its_matched_rows_with_every_driver(server: XaServer, f
     assert [request.outcome for request in policy.requests] == [("", True, "UPDATE"), ("", False, "UPDATE 0")]
 
 
+def test_a_login_with_a_password_passes(server: XaServer) -> None:
+    server.query("create user clerk identified by 'sesame'")
+    login = {"user": "clerk", "database": "information_schema", "program_name": "shop"}
+
+    def run(port: int) -> None:
+        with pytest.raises(pymysql.OperationalError, match="Access denied"):
+            server.connect(port=port, password="wrong", **login)
+        for _ in range(2):  # MySQL's second login is a shorter one, from its cache.
+            with server.connect(port=port, password="sesame", **login) as connection:
+                connection.query("select * from engines")
+
+    through_proxy("mysql", f"127.0.0.1:{server.port}", run, policy := Script())
+    assert [(request.client, request.outcome.shape) for request in policy.requests] == [("shop", "SELECT")] * 2
+
+
 def test_stored_programs_write(server: XaServer) -> None:
     server.query(f"create function place() returns int deterministic begin {INSERT}; return 1; end")
     server.query(f"create procedure ship() begin select 5; {SECOND}; select 6; end")

@@ -74,6 +74,7 @@ class MySqlRequest(SqlRequest):
     on_executed: Callable[[bool], None] | None = None
     """Set by ``HoldCommit``, which puts it between a BEGIN and a COMMIT. The three responses then count as one."""
     is_question: bool = False
+    has_long_data: bool = False
 
 
 class MySqlAdapter(Adapter[MySqlRequest]):
@@ -141,6 +142,7 @@ class MySqlAdapter(Adapter[MySqlRequest]):
             request.prepared = _PreparedStatement(analyze(body.decode(errors="replace")), body[:CAPTURE_MAX])
             self._prepared[_LAST_PREPARED] = request.prepared
         elif command == wire.EXECUTE and prepared:
+            request.has_long_data = prepared.has_long_data
             request.execution = _execution(prepared, body[:CAPTURE_MAX])
             self._describe(request, prepared.script)
         elif command == wire.SEND_LONG_DATA and prepared:
@@ -315,6 +317,10 @@ class MySqlAdapter(Adapter[MySqlRequest]):
             return wire.query("ROLLBACK")
         request.statements = ()
         return wire.packet(bytes([wire.PING]))
+
+    def can_fail(self, request: MySqlRequest, name: str) -> bool:
+        """Decline after long data, which the server would keep and add to the statement's next execution."""
+        return not request.has_long_data
 
     def error(self, request: MySqlRequest, name: str, response: bytes) -> bytes:
         # The error takes the sequence number of the packet that it replaces.
