@@ -13,6 +13,7 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports
 
 from quorate.runtime.process import host_names
+from quorate.testing import Cluster
 
 pytestmark = pytest.mark.slow
 
@@ -86,3 +87,9 @@ def test_single_servers_need_no_loopback_alias(tmp_path: Path) -> None:
 @pytest.mark.usefixtures("on_macos")
 def test_peers_need_loopback_aliases(tmp_path: Path) -> None:
     assert "sudo ifconfig" in run(tmp_path, "a: {image: redis}, b: {image: redis, command: --slaveof a 6379}", "", 125)
+
+
+def test_a_fixture_has_the_same_variables() -> None:
+    with Cluster(redis=1) as cluster:
+        found = cluster.env()
+        assert found["REDIS_URL"] == found["QUARKUS_REDIS_HOSTS"] == f"redis://{cluster.redis.leader.address}"

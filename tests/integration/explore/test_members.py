@@ -57,7 +57,7 @@ def test_name_and_variables_of_a_member_lead_through_the_proxy(tmp_path: Path, a
 
 def test_search_without_procfs_says_what_is_off(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     shutil.copy(macos.__file__, tmp_path / "sitecustomize.py")
-    monkeypatch.setattr(scenarios, "PACKAGES", os.pathsep.join([str(tmp_path), scenarios.PACKAGES]))
+    monkeypatch.setattr(scenarios, "PACKAGES", os.pathsep.join([str(tmp_path), scenarios.environment()["PYTHONPATH"]]))
     (port,) = free_ports(1)
     scenario = with_compose(tmp_path, f"store: {{image: redis, command: --port {port}}}", "schema = 'false'\n")
     output = explore(scenario, 3)
