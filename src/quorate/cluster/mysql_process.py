@@ -86,7 +86,7 @@ class _MySqlKeeper(Keeper):
         self._publish(sync)
 
     def _copy_template(self, new: Path) -> None:
-        fixed = {name: self._own[name] for name in _FIXED_AT_CREATION if name in self._own}
+        fixed: dict[str, str | None] = {name: self._own[name] for name in _FIXED_AT_CREATION if name in self._own}
         settings = {**_DEFAULTS[self._product], "innodb_use_native_aio": "OFF", **fixed}
         key = hashlib.sha256(repr((self._banner, settings)).encode()).hexdigest()[:16]
         cache = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "quorate", "mysql")
@@ -184,7 +184,8 @@ def _creation_script(database: Database) -> str:
 
 
 def _literal(text: str) -> str:
-    return "'" + text.translate(str.maketrans({"\\": r"\\", "'": "''", "\n": r"\n", "\r": r"\r", "\0": r"\0"})) + "'"
+    escaped = text.replace("\\", r"\\").replace("'", "''").replace("\n", r"\n").replace("\0", r"\0")
+    return f"'{escaped}'"
 
 
 def _sync_tree(folder: Path) -> None:

@@ -66,7 +66,8 @@ def run_files(unix_socket: str, database: Database) -> None:
                 for start, statement in statements(script):
                     offset = start
                     with connection.cursor() as cursor:  # Closing it reads all results.
-                        cursor.execute(statement.encode(errors="surrogateescape"))
+                        # Unlike its stubs, PyMySQL takes bytes, which a dump with BLOBs needs.
+                        cursor.execute(statement.encode(errors="surrogateescape"))  # type: ignore[call-overload]
         except pymysql.Error as error:
             line = script.count("\n", 0, offset) + 1
             raise UsageError(f"an init file has failed: {path}:{line}: {error.args[-1]}") from None

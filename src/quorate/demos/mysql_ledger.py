@@ -10,7 +10,7 @@ from quorate.common.time_units import SECOND
 from quorate.demos.narration import TIMEOUT
 from quorate.errors import UsageError
 from quorate.inspection.mysql import session
-from quorate.testing import Cluster
+from quorate.testing import Cluster, MariaDb, MySql
 
 
 class MySqlServer(NamedTuple):
@@ -46,8 +46,9 @@ def temporary_server() -> Iterator[MySqlServer | None]:
     if not product or not find_spec("pymysql"):
         yield None
         return
-    # A participant must sync its votes.
-    with Cluster(mysql=1, fsync=True) if product == "MySQL" else Cluster(mariadb=1, fsync=True) as cluster:
+    # A participant must sync its votes. With a binary log, it would warn about dumps.
+    spec = MySql(config={"skip_log_bin": 1}) if product == "MySQL" else MariaDb()
+    with Cluster(**spec.argument, fsync=True) as cluster:
         login = {"user": mysql.USER, "password": cluster.mysql.env()["MYSQL_PWD"], "database": mysql.DATABASE}
         server = MySqlServer(product, cluster.mysql.addresses[0], login)
         server.execute("create table transfers (amount int)")
