@@ -40,6 +40,7 @@ SEQUENCES = [
     ("kafka-static", "unmount 1; unmount 2; start 1; start 2; write; repair; wipe 1; wipe 2; repair"),
     ("kafka-dynamic", "readdress 1; repair; readdress 2; repair; readdress 3; repair; grow; shrink 1"),
     ("kafka-image", "kill 3; unmount 1; unmount 2; start 1; start 2; write; repair"),
+    ("kafka-defaults", "outage; wipe 3; repair; move 2; start 2; repair; rewind 3; start 3; write; repair"),
     ("kafka-single", "edit; start 2; start 3; repair"),
 ]
 STEPS = 8

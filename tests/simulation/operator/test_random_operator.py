@@ -28,9 +28,13 @@ SEQUENCES = [
     ("kafka-single", "delete 1 offsets; start 1; repair; delete 1 records; start 1; repair"),
     pytest.param("slow-kafka", "replace", marks=pytest.mark.soak),
     ("zookeeper-standalone", "edit; start 3; start 2; repair"),
+    ("kafka-defaults", "outage; wipe 3; repair"),
+    ("kafka-static", "rewind 3; start 3; write; repair"),
+    ("store", "rewind 3; start 3; write; repair"),
+    ("roles-static", "move 2; start 2; repair"),
 ]
 """The shrunk sequences of the faults that random runs have found."""
-SEEDS = {"store": 2, "consul": 1, "zookeeper": 2, "kafka-static": 1, "kafka-dynamic": 1}
+SEEDS = {"store": 2, "consul": 1, "zookeeper": 2, "kafka-static": 1, "kafka-dynamic": 1, "kafka-defaults": 4}
 """The number of sequences with fixed seeds. CI runs the first of each cluster."""
 STEPS = 8
 SEQUENCE_S = 10.0
@@ -78,10 +82,9 @@ def test_edited_file_is_judged_by_the_cluster(tmp_path: Path) -> None:
     with Operator(store) as operator:
         operator.replay("grow; stop 2; start 2; stop 3; start 3")
         outdated = store.file(3).read_text()
-        store.stop(2)
-        store.members.remove(4)
-        store.shrink(4)
-        operator.replay("stop 1; stop 2; stop 3")
+        operator.stop(2)
+        operator.shrink(4)
+        operator.replay("stop 1; stop 3")
         store.file(3).write_text(outdated)
         operator.replay("start 1; start 2; start 3")
         assert store.wait(store.green), "member 2 has missed the change, and member 3 has an outdated file"

@@ -3,6 +3,7 @@
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 ITEM = re.compile(rb"(?:item|topic|single)-\d{4}")
@@ -24,6 +25,8 @@ class Driver(ABC):
     """The volumes that a member's file can omit."""
     deletable: tuple[str, ...] = ()
     """The kinds of files for :meth:`delete_oldest`."""
+    has_partitions = False
+    """Whether records are in partitions, apart from the replicated log."""
     reports_losses = False
     """Whether the status stays red after the last copy of a record is destroyed, until :meth:`accept_losses`."""
     moves_without_a_command = False
@@ -51,6 +54,14 @@ class Driver(ABC):
     def may_lack_a_quorum(self, mistaken: Collection[int]) -> bool:
         """Return whether :meth:`recover` may be needed after these members have had the wrong volumes."""
         return 2 * len(mistaken) >= len(self.members)
+
+    def may_have_a_quorum(self, running: Collection[int]) -> bool:
+        """Return whether these members may be enough to go on without the others."""
+        return 2 * len(running) > len(self.members)
+
+    def fewest_copies(self) -> int:
+        """Return the number of members that must have ``item-NNNN`` before it is acknowledged."""
+        return len(self.members) // 2 + 1
 
     def may_change_role(self, node: int) -> bool:
         return False
@@ -92,6 +103,10 @@ class Driver(ABC):
         """Kill a member, if it runs."""
 
     @abstractmethod
+    def frozen(self, node: int) -> AbstractContextManager[None]:
+        """Keep a running member from changing its files, so that a copy of them is like a snapshot of its volumes."""
+
+    @abstractmethod
     def running(self, node: int) -> bool:
         """Return False for a member that was never started, was stopped, or has exited."""
 
@@ -126,6 +141,10 @@ class Driver(ABC):
     def delete_oldest(self, node: int, kind: str) -> None:
         """Delete a stopped member's oldest files of this kind."""
         raise AssertionError("this service has no files to delete")
+
+    def move_partitions(self, node: int) -> None:
+        """Replace a stopped member's volumes with newly formatted ones, and keep only its partitions."""
+        raise AssertionError("this service has no partitions")
 
     def start_replaced(self, node: int) -> None:
         """Start a member on empty volumes, and wait only for its readiness probe. It needs ``reports_losses``."""

@@ -7,6 +7,7 @@ import base64
 import contextlib
 import enum
 import re
+import shutil
 import socket
 import time
 from collections.abc import Collection
@@ -24,6 +25,7 @@ from quorate.kafka.protocol.batches import Record, batches, build
 
 _REPLICATED, _SINGLE = "replicated", "unreplicated"
 """The topics with the records. The second has one partition for each of the first members."""
+METADATA = "__cluster_metadata-0"
 _OFFSETS = "__consumer_offsets"
 _DUPLICATES = re.compile(r"(\S+) \(offsets \d+ to (\d+)\) and (\S+) \(offsets \d+ to (\d+)\)")
 _LINK_BYTES_PER_S = 1 << 17
@@ -31,6 +33,7 @@ _SETTINGS = (
     "controller.listener.names=CONTROLLER",
     "listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT",
     "group.initial.rebalance.delay.ms=0",
+    "transaction.state.log.replication.factor=1",
     "replica.fetch.max.bytes=16384",
     "auto.create.topics.enable=false",
     "metadata.log.max.record.bytes.between.snapshots=4096",
@@ -53,6 +56,7 @@ class Kafka(Servers):
 
     volumes = ("first", "second")
     first_port = "controller"
+    has_partitions = True
     lost_quorum = r"If most voters are lost for good"
 
     def __init__(self, root: Path, system: System, quorum: Quorum, size: int = 3, *, apache: bool = False) -> None:
@@ -70,6 +74,9 @@ class Kafka(Servers):
 
     def empty_members_vote(self, count: int) -> bool:
         return self._quorum is Quorum.IMAGE and 2 * count > len(self.members)
+
+    def fewest_copies(self) -> int:
+        return min(2, self._first_size)
 
     # ---- Files and commands
 
@@ -93,7 +100,6 @@ class Kafka(Servers):
             advertised += f",CONTROLLER://{self._controller(node)}"
         lines += [f"process.roles={roles}", f"listeners={bound}", f"advertised.listeners={advertised}"]
         lines.append(f"offsets.topic.replication.factor={min(self._first_size, 2)}")
-        lines.append(f"transaction.state.log.replication.factor={min(self._first_size, 2)}")
         if self._quorum is Quorum.DYNAMIC:
             lines.append(f"controller.quorum.bootstrap.servers={','.join(map(self._controller, self.controllers))}")
             lines += ["controller.quorum.auto.join.enable=true"] * (node in self.controllers)
@@ -139,7 +145,7 @@ class Kafka(Servers):
             self.execute(*self.translate(self._format(node, *options * (node in self.controllers))))
             self.launch(node)
         self.must(self.green, "the new cluster is green")
-        self.must(lambda: self._create(_REPLICATED, [self.members], min(2, len(self.members))), _REPLICATED)
+        self.must(lambda: self._create(_REPLICATED, [self.members], self.fewest_copies()), _REPLICATED)
         self.must(lambda: self._create(_SINGLE, [[node] for node in self.members]), _SINGLE)
         self.must(lambda: self._create(_OFFSETS, [self.members]), _OFFSETS)
         for _ in range(3):
@@ -239,9 +245,12 @@ class Kafka(Servers):
     def _single(self, number: int, partition: int) -> str:
         return f"single-{number:03}{partition}"
 
+    def create_topic(self, number: int) -> bool:
+        return self._create(f"topic-{number:04}", [[self._any_broker()[0]]])
+
     def write(self, number: int) -> set[str]:
-        node, topics = self._any_broker()
-        items = {f"topic-{number:04}"} if topics and self._create(f"topic-{number:04}", [[node]]) else set()
+        _, topics = self._any_broker()
+        items = {f"topic-{number:04}"} if topics and self.create_topic(number) else set()
         for topic in (_REPLICATED, _SINGLE):
             for partition in topics.get(topic, ()):
                 item = self._single(number, partition["partition_index"]) if topic == _SINGLE else f"item-{number:04}"
@@ -284,9 +293,25 @@ class Kafka(Servers):
         probe = ["quorate", "status", "--members-only", "--timeout", "1", *map(self.address, nodes)]
         return all(map(self.running, nodes)) and self.system.run(probe).returncode == 0
 
-    def start_replaced(self, node: int) -> None:
-        if self._quorum is not Quorum.IMAGE:
+    def _format_replaced(self, node: int) -> None:
+        if self._apache or self._quorum is Quorum.IMAGE:
+            options = ["--no-initial-controllers"] * (self._quorum is Quorum.DYNAMIC)
+            self.execute(*self.translate(self._format(node, *options)))
+        else:
             self.execute("quorate", "format", "kafka", self.file(node), "--join", "--cluster-id", CLUSTER_ID)
+
+    def move_partitions(self, node: int) -> None:
+        old = self.machine(node).rename(self.root / "old disks")
+        for name in self.volumes:
+            self.volume(node, name).mkdir(parents=True)
+        self._format_replaced(node)
+        for folder in sorted(old.glob("*/*-[0-9]")):
+            if folder.name != METADATA:
+                folder.rename(self.machine(node) / folder.relative_to(old))
+        shutil.rmtree(old)
+
+    def start_replaced(self, node: int) -> None:
+        self._format_replaced(node)
         self.start(node)
         self.must(lambda: self._is_ready(node), f"member {node} is ready")
 
@@ -384,6 +409,13 @@ class Kafka(Servers):
         self.stop(node)
         self.must(is_unregistered, "the broker is unregistered")
         self.configure()
+
+
+class DefaultKafka(Kafka):
+    """Brokers with Kafka's default of ``min.insync.replicas=1``."""
+
+    def fewest_copies(self) -> int:
+        return 1
 
 
 class SlowKafka(Kafka):

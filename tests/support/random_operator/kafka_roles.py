@@ -4,11 +4,9 @@ from collections.abc import Collection
 from pathlib import Path
 from tempfile import mkdtemp
 
-from tests.support.random_operator.kafka import Kafka, Quorum
+from tests.support.random_operator.kafka import METADATA, Kafka, Quorum
 from tests.support.random_operator.system import System
 from tests.support.random_operator.volumes import items_in
-
-_METADATA = "__cluster_metadata-0"
 
 
 class KafkaRoles(Kafka):
@@ -39,6 +37,9 @@ class KafkaRoles(Kafka):
     def may_lack_a_quorum(self, mistaken: Collection[int]) -> bool:
         return self._has_demoted or not self._listed.isdisjoint(mistaken)
 
+    def may_have_a_quorum(self, running: Collection[int]) -> bool:
+        return bool(running)
+
     def write(self, number: int) -> set[str]:
         """Exemption: a topic that only the controller's node knows is lost with its disk."""
         items, topic = super().write(number), f"topic-{number:04}"
@@ -52,7 +53,7 @@ class KafkaRoles(Kafka):
         return super().messages(node).replace("`quorate rejoin", "")
 
     def recover(self, survivor: int) -> None:
-        folders = [path for node in self.members for path in sorted(self.machine(node).glob(f"*/{_METADATA}"))]
+        folders = [path for node in self.members for path in sorted(self.machine(node).glob(f"*/{METADATA}"))]
         # A wiped member has no metadata, or that of an empty cluster which its image has founded.
         sources = [folder for folder in folders if items_in(folder)]
         target = self.controllers[0]

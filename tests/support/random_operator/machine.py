@@ -20,12 +20,14 @@ def possible_step(possible: list[Step], choice: Random) -> Step:
 
 
 def choose(operator: Operator, choice: Random) -> None:
-    """Apply a possible step. Often also start its member, and write."""
+    """Apply a possible step. Often also start its member or all members, and write."""
     step = possible_step(operator.possible(), choice)
     operator.apply(step)
     start = Step("start", step.node)
     if step.kind not in ("stop", "kill") and choice.random() < 0.7 and start in operator.possible():
         operator.apply(start)
+    if Step("boot") in operator.possible() and choice.random() < 0.3:
+        operator.apply(Step("boot"))
     if choice.random() < 0.5:
         operator.apply(Step("write"))
 
@@ -67,7 +69,7 @@ def explore(
 
     Args:
         make: Returns a driver for an empty folder.
-        steps: The greatest number of choices in a sequence. A start and a write may follow each.
+        steps: The greatest number of choices in a sequence. Starts and a write may follow each.
         shrink: Whether to search for a shorter failing sequence, which needs a deterministic driver.
         finished: Called after each sequence that has passed.
     """

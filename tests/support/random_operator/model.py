@@ -10,6 +10,7 @@ from typing import NamedTuple, Self
 
 from tests.support import corruption
 from tests.support.random_operator.driver import Driver
+from tests.support.random_operator.liveness import Liveness
 from tests.support.random_operator.volumes import Volumes
 
 MEMBERS_MAX = 5
@@ -61,6 +62,7 @@ class Operator:
     def __init__(self, driver: Driver) -> None:
         self.driver = driver
         self.volumes = Volumes(driver)
+        self._liveness = Liveness(driver, self.volumes)
         self.steps: list[Step] = []
         self.repairs: list[Repair] = []
         self.acknowledged: set[str] = set()
@@ -118,6 +120,7 @@ class Operator:
         """Return the steps that make sense now."""
         members, unmounted = self.driver.members, self.volumes.unmounted
         steps = [Step("write"), Step("repair")]
+        steps += [Step("outage")] * bool(self._started) + [Step("boot")] * (len(members) - len(self._started) > 1)
         for node in members:
             kinds = ["stop", "kill"] if node in self._started else ["start"]
             names = ("", *self.driver.volumes) if len(self.driver.volumes) > 1 else ("",)
@@ -131,6 +134,8 @@ class Operator:
                     steps += [Step("wipe", node, name) for name in names]
                     steps += [Step("delete", node, kind) for kind in self.driver.deletable]
                     kinds += ["restore"] * (node in self.volumes.backed_up)
+                    can_join = not self.driver.may_lack_a_quorum([node])
+                    kinds += ["move"] * (self.driver.has_partitions and can_join and node not in self._damaged)
                 elif len(members) == 1:
                     steps += [Step("delete", node, kind) for kind in self.driver.deletable]
                 steps += [Step("omit", node, name) for name in self.driver.optional_volumes]
@@ -142,6 +147,7 @@ class Operator:
         if self._is_sound():
             survives = not any(self.driver.may_lack_a_quorum([node]) for node in members)
             steps += [Step("replace")] * (self.driver.reports_losses and survives)
+            steps += [Step("rewind", node) for node in members if survives]
             steps += [Step("shrink", node) for node in members if len(members) > 1]
             steps += [Step("grow")] * (len(members) < MEMBERS_MAX) + [Step("edit")] * (len(members) + 2 <= MEMBERS_MAX)
         return [step for step in steps if step.kind not in self.driver.unsupported]
@@ -150,8 +156,10 @@ class Operator:
         assert step in self.possible(), f"`{step}` is not possible after: {self.sequence}"
         self.steps.append(step)
         try:
+            serving = self._liveness.serving_majority(self.acknowledged) if step.kind == "start" else {}
             getattr(self, step.kind)(*filter(None, step[1:]))
             self._check()
+            self._check_live(serving)
         except AssertionError as error:
             error.add_note(f"after: {self.sequence}")
             for node in self.driver.members:
@@ -169,6 +177,18 @@ class Operator:
 
     def _await_green(self) -> None:
         assert self.driver.wait(self.driver.green), "the status stays red although nothing is wrong"
+        self._liveness.reset()
+
+    def _check_live(self, serving: dict[int, set[str]]) -> None:
+        """``serving`` has the items that the members of a majority must go on serving."""
+        started = set(self._started)
+        if self.driver.may_have_a_quorum(started):
+            self._liveness.in_sync &= started
+        # A sound cluster is green. An edit may need a command, or the restart of members that have not read it.
+        if self._is_sound() or self._edited:
+            return
+        self._liveness.require(serving, "a majority served before this start")
+        self._liveness.check_intact(started, self._damaged | self._forked, self.acknowledged)
 
     def _check(self) -> None:
         if self._is_sound():
@@ -185,7 +205,7 @@ class Operator:
             self._check_served(expected & visible if self._forked else expected)
             if not self._forked:
                 self._check_new_client()
-        # Exemption: a quorum that has forgotten an item serves without it, until a member that has it returns.
+        # Exemption: a quorum that has forgotten an item serves without it.
         elif not self._forked:
             for node in filter(self.driver.running, self.driver.members):
                 self._read(node, expected)
@@ -219,8 +239,12 @@ class Operator:
         self._destroyed |= gone
         self.acknowledged -= gone
 
-    def _after_damage(self, node: int, existed: set[str]) -> None:
+    def _damage(self, node: int) -> None:
         self._damaged.add(node)
+        self._liveness.moved.discard(node)
+
+    def _after_damage(self, node: int, existed: set[str]) -> None:
+        self._damage(node)
         # Exemption: the operator has destroyed the last copy.
         self.acknowledged -= existed - self.volumes.all_items()
         voters = set(self.driver.members) - (set() if self.driver.empty_members_vote(len(self._empty)) else self._empty)
@@ -252,12 +276,61 @@ class Operator:
         self.driver.start(node)
 
     def stop(self, node: int) -> None:
-        self._started.pop(node, None)
+        if self._started.pop(node, None) is not None:
+            self._liveness.in_sync.discard(node)
         self.driver.stop(node)
 
     def kill(self, node: int) -> None:
-        self._started.pop(node, None)
+        if self._started.pop(node, None) is not None:
+            self._liveness.unclean.add(node)
         self.driver.kill(node)
+
+    def outage(self) -> None:
+        """Kill all members at once."""
+        for node in self.driver.members:
+            self.kill(node)
+
+    def boot(self) -> None:
+        """Start all stopped members, without time for an election in between."""
+        for node in sorted(set(self.driver.members) - self._started.keys()):
+            self.start(node)
+
+    def rewind(self, newest: int) -> None:
+        """Restore snapshots of all running members, of which one was taken a write later. Start the others."""
+        older = [node for node in self.driver.members if node != newest]
+        common = set(self.acknowledged)
+        for node in older:
+            self._snapshot(node)
+        self.write()
+        self._snapshot(newest)
+        self.outage()
+        for node in self.driver.members:
+            self.volumes.restore(node)
+        # Exemption: the operator keeps the majority's history. The newest snapshot may not know of the last commit.
+        self.acknowledged = common
+        self.volumes.backed_up.remove(newest)
+        self._damage(newest)
+        for node in older:
+            self.start(node)
+
+    def _replicated(self) -> set[str]:
+        return {item for item in self.acknowledged if not item.startswith("single")}
+
+    def _snapshot(self, node: int) -> None:
+        has_caught_up = self.driver.wait(lambda: self._replicated() <= self.volumes.mounted_items(node))
+        assert has_caught_up, f"the status is green, but member {node} does not catch up"
+        with self.driver.frozen(node):
+            self.volumes.back_up(node)
+
+    def move(self, node: int) -> None:
+        """Stop a member, give it newly formatted volumes, and move only the folders of its partitions there."""
+        self.stop(node)
+        existed = self.volumes.all_items()
+        self.driver.move_partitions(node)
+        self._empty.add(node)
+        self._after_damage(node, existed)
+        self._liveness.moved.add(node)
+        self._liveness.unclean.add(node)
 
     def backup(self, node: int) -> None:
         """Stop a member, and take the copy that ``restore`` and ``copy`` use."""
@@ -277,14 +350,14 @@ class Operator:
         self.stop(node)
         self.driver.delete_oldest(node, kind)
         self._give_up_singles()
-        self._damaged.add(node)
+        self._damage(node)
 
     def omit(self, node: int, name: str) -> None:
         """Stop a member, and leave a volume out of its file until the next repair."""
         self.stop(node)
         self.driver.omitted.add((node, name))
         self.driver.configure()
-        self._damaged.add(node)
+        self._damage(node)
 
     def replace(self) -> None:
         """Give each member new volumes as soon as the previous one is ready, as Kubernetes does. Then repair."""
@@ -292,7 +365,7 @@ class Operator:
             self.stop(node)
             self.volumes.wipe(node)
             self._give_up_singles()
-            self._damaged.add(node)
+            self._damage(node)
             self._started[node] = set(self.acknowledged)
             self.driver.start_replaced(node)
         self.repair()
@@ -393,7 +466,7 @@ class Operator:
             driver.configure()
         for node in sorted(self._stale):
             self.stop(node)
-        replicated = {item for item in self.acknowledged if not item.startswith("single")}
+        replicated = self._replicated()
         held = {node: len(self.volumes.mounted_items(node) & replicated) for node in driver.members}
         self._best = max(held, key=lambda node: (held[node], node not in self._damaged))
         done = self._follow_until_green()
@@ -404,6 +477,7 @@ class Operator:
             self._await_green()
         self._check_caught_up()
         self._damaged, self._empty, self._forked, self._edited, self._added = set(), set(), set(), False, []
+        self._liveness.reset()
         self._check_served(self.acknowledged)
         found = driver.read(driver.members[0], self._written)
         served = self.acknowledged | set(filter(found.get, self._written))
@@ -411,8 +485,7 @@ class Operator:
 
     def _check_caught_up(self) -> None:
         for node in self._damaged & set(self.driver.members):
-            replicated = {item for item in self._started[node] & self.acknowledged if not item.startswith("single")}
-            lacking = replicated - self.volumes.mounted_items(node)
+            lacking = (self._started[node] & self._replicated()) - self.volumes.mounted_items(node)
             assert not lacking, f"the status is green, but member {node} lacks {sorted(lacking)}"
 
     def _follow_until_green(self) -> list[str]:
@@ -423,6 +496,8 @@ class Operator:
             # A member that exits while another one starts must not be restarted before its message is read.
             for node in [node for node in driver.members if not driver.running(node)]:
                 self.start(node)
+            if all(" format " in remedy for remedy in done):
+                self._check_live({})
             assert driver.wait(lambda: self._has_exited() or self._accept_until_green() or bool(self._advice(done))), (
                 f"the status stays red, and no message has a remedy that fits; done: {done}"
             )
@@ -513,6 +588,9 @@ class Observer(Operator):
             self._await_green()
         else:
             self.driver.settle()
+
+    def _check_live(self, serving: dict[int, set[str]]) -> None:
+        pass
 
     def _check_caught_up(self) -> None:
         pass

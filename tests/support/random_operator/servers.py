@@ -134,6 +134,9 @@ class Servers(Driver):
 
     def start(self, node: int) -> None:
         self.launch(node)
+        self.await_start(node)
+
+    def await_start(self, node: int) -> None:
         self.must(lambda: not self.running(node) or self._listens(node), f"member {node} listens or exits")
 
     def _listens(self, node: int) -> bool:
@@ -153,6 +156,9 @@ class Servers(Driver):
             self._processes[node].kill()
             self._processes[node].wait(self.system.timeout_s)
         self._problems = {}
+
+    def frozen(self, node: int) -> contextlib.AbstractContextManager[None]:
+        return self.system.frozen(self._processes[node])
 
     def restart(self, *nodes: int) -> None:
         for node in nodes:

@@ -3,6 +3,7 @@
 import contextlib
 import io
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -55,6 +56,17 @@ class System:
             with contextlib.redirect_stdout(io.StringIO()) as out:
                 return subprocess.CompletedProcess(command, main(command[1:]), out.getvalue(), "")
         return subprocess.run(_real(command), capture_output=True, text=True, timeout=TIMEOUT_S, env=_variables())
+
+    @contextlib.contextmanager
+    def frozen(self, process: Process) -> Iterator[None]:
+        """Suspend a server meanwhile."""
+        assert isinstance(process, subprocess.Popen)
+        process.send_signal(signal.SIGSTOP)
+        try:
+            os.waitpid(process.pid, os.WUNTRACED)
+            yield
+        finally:
+            process.send_signal(signal.SIGCONT)
 
     def free_port(self) -> int:
         return free_ports(1)[0]

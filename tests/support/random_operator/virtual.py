@@ -1,7 +1,8 @@
 """The random operator in virtual time. The drivers and the commands are those of the real processes."""
 
+import contextlib
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from tests.support.random_operator.system import Process, System
@@ -27,7 +28,14 @@ class VirtualSystem(System):
         return self._kernel.spawn(_arguments(command), log)
 
     def run(self, command: Sequence[str]) -> subprocess.CompletedProcess[str]:
+        if command[0] == "mv":
+            return subprocess.run(command, capture_output=True, text=True, check=False)
         return self._kernel.run(_arguments(command), 10 * self.timeout_s)
+
+    @contextlib.contextmanager
+    def frozen(self, process: Process) -> Iterator[None]:
+        """No process runs while the caller copies files."""
+        yield
 
     def free_port(self) -> int:
         return next(self._kernel.network.ports)
