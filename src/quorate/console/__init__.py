@@ -8,6 +8,8 @@
     change data, if the console may write;
 ``rendering``, ``values``, ``templates/`` and ``static/``
     produce the HTML, in which all stored data is escaped text;
+``language``, ``zh.toml``
+    choose the language of a request, and translate the texts;
 ``members``, ``progress``
     probe the members, and compute their epochs and lag;
 ``history``

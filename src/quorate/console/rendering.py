@@ -9,6 +9,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
 
 from quorate import __version__
+from quorate.console.language import LANGUAGE, _, counted
 from quorate.console.query import url
 from quorate.console.values import display_of, preview_of, visible
 
@@ -28,7 +29,7 @@ _TONES: Final = {
 
 def render(template: str, context: Mapping[str, Any]) -> bytes:
     """Return a page in UTF-8."""
-    return _environment().get_template(template).render(context).encode(errors="replace")
+    return _environment().get_template(template).render(context, language=LANGUAGE.get()).encode(errors="replace")
 
 
 @cache
@@ -44,6 +45,8 @@ def _environment() -> Environment:
     )
     environment.filters.update(clip=_clip, number=_number, size=_size, time=_time)
     environment.globals.update(
+        _=_,
+        counted=counted,
         url=url,
         static=lambda name: url(f"static/{name}"),
         tone_of=lambda state: _TONES.get(state, "plain"),

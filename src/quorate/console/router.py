@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl, quote
 
 from quorate.common.time_units import SECOND
+from quorate.console.language import LANGUAGE, _, language_of
 from quorate.console.query import ROOT, Query
 from quorate.console.sources import Sources
 from quorate.errors import ConfigError, QuorateError, UsageError
@@ -143,6 +144,7 @@ class Console:
         return pending
 
     async def _serve(self, request: Request, query: Query, pending: Pending) -> None:
+        LANGUAGE.set(language_of(request.headers))
         try:
             pending.respond(await self._respond(request, query))
         except Exception:
@@ -165,7 +167,7 @@ class Console:
                 if isinstance(page, str):
                     return _redirect(page, query)
                 return await self._page(request, query, section, *page)
-            module, _, name = section.views[query.path].partition(".")
+            module, name = section.views[query.path].split(".")
             # A view is imported on first use, and off the loop, because a Consul server also serves clients.
             views = await asyncio.to_thread(import_module, f"quorate.console.views.{module}")
             async with asyncio.timeout(_TIMEOUT / SECOND):
@@ -190,7 +192,7 @@ class Console:
         self, request: Request, query: Query, section: Section, status: int, name: str, found: dict[str, Any]
     ) -> Response:
         context = {
-            "title": section.title,
+            "title": _(section.title),
             "section": section,
             "navigation": self._navigation,
             "faults": self.sources.faults,

@@ -1,4 +1,4 @@
-// Keeps the page current, draws its plots, and switches the theme. Every view also works without this script.
+// Keeps the page current, draws its plots, and switches the theme and the language. Every view also works without it.
 "use strict";
 
 const REFRESH_MS = 2000;
@@ -6,7 +6,7 @@ const TYPED = "form[role=search], #new-rule";
 const root = document.documentElement;
 const byId = (id) => document.getElementById(id);
 const plots = new Map();
-const compact = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 });
+const compact = new Intl.NumberFormat(root.lang, { notation: "compact", maximumFractionDigits: 1 });
 
 if (localStorage.theme) root.dataset.theme = localStorage.theme;
 // A reload must neither repeat the message of a form, nor submit one again.
@@ -80,7 +80,7 @@ const isLive = () => byId("live").ariaPressed === "true" && !document.hidden && 
 
 function setLive(live) {
   byId("live").ariaPressed = String(live);
-  byId("live").textContent = live ? "Live" : "Paused";
+  byId("live").textContent = byId("live").dataset[live ? "live" : "paused"];
 }
 
 async function refresh() {
@@ -118,6 +118,10 @@ addEventListener("DOMContentLoaded", () => {
     const dark = root.dataset.theme ? root.dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
     localStorage.theme = root.dataset.theme = dark ? "light" : "dark";
     drawPlots();
+  });
+  byId("language").addEventListener("click", ({ target }) => {
+    document.cookie = `quorate-language=${target.lang}; path=/; max-age=31536000; samesite=lax`;
+    location.reload();
   });
   byId("live").addEventListener("click", () => {
     const live = byId("live").ariaPressed !== "true";
