@@ -1,6 +1,6 @@
 """The process in which ``quorate demo`` runs one demo.
 
-It reads its settings as JSON from standard input, and writes its result to the file that its argument names. It exits
+It reads its settings as JSON from standard input, and writes its events to standard output. It exits
 with 0 if all checks held.
 """
 
@@ -11,14 +11,14 @@ import sys
 import traceback
 from contextlib import ExitStack
 from importlib import import_module
-from pathlib import Path
 
-from quorate.demos.narration import RED, Demo, styled, translate
+from quorate.demos.events import Step, encode, term
+from quorate.demos.narration import CheckFailedError, Demo
 from quorate.errors import QuorateError
 from quorate.testing import Cluster
 
 
-def main(result_file: Path) -> int:
+def main() -> int:
     """Run the demo, and return the exit status."""
     settings = json.load(sys.stdin)
     module, own_postgres = settings.pop("module"), settings.pop("own_postgres")
@@ -30,17 +30,16 @@ def main(result_file: Path) -> int:
             if own_postgres:
                 demo.postgres = stack.enter_context(Cluster(postgres=1)).postgres.url
             import_module(module).run(demo)
-        status, result = 0, demo.result
     except Exception as error:
         if not isinstance(error, QuorateError):
             traceback.print_exc()
-        status, result = 1, " ".join(str(error).split()) or type(error).__name__
-        sys.stdout.write(f"   {styled(translate(demo.language, 'FAILED: {reason}', reason=result), RED)}\n")
-    result_file.write_text(result, encoding="utf-8")
-    sys.stdout.flush()
-    return status
+        reason = term(" ".join(str(error).split()) or type(error).__name__)
+        sys.stdout.write(encode(Step("failure", error.reason if isinstance(error, CheckFailedError) else reason)))
+        sys.stdout.flush()
+        return 1
+    return 0
 
 
 if __name__ == "__main__":
     # After a failure, the threads of clients may still be retrying. The parent ends all processes that are left.
-    os._exit(main(Path(sys.argv[1])))
+    os._exit(main())

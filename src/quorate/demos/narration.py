@@ -1,9 +1,5 @@
-"""The output of a demo: its narration, the events of its processes, and its checks.
+"""What a demo calls to report its narration, its processes and its checks, as ``events`` on standard output."""
 
-Every text is an English template for ``str.format``. For Chinese, it is first replaced by its entry in ``zh.toml``.
-"""
-
-import functools
 import multiprocessing
 import os
 import re
@@ -11,15 +7,14 @@ import signal
 import sys
 import threading
 import time
-import tomllib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
-from importlib import resources
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
+from quorate.demos.events import Clear, Entry, Event, Kind, NodeState, Status, Step, Text, encode, phrase, term
 from quorate.errors import QuorateError
 
 if TYPE_CHECKING:
@@ -27,12 +22,8 @@ if TYPE_CHECKING:
 
 Value = TypeVar("Value")
 
-LANGUAGES: Final = ("en", "zh")
 TIMEOUT: Final = 1 * MINUTE
 """The time limit for anything that a demo waits for. A busy machine needs far longer than an idle one."""
-BOLD, DIM, RED, GREEN, YELLOW, CYAN = "1", "2", "31", "32", "33", "36"
-EXPLANATION: Final = "\f"
-"""The prefix of a line that introduces the events after it. The pager removes it."""
 
 _POLL_INTERVAL: Final = 20 * MILLISECOND
 _LOG_LINE: Final = re.compile(
@@ -48,20 +39,15 @@ _logs: list["_Log"] = []
 class CheckFailedError(QuorateError):
     """A demo could not show its point."""
 
-
-@functools.cache
-def _chinese() -> Mapping[str, str]:
-    return tomllib.loads(resources.files(__package__).joinpath("zh.toml").read_text(encoding="utf-8"))
-
-
-def translate(language: str, text: str, /, **values: object) -> str:
-    """Return the template ``text`` in a language, with its values."""
-    return (_chinese()[text] if language == "zh" else text).format(**values)
+    def __init__(self, reason: Text) -> None:
+        super().__init__(reason["en"])
+        self.reason = reason
 
 
-def styled(text: str, style: str) -> str:
-    """Return ``text`` in one of the styles. The pager removes them unless the terminal takes colors."""
-    return f"\x1b[{style}m{text}\x1b[0m"
+class Lost(str):
+    """In ``Demo.following``, the template of a message that does not arrive."""
+
+    __slots__ = ()
 
 
 @dataclass
@@ -69,61 +55,104 @@ class Demo:
     """One run of a demo. It can be passed to other threads and processes, which then print on the same clock.
 
     Attributes:
-        language: One of ``LANGUAGES``.
         id: Eight random characters, for the names of things that the run creates in the user's systems.
         postgres: The address of a PostgreSQL database, or "".
         began: The start of the run, in seconds since the Unix epoch.
-        result: The text of the last check.
     """
 
-    language: str
     id: str
     postgres: str = ""
     began: float = field(default_factory=time.time)
-    result: str = ""
     _parts: int = 0
 
     def part(self, title: str) -> None:
         """Begin the next of the three parts."""
         self._parts += 1
-        self._print(EXPLANATION, EXPLANATION + styled(f"{self._parts}. {translate(self.language, title)}", BOLD))
+        self._step("part", {language: f"{self._parts}. {text}" for language, text in phrase(title).items()})
 
     def say(self, text: str, /, **values: object) -> None:
         """Explain the next step, or a term that it uses for the first time."""
-        self._print(f"{EXPLANATION}   {translate(self.language, text, **values)}")
+        self._step("say", phrase(text, **values))
 
     def event(self, source: "str | Member", text: str, /, **values: object) -> None:
         """Print something that has just happened to a client or a member."""
-        self._print(self._timed(time.time(), source, translate(self.language, text, **values)))
+        self._step("event", phrase(text, **values), source)
+
+    def message(
+        self, source: "str | Member", target: "str | Member", text: str, /, *, lost: bool = False, **values: object
+    ) -> None:
+        """Print a message from one node to another. The page writes the first word of ``text`` on the arrow."""
+        self._step("lost" if lost else "message", phrase(text, **values), source, target)
+
+    def node(
+        self,
+        node: "str | Member",
+        /,
+        *,
+        role: str | None = None,
+        leads: bool | None = None,
+        status: Status | None = None,
+        facts: Mapping[str, object] | None = None,
+        log: Sequence[Entry] | None = None,
+        marker: str | None = None,
+    ) -> None:
+        """Report a node's state, which the page shows with the last step. Whatever is left out stays as it was.
+
+        Roles, markers, and the labels and values of facts are translated if ``zh.toml`` has them.
+
+        Args:
+            node: A member, or the name of a client.
+            role: A word, such as "follower".
+            leads: Whether to highlight the node, as a leader, a master or a coordinator.
+            status: Whether it runs, and can be reached.
+            facts: Short values by their labels. None removes a fact.
+            log: All its entries. About eight fit.
+            marker: The name of the point after the last committed entry, such as "high watermark".
+        """
+        self._print(
+            NodeState(
+                _name(node),
+                None if role is None else term(role),
+                leads,
+                status,
+                [(term(label), None if value is None else term(value)) for label, value in (facts or {}).items()],
+                log,
+                None if marker is None else term(marker),
+            )
+        )
+
+    def clear(self) -> None:
+        """Begin a new picture with the next step. A picture has all nodes that are named until the next call."""
+        self._print(Clear())
 
     def fault(self, source: "str | Member", text: str, /, **values: object) -> None:
         """Print a fault that is about to be injected."""
-        self._print(self._timed(time.time(), source, styled(translate(self.language, text, **values), RED)))
+        self._step("fault", phrase(text, **values), source)
 
     def die(self, name: str) -> None:
         """Kill this process, which ``until_killed`` has started."""
         self.fault(name, "process {pid} is killed with SIGKILL", pid=os.getpid())
+        self.node(name, status="down")
         os.kill(os.getpid(), signal.SIGKILL)
 
     def anomaly(self, observed: bool, text: str, /, **values: object) -> None:
         """Report the damage that the mechanism prevents. Raises CheckFailedError unless it was ``observed``."""
-        self._verdict(observed, "✗", RED, translate(self.language, text, **values))
+        self._verdict(observed, "anomaly", phrase(text, **values))
 
     def state(self, observed: bool, text: str, /, **values: object) -> None:
         """Report an intermediate state, which is no result yet. Raises CheckFailedError unless it was ``observed``."""
-        self._verdict(observed, "•", YELLOW, translate(self.language, text, **values))
+        self._verdict(observed, "state", phrase(text, **values))
 
     def check(self, holds: bool, text: str, /, **values: object) -> None:
         """Report a guarantee. Raises CheckFailedError unless it ``holds``."""
-        self._verdict(holds, "✓", GREEN, translate(self.language, text, **values))
+        self._verdict(holds, "check", phrase(text, **values))
 
     def wait_for(self, poll: Callable[[], Value | None], goal: str) -> Value:
         """Return the first true result of ``poll``. Raises CheckFailedError with the ``goal`` after ``TIMEOUT``."""
         deadline = time.monotonic() + TIMEOUT / SECOND
         while not (found := poll()):
             if time.monotonic() > deadline:
-                goal = translate(self.language, goal)
-                raise CheckFailedError(translate(self.language, "timed out while waiting for {goal}", goal=goal))
+                raise CheckFailedError(phrase("timed out while waiting for {goal}", goal=term(goal)))
             time.sleep(_POLL_INTERVAL / SECOND)
         return found
 
@@ -136,21 +165,25 @@ class Demo:
         until: Sequence[str],
         history: bool = False,
         names: Mapping[str, str] | None = None,
+        observe: Callable[[str, str], None] | None = None,
     ) -> Iterator[None]:
         """Print events from the logs of a service's members while the block runs, in the order of their times.
 
         Args:
             service: The service.
             events: Regular expressions, and the template for the first that is found. The named groups are its values.
-                The group ``to`` is the number of the member that receives a message. No line is printed twice.
+                The group ``to`` is the number or name of the node that receives a message, which may be ``Lost``.
+                No line is printed twice.
             until: Texts that the logs must contain. The block ends when all of them have appeared.
             history: Whether to begin with the members' start, instead of now.
             names: Texts to replace in the log lines before the search, such as addresses.
+            observe: Called with the member's name and the text of every log line, after the line's event. It may
+                call ``node`` and ``message``.
 
         Raises:
             CheckFailedError: One of ``until`` has not appeared after ``TIMEOUT``.
         """
-        printed: set[tuple[str, str]] = set()
+        printed: set[tuple[str, str, str]] = set()
         missing = set(until)
 
         def show(when: float, member: str, message: str) -> None:
@@ -160,12 +193,16 @@ class Demo:
             for pattern, template in events.items():
                 if found := re.search(pattern, message):
                     values = found.groupdict()
-                    source = f"{member} → {values['to']}" if "to" in values else member
-                    text = translate(self.language, template, **values)
-                    if (source, text) not in printed:
-                        printed.add((source, text))
-                        _write(self._timed(when, source, text))
-                    return
+                    to = values.get("to", "")
+                    target = f"{member.rpartition('/')[0]}/{to}" if to.isdigit() else to
+                    kind: Kind = "lost" if isinstance(template, Lost) else "message" if target else "event"
+                    text = phrase(template, **values)
+                    if (member, target, text["en"]) not in printed:
+                        printed.add((member, target, text["en"]))
+                        _write(Step(kind, text, when - self.began, member, target))
+                    break
+            if observe:
+                observe(member, message)
 
         def poll() -> None:
             while not stopped.wait(_POLL_INTERVAL / SECOND):
@@ -182,22 +219,20 @@ class Demo:
             with _printing:
                 _logs.pop().catch_up()
 
-    def _timed(self, when: float, source: "str | Member", text: str) -> str:
-        name = source if isinstance(source, str) else source.name
-        return f"   {styled(f'{when - self.began:6.3f} s', DIM)}  {styled(f'{name:15}', CYAN)} {text}"
+    def _step(self, kind: Kind, text: Text, source: "str | Member" = "", target: "str | Member" = "") -> None:
+        self._print(Step(kind, text, time.time() - self.began, _name(source), _name(target)))
 
-    def _verdict(self, expected: bool, mark: str, style: str, text: str) -> None:
+    def _verdict(self, expected: bool, kind: Kind, text: Text) -> None:
         if not expected:
-            raise CheckFailedError(translate(self.language, "this statement does not hold: {text}", text=text))
-        self.result = text
-        self._print(f"   {styled(f'{mark} {text}', style)}")
+            raise CheckFailedError(phrase("this statement does not hold: {text}", text=text))
+        self._step(kind, text)
 
-    def _print(self, *lines: str) -> None:
-        """Print the events that were logged until now, and then ``lines``."""
+    def _print(self, *events: Event) -> None:
+        """Print the events that were logged until now, and then ``events``."""
         with _printing:
             for log in _logs:
                 log.catch_up()
-            _write(*lines)
+            _write(*events)
 
 
 def until_killed(function: Callable[..., None], *arguments: object) -> None:
@@ -208,8 +243,12 @@ def until_killed(function: Callable[..., None], *arguments: object) -> None:
     assert process.exitcode == -signal.SIGKILL, f"the process has the exit status {process.exitcode}, expected SIGKILL"
 
 
-def _write(*lines: str) -> None:
-    sys.stdout.writelines(f"{line}\n" for line in lines)
+def _name(node: "str | Member") -> str:
+    return node if isinstance(node, str) else node.name
+
+
+def _write(*events: Event) -> None:
+    sys.stdout.write("".join(map(encode, events)))
     sys.stdout.flush()
 
 
@@ -221,8 +260,11 @@ class _Log:
         self._paths = {member.name: member.log for member in service}
         self._offsets = {name: 0 if history else os.path.getsize(path) for name, path in self._paths.items()}
         self._entries: list[tuple[float, str, str]] = []
+        self._showing = False
 
     def catch_up(self) -> None:
+        if self._showing:  # What an observer reports belongs to the entry that it was given.
+            return
         # An entry that is newer than this could follow one that is missed in a file that was read earlier.
         now = time.time()
         for name, path in self._paths.items():
@@ -235,5 +277,9 @@ class _Log:
                 when = datetime.strptime(found[kind], _TIME_FORMATS[kind]).timestamp()
                 self._entries.append((when, name, found["message"]))
         self._entries.sort(key=lambda entry: entry[0])
-        while self._entries and self._entries[0][0] <= now:
-            self._show(*self._entries.pop(0))
+        self._showing = True
+        try:
+            while self._entries and self._entries[0][0] <= now:
+                self._show(*self._entries.pop(0))
+        finally:
+            self._showing = False

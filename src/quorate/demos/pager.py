@@ -13,7 +13,8 @@ from typing import Final
 
 from quorate.common.text_table import has_colors
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.demos.narration import DIM, EXPLANATION, styled, translate
+from quorate.demos.events import translate
+from quorate.demos.terminal import DIM, EXPLANATION, styled
 
 _POLL_INTERVAL: Final = 20 * MILLISECOND
 _READING_TIME: Final = 900 * MILLISECOND

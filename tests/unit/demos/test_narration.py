@@ -17,8 +17,10 @@ pytestmark = pytest.mark.slow
 
 FOLDER = Path(demos.__file__).parent
 CHINESE = tomllib.loads((FOLDER / "zh.toml").read_text(encoding="utf-8"))
-TEXT_POSITIONS = dict.fromkeys(("part", "say", "Mechanism"), 0) | dict.fromkeys(
-    ("event", "fault", "anomaly", "state", "check", "wait_for", "translate"), 1
+TEXT_POSITIONS = (
+    dict.fromkeys(("part", "say", "Mechanism", "phrase"), 0)
+    | {"message": 2}
+    | dict.fromkeys(("event", "fault", "anomaly", "state", "check", "wait_for", "translate"), 1)
 )
 """The argument of each function that is a template."""
 TREES = [ast.parse(path.read_text(encoding="utf-8")) for path in (*FOLDER.glob("*.py"), Path(command.__file__))]
@@ -71,7 +73,7 @@ def test_a_demo_explains_its_terms(module: str, terms: str) -> None:
 
 def test_a_point_that_is_not_shown_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(narration, "TIMEOUT", 0)
-    demo = Demo("en", "0")
+    demo = Demo("0")
     for report in (demo.check, demo.state, demo.anomaly):
         with pytest.raises(CheckFailedError, match="does not hold: 3 present"):
             report(False, "{count} present", count=3)

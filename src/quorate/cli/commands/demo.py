@@ -27,8 +27,10 @@ from quorate.common.extras import importing, install_command
 from quorate.common.text_table import table
 from quorate.common.time_units import MINUTE, SECOND
 from quorate.demos import MECHANISMS, TABLE_MARKER, Mechanism
-from quorate.demos.narration import BOLD, DIM, EXPLANATION, LANGUAGES, TIMEOUT, styled, translate
+from quorate.demos.events import LANGUAGES, Event, Step, decode, term, translate
+from quorate.demos.narration import TIMEOUT
 from quorate.demos.pager import Pager
+from quorate.demos.terminal import BOLD, DIM, EXPLANATION, lines, styled
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import hide_arguments
 from quorate.runtime.process import interpreter, pdeathsig, syscalls
@@ -184,16 +186,25 @@ class _Runner:
             open(Path(name, "output.txt"), "ab") as sink,
             open(sink.name, "rb") as output,
         ):
-            folder, result = Path(name), Path(name, "result.txt")
+            folder, unread = Path(name), b""
+            events: list[Event] = []
+
+            def read() -> None:
+                nonlocal unread
+                *complete, unread = (unread + output.read()).split(b"\n")
+                for event in map(decode, complete):
+                    events.append(event)
+                    if isinstance(event, Step):
+                        self._pager.add(lines(event, self._language))
+
             settings = {
                 "module": module,
-                "language": self._language,
                 "id": run_id,
                 "postgres": postgres,
                 "own_postgres": own_postgres,
             }
             process = subprocess.Popen(
-                interpreter.command("-m", "quorate.demos", str(result)),
+                interpreter.command("-m", "quorate.demos"),
                 stdin=subprocess.PIPE,
                 stdout=sink,
                 env=os.environ | {"TMPDIR": name, "PYTHONSAFEPATH": "1", "PYTHONIOENCODING": "utf-8:replace"},
@@ -206,7 +217,7 @@ class _Runner:
                 with suppress(BrokenPipeError), process.stdin:
                     process.stdin.write(json.dumps(settings).encode())
                 while not self.signal and process.poll() is None and time.monotonic() < deadline:
-                    self._pager.add(output.read())
+                    read()
                     self._pager.advance()
             finally:  # The reader of standard output may have exited.
                 self._kill()
@@ -217,6 +228,8 @@ class _Runner:
                         wait_until_unlocked(str(data_dir), TIMEOUT / SECOND)
                 if postgres and (folder / TABLE_MARKER).exists():
                     import_module("quorate.demos.postgres_ledger").drop(postgres, run_id)
-            self._pager.add(output.read())
-            text = result.read_text(encoding="utf-8") if result.exists() else f"exit status {status}"
-        return status == 0, text
+            read()
+        results = [
+            each.text for each in events if isinstance(each, Step) and each.kind == ("failure" if status else "check")
+        ]
+        return status == 0, (results[-1] if results else term(f"exit status {status}"))[self._language]
