@@ -8,7 +8,7 @@ _EUREKA: Final = "EUREKA_CLIENT_SERVICEURL_DEFAULTZONE"
 
 
 def framework_variables(variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the addresses under the names of Spring Boot 3 and later, and of Quarkus.
+    """Return the addresses under the names of Spring Boot and of Quarkus.
 
     Quarkus reads ``KAFKA_BOOTSTRAP_SERVERS`` itself, and starts no Dev Service for a server whose address it has.
     """
@@ -46,4 +46,5 @@ def framework_variables(variables: Mapping[str, str]) -> dict[str, str]:
         found["SPRING_DATA_REDIS_SENTINEL_NODES"] = hosts
         found["QUARKUS_REDIS_CLIENT_TYPE"] = "sentinel"
         found["QUARKUS_REDIS_HOSTS"] = ",".join(f"{scheme}://{host}" for host in hosts.split(","))
-    return found
+    # Spring Boot 2 has another prefix for Redis, which many newer applications still read in their own code.
+    return found | {name.replace("SPRING_DATA_REDIS_", "SPRING_REDIS_"): value for name, value in found.items()}

@@ -18,6 +18,8 @@ def test_frameworks_use_the_sentinels_only_if_they_run() -> None:
     assert complete(REDIS, []) == REDIS | {
         "SPRING_DATA_REDIS_HOST": "a",
         "SPRING_DATA_REDIS_PORT": "3",
+        "SPRING_REDIS_HOST": "a",
+        "SPRING_REDIS_PORT": "3",
         "QUARKUS_REDIS_HOSTS": "redis://a:3",
     }
     found = complete(SENTINEL | {"REDIS_CA_FILE": "ca.pem"}, [])
