@@ -51,9 +51,9 @@ class Child:
         self.launch = launch
         """Starts the member's command."""
         if member.service in DATABASES and not member.upstream:
-            from quorate.cluster import keeper
+            from quorate.cluster.databases import wrapper
 
-            self.launch = partial(keeper.launch, member.service)
+            self.launch = partial(wrapper.launch, member.service)
         self.role_probe = _role_probe(member) if member.polled_at else None
         self.probe_at = 0.0
         self.after: list[Child] = []

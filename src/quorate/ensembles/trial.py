@@ -24,7 +24,7 @@ _REDIS_TIMEOUT = 1 * MINUTE
 def check(service: Service, layout: MemberLayout) -> None:
     """Raise UsageError if the member with this layout would refuse or ignore one of its settings."""
     if service.name in DATABASES:
-        from quorate.cluster import mysql_process, postgres_process
+        from quorate.cluster.databases import mysql_process, postgres_process
 
         (mysql_process if service.name == "mysql" else postgres_process).check_settings(layout)
         return

@@ -1,4 +1,4 @@
-"""What the database servers of a test cluster have in common."""
+"""The base class of the database servers in a test cluster."""
 
 from quorate.testing.members import Service
 from quorate.testing.urls import server_url

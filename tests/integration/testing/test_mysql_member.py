@@ -12,7 +12,7 @@ import pytest
 from tests.support import databases
 from tests.support.limits import TIMEOUT_S
 
-from quorate.cluster.mysql_script import statements
+from quorate.cluster.databases.mysql_script import statements
 from quorate.cluster.services import mysql as entry
 from quorate.compose.composition import Composition
 from quorate.compose.files import Permission

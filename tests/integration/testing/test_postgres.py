@@ -131,9 +131,9 @@ def test_a_kept_folder_keeps_its_data_and_settings(tmp_path: Path) -> None:
         assert [query(cluster.postgres, each) for each in statements] == [[7], ["7MB"], ["true"], ["127.0.0.1"]]
 
         cluster.postgres.leader.pause()
-        keeper = psutil.Process(cluster.postgres[1].pid)
-        processes = [keeper, *keeper.children(recursive=True)]
-        psutil.Process(keeper.ppid()).kill()
+        wrapper = psutil.Process(cluster.postgres[1].pid)
+        processes = [wrapper, *wrapper.children(recursive=True)]
+        psutil.Process(wrapper.ppid()).kill()
         wait_until(lambda: not states(processes), TIMEOUT_S, "the end of a paused server with its supervisor")
         cluster.close()
     (member / "data/PG_VERSION").write_text("7\n")

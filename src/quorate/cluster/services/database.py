@@ -1,4 +1,4 @@
-"""What the entries of PostgreSQL and MySQL in the service table have in common."""
+"""The code that the entries of PostgreSQL and MySQL in the service table share."""
 
 import functools
 import os

@@ -1,4 +1,4 @@
-"""The service table entry for one real MySQL or MariaDB server. ``cluster.mysql_process`` runs it."""
+"""The service table entry for one real MySQL or MariaDB server. ``cluster.databases.mysql_process`` runs it."""
 
 import glob
 import json
@@ -34,7 +34,7 @@ _WITHOUT_SYNC = {"innodb_flush_log_at_trx_commit": "2", "sync_binlog": "0", "inn
 """A commit still reaches the operating system, so it survives the end of the process."""
 
 
-class Database(NamedTuple):
+class InitialData(NamedTuple):
     """The content of a new server."""
 
     admin_password: str
@@ -56,7 +56,7 @@ class Database(NamedTuple):
         return {"user": user, "password": password, "database": name, "admin_password": self.admin_password}
 
 
-def configuration(port: int, database: Database, settings: Mapping[str, str | None]) -> dict[str, str]:
+def configuration(port: int, database: InitialData, settings: Mapping[str, str | None]) -> dict[str, str]:
     """Return the files of a server that listens on a port of 127.0.0.1, by name."""
     arguments = {**({} if syscalls.syncs() else _WITHOUT_SYNC), **settings, "bind_address": HOST, "port": str(port)}
     return {
@@ -66,9 +66,9 @@ def configuration(port: int, database: Database, settings: Mapping[str, str | No
     }
 
 
-def _database(layout: MemberLayout) -> Database:
+def _database(layout: MemberLayout) -> InitialData:
     password = kept_password(layout.folder, USER)
-    return Database(password, password)
+    return InitialData(password, password)
 
 
 def _files(layout: MemberLayout) -> dict[str, str]:

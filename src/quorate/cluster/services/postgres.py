@@ -1,4 +1,4 @@
-"""The service table entry for one real PostgreSQL server. ``cluster.postgres_process`` runs it.
+"""The service table entry for one real PostgreSQL server. ``cluster.databases.postgres_process`` runs it.
 
 A superuser can run programs, so the server requires a password, unless a compose file says otherwise.
 """

@@ -1,4 +1,4 @@
-"""What the images of database servers have in common."""
+"""The init files of the images of database servers."""
 
 import gzip
 import posixpath

@@ -133,7 +133,7 @@ class MySql(Server):
             int(self._settings.get("port") or self._variable("TCP_PORT", "PORT_NUMBER") or 3306), server
         )
 
-    def _database(self, home: Home) -> mysql.Database:
+    def _database(self, home: Home) -> mysql.InitialData:
         container, name = self.container, self._variable("DATABASE")
         scripts = list(init_scripts(container, "", self._shell_script, "surrogateescape"))  # A dump may have BLOBs.
         if path := self._settings.get("init_file"):
@@ -149,7 +149,7 @@ class MySql(Server):
             container.notices.append("MYSQL_USER has no effect; it needs MYSQL_PASSWORD, and another name than root")
             user = ""
         used = next((match[1] for _, text in texts if (match := _USE.search(text))), "")
-        return mysql.Database(generated, root_password, name, user, password, write_scripts(home, texts), used)
+        return mysql.InitialData(generated, root_password, name, user, password, write_scripts(home, texts), used)
 
     def _checked_settings(self) -> dict[str, str | None]:
         found: dict[str, str | None] = {}

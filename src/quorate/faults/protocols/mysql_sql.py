@@ -33,7 +33,7 @@ DEFINITIONS: Final = ("CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "GRANT", 
 
 _WRITES: Final = (*CHANGES, *DEFINITIONS, "CALL", "LOAD", "EXECUTE", "XA_COMMIT")
 _WORD: Final = re.compile(r"`[^`]+`|[\w$]+|\S")
-_STATEMENT: Final = re.compile(r"(?:`[^`]*`|[^;])++")
+_STATEMENT: Final = re.compile(r"(?>(?:`[^`]*`|[^;])+)")
 _PROGRAM: Final = re.compile(r"\s*(?:CREATE\b.*\bBEGIN\b(?!`)|BEGIN\s+NOT\s+ATOMIC)", re.IGNORECASE | re.DOTALL)
 _AUTOCOMMIT: Final = re.compile(r"(?<!global[ .])\bautocommit\s*:?=\s*(\w+)", re.IGNORECASE)
 _MODIFIER: Final = re.compile(r"(?<!`)\b(?:LOW_PRIORITY|HIGH_PRIORITY|DELAYED|IGNORE(?! (?:INDEX|KEY)))\s", re.I)

@@ -1,4 +1,4 @@
-"""What the requests to all SQL databases have in common."""
+"""A request to a SQL database, whatever its protocol is."""
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field

@@ -1,6 +1,6 @@
 """Runs a database server's processes as one member of a cluster.
 
-The supervisor's child is a keeper: the module ``cluster.SERVICE_process`` as a program. It creates the data if
+The supervisor's child is a wrapper: the module ``cluster.SERVICE_process`` as a program. It creates the data if
 necessary, runs the server, and ends all of its processes on request or when the supervisor dies.
 """
 
@@ -24,7 +24,7 @@ from quorate.runtime.process import faketime, pdeathsig, syscalls
 from quorate.runtime.process.sd_notify import SOCKET
 
 _CRASH: Final = signal.SIGUSR1
-"""The signal that the keeper gets in place of SIGKILL."""
+"""The signal that the wrapper gets in place of SIGKILL."""
 _SIGNALS: Final = (_CRASH, signal.SIGTERM, signal.SIGCHLD)
 _GRACE: Final = 5 * SECOND
 """The time in which a program may release its shared memory, which would remain after SIGKILL."""
@@ -41,31 +41,31 @@ def launch(
     inherited: Sequence[int],
     preexec: Callable[[], None],
 ) -> launcher.Process:
-    """Start a keeper, as ``launcher.launch`` starts other members. It omits ``preexec``, which asks for SIGKILL."""
+    """Start a wrapper, as ``launcher.launch`` starts other members. It omits ``preexec``, which asks for SIGKILL."""
     own = {key: value for key, value in environment.items() if key != SOCKET and not key.startswith(("PG", "MYSQL_"))}
-    keeper = launcher.python(f"quorate.cluster.{service}_process", *command)
-    return _ProcessTree(launcher.launch(name, keeper, output, own, inherited, pdeathsig.die_with_parent(_CRASH)))
+    wrapper = launcher.python(f"quorate.cluster.databases.{service}_process", *command)
+    return _ProcessTree(launcher.launch(name, wrapper, output, own, inherited, pdeathsig.die_with_parent(_CRASH)))
 
 
 class _ProcessTree:
-    """A keeper and its descendants, as one ``Process``."""
+    """A wrapper and its descendants, as one ``Process``."""
 
-    def __init__(self, keeper: launcher.Process) -> None:
-        self.pid = keeper.pid
-        self._keeper = keeper
+    def __init__(self, wrapper: launcher.Process) -> None:
+        self.pid = wrapper.pid
+        self._wrapper = wrapper
 
     def poll(self) -> int | None:
-        return self._keeper.poll()
+        return self._wrapper.poll()
 
     def wait(self) -> int:
-        return self._keeper.wait()
+        return self._wrapper.wait()
 
     def send_signal(self, number: int, /) -> None:
         if number not in (signal.SIGSTOP, signal.SIGCONT):
-            self._keeper.send_signal(_CRASH if number == signal.SIGKILL else number)
+            self._wrapper.send_signal(_CRASH if number == signal.SIGKILL else number)
         elif self.poll() is None:
             _signal_descendants(self.pid, number)
-        self._keeper.send_signal(signal.SIGCONT)  # A user may have stopped it.
+        self._wrapper.send_signal(signal.SIGCONT)  # A user may have stopped it.
 
 
 def _parents() -> dict[int, int]:
@@ -87,7 +87,7 @@ def _signal_descendants(ancestor: int, number: int) -> None:
                     os.kill(pid, number)
 
 
-class Keeper(ABC):
+class Wrapper(ABC):
     """Runs the programs of the directory ``programs`` for the member in ``folder``, optionally as another account."""
 
     STOP: ClassVar[signal.Signals] = signal.SIGTERM
@@ -100,7 +100,7 @@ class Keeper(ABC):
         self._programs = programs
         self._folder = folder
         self._account = account
-        # All processes inherit the lock, so this waits for those of a keeper that was killed.
+        # All processes inherit the lock, so this waits for those of a wrapper that was killed.
         self._descriptor = os.open(folder, os.O_RDONLY)
         fcntl.flock(self._descriptor, fcntl.LOCK_EX)
         os.set_inheritable(self._descriptor, True)
@@ -137,7 +137,7 @@ class Keeper(ABC):
 
     @contextmanager
     def _interruptible(self) -> Iterator[None]:
-        """Let the supervisor's signals end the keeper, and with it the programs, during a call that blocks."""
+        """Let the supervisor's signals end the wrapper, and with it the programs, during a call that blocks."""
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
         try:
             yield
@@ -153,7 +153,7 @@ class Keeper(ABC):
             die_with_parent()
             signal.pthread_sigmask(signal.SIG_SETMASK, [])
 
-        # Writing to a pipe could block, and the keeper would then miss its signals.
+        # Writing to a pipe could block, and the wrapper would then miss its signals.
         with tempfile.TemporaryFile(buffering=0) as source:
             source.write(text)
             source.seek(0)

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from quorate.cluster.services.mysql import USER, Database
+from quorate.cluster.services.mysql import USER, InitialData
 from quorate.common import extras
 from quorate.errors import UsageError
 
@@ -49,7 +49,7 @@ def is_listening(path: str) -> bool:
         return connection.connect_ex(path) == 0
 
 
-def run_files(unix_socket: str, database: Database) -> None:
+def run_files(unix_socket: str, database: InitialData) -> None:
     """Run each init file in its own session. Raises UsageError with the file and the line."""
     for path in database.init_files:
         script, offset = Path(path).read_bytes().decode(errors="surrogateescape"), 0

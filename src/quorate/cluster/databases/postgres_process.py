@@ -1,4 +1,4 @@
-"""The keeper of PostgreSQL. ``cluster.keeper`` explains its task.
+"""The wrapper of PostgreSQL. ``cluster.databases.wrapper`` explains its task.
 
 Each of the server's processes has its own session, so no single signal reaches them all, and a paused or busy backend
 outlives the postmaster.
@@ -18,7 +18,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from quorate.cluster.keeper import NEW, POLL_INTERVAL, Keeper
+from quorate.cluster.databases.wrapper import NEW, POLL_INTERVAL, Wrapper
 from quorate.cluster.services.database import CREATION, DATA
 from quorate.cluster.services.postgres import DATABASE, HBA, PENDING, Database, find
 from quorate.cluster.services.table import MemberLayout
@@ -62,7 +62,7 @@ def _hand_over(data: Path, account: tuple[int, int]) -> None:
     os.chown(data, *account)
 
 
-class _PostgresKeeper(Keeper):
+class _PostgresWrapper(Wrapper):
     STOP = signal.SIGINT  # SIGTERM would wait for the clients to disconnect.
     QUIT = signal.SIGQUIT  # The postmaster stores nothing. After this signal, it only releases the shared memory.
 
@@ -162,4 +162,4 @@ def _creation_script(database: Database) -> str:
 
 
 if __name__ == "__main__":
-    _PostgresKeeper(Path(sys.argv[1]), Path(sys.argv[2]).absolute()).run()
+    _PostgresWrapper(Path(sys.argv[1]), Path(sys.argv[2]).absolute()).run()

@@ -1,4 +1,4 @@
-"""The keeper of MySQL and MariaDB. ``cluster.keeper`` explains its task.
+"""The wrapper of MySQL and MariaDB. ``cluster.databases.wrapper`` explains its task.
 
 Creating the system tables takes seconds, so each installation does it once, and new members copy the result from the
 user's cache. Under root, the server runs as root: it resolves its paths, so no other account could reach its folder.
@@ -18,9 +18,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from quorate.cluster.keeper import NEW, POLL_INTERVAL, Keeper
+from quorate.cluster.databases.wrapper import NEW, POLL_INTERVAL, Wrapper
 from quorate.cluster.services.database import CREATION, DATA
-from quorate.cluster.services.mysql import ADMIN, USER, Database, find, product
+from quorate.cluster.services.mysql import ADMIN, USER, InitialData, find, product
 from quorate.cluster.services.table import MemberLayout
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
@@ -59,7 +59,7 @@ def _options(settings: Mapping[str, str | None]) -> list[str]:
     return ["--no-defaults", *(["--user=root"] if os.geteuid() == 0 else []), *options]
 
 
-class _MySqlKeeper(Keeper):
+class _MySqlWrapper(Wrapper):
     def __init__(self, program: Path, file: Path) -> None:
         super().__init__(program.parent, file.parent)
         self._program = program
@@ -72,7 +72,7 @@ class _MySqlKeeper(Keeper):
         self._version = tuple(map(int, re.findall(r"\d+", version)[:2]))
 
     def create_data(self) -> None:
-        database = Database(**json.loads((self._folder / CREATION).read_bytes()))
+        database = InitialData(**json.loads((self._folder / CREATION).read_bytes()))
         new = self._folder / NEW
         shutil.rmtree(new, ignore_errors=True)
         self._copy_template(new)
@@ -96,7 +96,7 @@ class _MySqlKeeper(Keeper):
             return
         new.mkdir(0o700)
         self._initialize(new, settings)
-        with suppress(OSError):  # The cache may be read-only, or another keeper may have been faster.
+        with suppress(OSError):  # The cache may be read-only, or another wrapper may have been faster.
             cache.mkdir(0o700, parents=True, exist_ok=True)
             with tempfile.TemporaryDirectory(dir=cache) as scratch:
                 copy = Path(shutil.copytree(new, Path(scratch, key)))
@@ -123,9 +123,9 @@ class _MySqlKeeper(Keeper):
             options += ["--skip-test-db", "--skip-name-resolve", "--auth-root-socket-user=root"]
             self._wait(self._start(script, "--no-defaults", *options))
 
-    def _run_init_files(self, database: Database) -> None:
+    def _run_init_files(self, database: InitialData) -> None:
         """Run each file as the image does: as root, on a server that no client can reach yet."""
-        from quorate.cluster.mysql_script import is_listening, run_files
+        from quorate.cluster.databases.mysql_script import is_listening, run_files
 
         with tempfile.TemporaryDirectory(prefix="quorate-", dir="/tmp") as sockets:
             socket = f"{sockets}/socket"
@@ -165,7 +165,7 @@ class _MySqlKeeper(Keeper):
         return {**_DEFAULTS[self._product], **found}
 
 
-def _creation_script(database: Database) -> str:
+def _creation_script(database: InitialData) -> str:
     """Return the statements that complete a new server, one per line. Repeating them changes nothing."""
     lines = ["set names utf8mb4", "set sql_mode = '', sql_log_bin = 0"]
     lines.append(f"alter user {USER}@localhost identified by {_literal(database.root_password)}")
@@ -198,4 +198,4 @@ def _sync_tree(folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    _MySqlKeeper(Path(sys.argv[1]), Path(sys.argv[2]).absolute()).run()
+    _MySqlWrapper(Path(sys.argv[1]), Path(sys.argv[2]).absolute()).run()
