@@ -8,6 +8,7 @@ from typing import Any
 from kafka import KafkaProducer
 
 from quorate.common.time_units import SECOND
+from quorate.demos.kafka_state import KafkaState
 from quorate.demos.narration import TIMEOUT, Demo
 from quorate.testing import Cluster, KafkaService
 
@@ -23,6 +24,9 @@ class Topic:
         self.producer = KafkaProducer(**kafka.kafka_python_config(), **settings)
         self.futures: list[Any] = []
         kafka.create_topic(name, partitions=1, config={"min.insync.replicas": 2})
+        self.state = KafkaState(demo, kafka, name)
+        self.state.show_leader(kafka.leader_of(name))
+        demo.node("producer", facts={"acks": acks})
 
     def send(self) -> None:
         """Send a batch of numbered records, and return when they begin to reach the leader."""
@@ -47,6 +51,7 @@ class Topic:
         """Print the partition's state. Return the number of acknowledged records, and the log ends."""
         acknowledged = sum(future.succeeded() for future in self.futures)
         partition, ends = self.kafka.partition(self.name), self.kafka.log_end_offsets(self.name)
+        self.state.show_logs(self.kafka.leader_of(self.name))
         self.demo.event(
             self.name,
             "log ends {ends}  ISR {isr:5}  high watermark {watermark}  acknowledged {acknowledged}",
@@ -55,6 +60,8 @@ class Topic:
             watermark=partition.end_offset,
             acknowledged=acknowledged,
         )
+        self.state.show_isr(partition.isr, partition.end_offset or 0)
+        self.demo.node("producer", facts={"sent": len(self.futures), "acknowledged": acknowledged})
         return acknowledged, list(ends.values())
 
     def close(self) -> dict[str, int]:
@@ -70,6 +77,7 @@ def lose_the_leader(demo: Demo, kafka: KafkaService, topic: Topic) -> None:
     leader = kafka.leader_of(topic.name)
     demo.fault(leader, "the leader is cut off from its followers")
     kafka.cut(leader)
+    demo.node(leader, status="cut off")
     topic.send()
     if topic.acks == 1:
         topic.flush()
@@ -78,13 +86,16 @@ def lose_the_leader(demo: Demo, kafka: KafkaService, topic: Topic) -> None:
         demo.state(acknowledged < max(ends), "The leader has new records, but does not acknowledge them yet")
     demo.fault(leader, "the leader is killed with SIGKILL")
     leader.kill()
+    demo.node(leader, status="down", leads=False)
     demo.event(kafka.leader_of(topic.name), "is the new leader, elected from the ISR")
+    topic.state.show_leader(kafka.leader_of(topic.name))
     topic.flush()  # The producer sends the records that are not acknowledged to the new leader.
     topic.show()
     kafka.heal()
     leader.start()
     topic.await_replicas()
     demo.event(leader, "has restarted, and made its log equal to the new leader's")
+    demo.node(leader, status="up")
     topic.show()
 
 
@@ -106,6 +117,7 @@ def run(demo: Demo) -> None:
         found = topic.close()
         demo.anomaly(found["present"] < found["count"], "{count} acknowledged, but only {present} present", **found)
 
+        demo.clear()
         demo.part("The mechanism: acks=all waits until the high watermark has passed the record")
         demo.say("On the topic orders, the leader acknowledges a record only when the whole ISR has it.")
         topic = Topic(demo, kafka, "orders", acks="all")
@@ -116,6 +128,7 @@ def run(demo: Demo) -> None:
         follower = next(broker for broker in kafka.followers if broker != kafka.leader_of("orders"))
         demo.fault(follower, "is cut off from the other members")
         kafka.cut(follower)
+        demo.node(follower, status="cut off")
         topic.send()
         acknowledged, ends = topic.show()
         demo.state(acknowledged < max(ends), "The leader has new records, but does not acknowledge them yet")
@@ -126,6 +139,7 @@ def run(demo: Demo) -> None:
         kafka.heal()
         topic.await_replicas()
         demo.event(follower, "is connected again, has caught up, and rejoins the ISR")
+        demo.node(follower, status="up")
         topic.show()
 
         demo.part("A fault: the failover of part 1, now with acks=all")

@@ -195,6 +195,8 @@ class Demo:
                     values = found.groupdict()
                     to = values.get("to", "")
                     target = f"{member.rpartition('/')[0]}/{to}" if to.isdigit() else to
+                    if target == member:  # such as a vote for itself
+                        target = ""
                     kind: Kind = "lost" if isinstance(template, Lost) else "message" if target else "event"
                     text = phrase(template, **values)
                     if (member, target, text["en"]) not in printed:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from quorate import outbox
 from quorate.common.extras import importing
+from quorate.demos.events import Entry
 from quorate.demos.narration import Demo, until_killed
 from quorate.testing import Cluster
 
@@ -19,6 +20,19 @@ with importing("outbox", "this demo"):
 from quorate.demos import postgres_ledger
 
 NAIVE_TOPIC, TOPIC = "orders", "outbox.event.order"
+
+
+def show_tables(demo: Demo, database: str) -> None:
+    """Report the committed rows. An event appears as the end of its id."""
+    queries = {
+        "orders": "select id::text from orders",
+        "outbox": "select right(id::text, 8) from quorate_outbox",
+        "inbox": "select right(id, 8) from quorate_inbox",
+        "shipments": "select id::text from shipments",
+    }
+    with psycopg.connect(database) as connection:
+        rows = {table: [value for (value,) in connection.execute(query.encode())] for table, query in queries.items()}
+    demo.node("postgres", facts={table: ", ".join(values) or "none" for table, values in rows.items()})
 
 
 @dataclass
@@ -36,11 +50,15 @@ class Shop:
             connection.execute("insert into orders values (%s)", (number,))
             if self.safe:
                 outbox.add(connection, "order", number, "created", {"item": "apples"})
-                self.demo.event("shop", "adds order {number} and its event to one transaction", number=number)
+                self.demo.message(
+                    "shop", "postgres", "INSERT: adds order {number} and its event to one transaction", number=number
+                )
         if cancel:
-            self.demo.event("shop", "rolls order {number} back", number=number)
+            self.demo.message("shop", "postgres", "ROLLBACK: rolls order {number} back", number=number)
         else:
-            self.demo.event("shop", "commits order {number}", number=number)
+            self.demo.message("shop", "postgres", "COMMIT: commits order {number}", number=number)
+        self.demo.node("shop", status="up")
+        show_tables(self.demo, self.database)
         if crash:
             self.demo.die("shop")
 
@@ -53,15 +71,23 @@ class Shop:
                 lambda: [one for one in consumer.consume(1, 0.1) if not one.error()], "the order's event"
             )
             number = int(message.key() or b"")
+            text = "Fetch: the event of order {number}, at offset {offset}"
+            self.demo.message("kafka", "consumer", text, number=number, offset=message.offset())
+            self.demo.node("consumer", status="up", log=[Entry(f"#{number}", "pending")])
             with psycopg.connect(self.database) as connection, connection.transaction():
                 if not self.safe or outbox.Inbox("shipping").record(connection, message):
                     connection.execute("insert into shipments values (%s)", (number,))
-                    self.demo.event("consumer", "ships order {number}", number=number)
+                    self.demo.message("consumer", "postgres", "INSERT: ships order {number}", number=number)
+                    self.demo.node("consumer", log=[Entry(f"#{number}")])
                 else:
                     self.demo.event("consumer", "skips order {number}: its event is in the inbox", number=number)
+                    self.demo.node("consumer", log=[Entry(f"#{number}", "discarded")])
+            show_tables(self.demo, self.database)
             if crash:
                 self.demo.die("consumer")
-            consumer.commit(message=message, asynchronous=False)
+            (stored,) = consumer.commit(message=message, asynchronous=False)
+            self.demo.message("consumer", "kafka", "OffsetCommit: continue at offset {offset}", offset=stored.offset)
+            self.demo.node("kafka", facts={"committed offset": stored.offset})
 
 
 def run(demo: Demo) -> None:
@@ -79,13 +105,21 @@ def run(demo: Demo) -> None:
                 found[table] = len(connection.execute(f"select from {table} where id = {number}".encode()).fetchall())
             return found
 
+        def show_topic(topic: str) -> None:
+            demo.node("kafka", log=[Entry(f"#{int(record.key or b'')}") for record in kafka.records(topic)])
+
         def relay() -> None:
             with outbox.Relay(database, kafka.hosts):
                 demo.wait_for(lambda: not connection.execute("select 1 from quorate_outbox").fetchall(), "the relay")
-            demo.event("relay", "has published the committed events, and deleted them from the outbox")
+            demo.message("relay", "kafka", "Produce: publishes the committed events of the outbox")
+            show_topic(TOPIC)
+            demo.node("relay", facts={"published": len(kafka.records(TOPIC))})
+            demo.message("relay", "postgres", "DELETE: removes the published events from the outbox")
+            show_tables(demo, database)
 
         demo.part("Without it: a commit, and then a message")
         shop = Shop(demo, database, kafka.hosts, safe=False)
+        show_tables(demo, database)
         demo.say("The shop dies after its commit, before it sends the event.")
         until_killed(shop.order, 1, True)
         found = count(1, NAIVE_TOPIC)
@@ -94,15 +128,19 @@ def run(demo: Demo) -> None:
         demo.say("The next event is sent. The consumer dies before it commits its offset (its position), and restarts.")
         shop.order(2)
         kafka.produce(NAIVE_TOPIC, '{"item": "apples"}', key="2")
+        demo.message("shop", "kafka", "Produce: the event of order {number}", number=2)
+        show_topic(NAIVE_TOPIC)
         until_killed(shop.ship, True)
         shop.ship()
         found = count(2, NAIVE_TOPIC)
         demo.anomaly(found["shipments"] == 2, "A duplicate: {orders} order, {shipments} shipments", **found)
 
+        demo.clear()
         demo.part("The mechanism: the event commits with the order, and its id with the shipment")
         demo.say("The outbox is a table of events that are still to be sent. A relay publishes them to Kafka.")
         demo.say("The inbox is a table with the ids of the events that the consumer has handled.")
         shop = Shop(demo, database, kafka.hosts, safe=True)
+        show_tables(demo, database)
         shop.order(3, cancel=True)
         shop.order(4)
         relay()

@@ -49,13 +49,19 @@ def count(address: str, run_id: str) -> int:
     return len(_execute(address, f"select amount from quorate_demo_{run_id}"))
 
 
+def prepared(address: str, run_id: str) -> list[object]:
+    """Return the names of the run's prepared transactions. Raises QuorateError."""
+    rows = _execute(address, f"select gid from pg_prepared_xacts where gid like 'q.demo-{run_id}.%'")
+    return [name for (name,) in rows]
+
+
 def drop(address: str, run_id: str) -> None:
     """Roll back transactions that an interrupted run has left prepared, and drop its tables. Raises QuorateError."""
     table = f"quorate_demo_{run_id}"
     # The server may still be executing the last statement of a killed client.
     sessions = f"pg_locks where relation = to_regclass('{table}') and pid <> pg_backend_pid()"
     _execute(address, f"select pg_terminate_backend(pid, 5000) from {sessions}")
-    for (name,) in _execute(address, f"select gid from pg_prepared_xacts where gid like 'q.demo-{run_id}.%'"):
+    for name in prepared(address, run_id):
         _execute(address, f"rollback prepared '{name}'")
     drops = f"drop table if exists {table}; drop schema if exists {table} cascade"
     _execute(address, f"set lock_timeout = '{_CONNECT_TIMEOUT // SECOND}s'; {drops}")

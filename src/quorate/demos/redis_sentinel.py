@@ -12,18 +12,19 @@ from redis.client import Pipeline
 
 from quorate.common.time_units import SECOND
 from quorate.demos.narration import TIMEOUT, Demo
+from quorate.demos.sentinel_state import SentinelState
 from quorate.sentinel.client import OutcomeUnknownError, execute_confirmed
-from quorate.testing import Cluster, SentinelService
+from quorate.testing import Cluster, Member, SentinelService
 
 # These are the events of Redis Sentinel, from the sentinels' logs.
 FAILOVER = {
     r"\+sdown master \w+ (?P<name>\S+)": "+sdown: {name} does not answer me (subjectively down)",
     r"\+odown master \w+ (?P<name>\S+) #quorum (?P<count>\d)": "+odown: {count} of us agree (objectively down)",
     r"\+try-failover": "+try-failover: asks the others for their votes",
-    r"\+vote-for-leader (?P<name>\S+) (?P<epoch>\d+)": "+vote-for-leader: {name}, in epoch {epoch}",
+    r"\+vote-for-leader (?P<to>(?P<name>\S+)) (?P<epoch>\d+)": "+vote-for-leader: {name}, in epoch {epoch}",
     r"\+elected-leader": "+elected-leader: has a majority, and runs the failover",
-    r"\+promoted-slave slave \S+ (?P<name>\S+)": "+promoted-slave: {name} is now the master",
-    r"\+slave-reconf-done slave \S+ (?P<name>\S+)": "+slave-reconf-done: {name} follows the new master",
+    r"\+promoted-slave slave \S+ (?P<to>(?P<name>\S+))": "+promoted-slave: {name} is now the master",
+    r"\+slave-reconf-done slave \S+ (?P<to>(?P<name>\S+))": "+slave-reconf-done: {name} follows the new master",
     r"\+tilt": "+tilt: was stalled, distrusts its timers, and starts no failover for 30 s",
     r"(?P<event>-failover-abort\S+)": "{event}: gives up this attempt, and another one follows",
     r"\+switch-master \w+ \S+ (?P<name>\S+)": "+switch-master: sends clients to {name}",
@@ -50,14 +51,16 @@ def orders(client: Redis, first: int) -> Pipeline:
     return pipeline
 
 
-def confirm(demo: Demo, writes: Pipeline, replicas: int, timeout_s: float) -> bool:
+def confirm(demo: Demo, master: Member, writes: Pipeline, replicas: int, timeout_s: float) -> bool:
     """Send the writes, and return whether they reach this many replicas in time."""
     reached = replicas
     try:
         execute_confirmed(writes, replicas=replicas, timeout=timeout_s)
     except OutcomeUnknownError as error:
         reached = error.acknowledged
-    demo.event("client", "WAIT: {reached} of {replicas} replicas have the writes", reached=reached, replicas=replicas)
+    demo.message(
+        master, "client", "WAIT: {reached} of {replicas} replicas have the writes", reached=reached, replicas=replicas
+    )
     return reached == replicas
 
 
@@ -70,29 +73,39 @@ def break_replication(demo: Demo, sentinels: SentinelService, client: Redis) -> 
     demo.fault(sentinels.master, "the master loses its links to the replicas")
     client.execute_command("ACL SETUSER default -psync -sync")  # type: ignore[no-untyped-call]
     client.client_kill_filter(_type="slave")
+    demo.node(sentinels.master, status="cut off")
 
 
 def run(demo: Demo) -> None:
     demo.part("Without waiting for the replicas: a failover loses the newest writes")
     demo.say("The master acknowledges each write at once, and sends it to its two replicas later.")
     with deployment() as (sentinels, client):
+        state = SentinelState(demo, sentinels)
+        state.show()
         # These writes are old enough to be on the replicas.
         execute_confirmed(orders(client, 0), replicas=2, timeout=TIMEOUT / SECOND)
-        demo.event("client", "{count} writes are acknowledged", count=BATCH)
+        demo.message(sentinels.master, "client", "OK: {count} writes are acknowledged", count=BATCH)
+        state.show()
         break_replication(demo, sentinels, client)
         orders(client, BATCH).execute()
-        demo.event("client", "{count} more writes are acknowledged", count=BATCH)
+        demo.message(sentinels.master, "client", "OK: {count} writes are acknowledged", count=BATCH)
+        state.show()
         master = sentinels.master
         demo.fault(master, "the master is killed with SIGKILL")
         master.kill()
+        demo.node(master, status="down", leads=False)
         demo.event(sentinels.master, "is the new master")
+        state.show()
         found = {"count": 2 * BATCH, "present": client.scard("orders")}
     demo.anomaly(found["present"] != found["count"], "{count} acknowledged, but only {present} present", **found)
 
+    demo.clear()
     demo.part("The mechanism: sentinels watch the master, and the client waits for the replicas")
     demo.say("The command WAIT reports how many replicas have received the writes of its connection.")
     demo.say("The client counts a write as done only when both replicas have it.")
     with deployment() as (sentinels, client):
+        state = SentinelState(demo, sentinels)
+        state.show()
         names = {server.address.replace(":", " "): server.name for server in sentinels.redis}
         for member, (host, port) in zip(sentinels, sentinels.hosts, strict=True):
             with Redis(host, port, decode_responses=True) as sentinel:
@@ -100,24 +113,34 @@ def run(demo: Demo) -> None:
                 view = sentinel.info("sentinel")["master0"]
             known = {"master": names[view["address"].replace(":", " ")], "replicas": view["slaves"]}
             demo.event(member, "watches the master {master} and {replicas} replicas", **known)
-        confirmed = BATCH * confirm(demo, orders(client, 0), 2, TIMEOUT / SECOND)
+            demo.node(member, role="sentinel", facts={"master": known["master"], "master's state": view["status"]})
+        confirmed = BATCH * confirm(demo, sentinels.master, orders(client, 0), 2, TIMEOUT / SECOND)
+        state.show()
 
         demo.part("A fault: the failover of part 1, now with WAIT")
         demo.say("The client now notices that its writes are unsafe, and repeats them after the failover.")
         break_replication(demo, sentinels, client)
-        confirmed += BATCH * confirm(demo, orders(client, BATCH), 2, 0.2)
+        confirmed += BATCH * confirm(demo, sentinels.master, orders(client, BATCH), 2, 0.2)
+        state.show()
         master = sentinels.master
         demo.say("Names that begin with + are events in the sentinels' logs, which call a replica a slave.")
         demo.say("An epoch numbers an election. Each sentinel votes once in it, so it has at most one winner.")
         sentinels.delay(5)  # The logs have milliseconds. This keeps a request and its reply apart.
         with demo.following(
-            sentinels, FAILOVER, until=["+odown", "+elected-leader", "+slave-reconf-done"], names=names
+            sentinels,
+            FAILOVER,
+            until=["+odown", "+elected-leader", "+slave-reconf-done"],
+            names=names,
+            observe=state.observe,
         ):
             demo.fault(master, "the master is killed with SIGKILL")
             master.kill()
+            demo.node(master, status="down", leads=False)
             demo.event(sentinels.master, "is the new master")
+        state.show()
         demo.event("client", "repeats the {count} writes that were not confirmed", count=BATCH)
-        confirmed += BATCH * confirm(demo, orders(client, confirmed), 1, TIMEOUT / SECOND)
+        confirmed += BATCH * confirm(demo, sentinels.master, orders(client, confirmed), 1, TIMEOUT / SECOND)
+        state.show()
         present = client.scard("orders")
     text = "{count} confirmed by WAIT, {present} present on the new master"
     demo.check(present == confirmed == 2 * BATCH, text, count=confirmed, present=present)

@@ -8,16 +8,16 @@ import logging
 import multiprocessing
 import socket
 import threading
-from http.client import HTTPConnection
 from multiprocessing.process import BaseProcess
-from typing import Any
 
 from kazoo.client import KazooClient
 from kazoo.retry import KazooRetry
 
 from quorate.common.time_units import SECOND
 from quorate.demos.narration import TIMEOUT, Demo
-from quorate.testing import Cluster, Member
+from quorate.demos.probes import get
+from quorate.demos.registry_state import RegistryState
+from quorate.testing import Cluster
 
 PATH = "/services/web"
 SESSION_TIMEOUT = 4 * SECOND
@@ -60,19 +60,12 @@ def failed_calls(ports: list[int]) -> int:
     return failures
 
 
-def get(member: Member, path: str) -> Any:
-    """Return the JSON of one of the registry's HTTP APIs, or None if the request fails."""
-    connection = HTTPConnection("127.0.0.1", member.ports["http"], timeout=TIMEOUT / SECOND)
-    connection.request("GET", path, headers={"Accept": "application/json", "Connection": "close"})
-    with connection.getresponse() as response:
-        return json.load(response) if response.status == 200 else None
-
-
 def run(demo: Demo) -> None:
     with Cluster(registry=3) as cluster:
         ensemble, registry = cluster.zookeeper, cluster.registry
         zk = connect(ensemble.hosts, 30)
         zk.ensure_path(PATH)
+        state = RegistryState(demo, ensemble, zk, PATH)
         spawn = multiprocessing.get_context("spawn")
         running: dict[str, BaseProcess] = {}
 
@@ -85,6 +78,7 @@ def run(demo: Demo) -> None:
             demo.fault(name, "process {pid} is killed with SIGKILL", pid=running[name].pid)
             running[name].kill()
             running.pop(name).join()
+            demo.node(name, status="down")
 
         def ports(names: list[str]) -> list[int]:
             return [json.loads(zk.retry(zk.get, f"{PATH}/{name}")[0])["port"] for name in names]
@@ -93,7 +87,10 @@ def run(demo: Demo) -> None:
         demo.say("A caller learns the addresses of two instances once, and calls them in turn.")
         start("web-1", "web-2")
         demo.wait_for(lambda: len(zk.get_children(PATH)) == 2, "the instances")
-        fixed = ports(["web-1", "web-2"])
+        listed = sorted(zk.get_children(PATH))
+        state.show_sessions(listed)
+        state.show_read("caller", listed)
+        fixed = ports(listed)
         kill("web-1")
         failed = failed_calls(fixed)
         demo.anomaly(failed > 0, "{failed} of {calls} calls fail", failed=failed, calls=CALLS)
@@ -109,12 +106,14 @@ def run(demo: Demo) -> None:
 
         def changed(names: list[str]) -> None:
             if sorted(names) != watched:
-                demo.event("watcher", "the instances are {names}", names=", ".join(sorted(names)))
+                state.show_sessions(names)
+                state.show_read("watcher", sorted(names))
                 watched[:] = sorted(names)
 
         def await_watcher() -> None:
             demo.wait_for(lambda: watched == sorted(running), "the watcher")
 
+        demo.node("watcher", facts={"watched path": PATH})
         zk.ChildrenWatch(PATH, changed)
         await_watcher()
         demo.say("Two new instances start, and register themselves.")
@@ -131,7 +130,9 @@ def run(demo: Demo) -> None:
         before, leader = sessions(), ensemble.leader
         demo.fault(leader, "the leader is killed with SIGKILL")
         leader.kill()
+        demo.node(leader, status="down", leads=False)
         demo.event(ensemble.leader, "is the new leader")
+        state.show_members()
         await_watcher()  # The dead instance goes after a whole session timeout, which the others must outlive.
         demo.check(sessions() == before, "{count} instances have kept their sessions", count=len(before))
         failed = failed_calls(ports(watched))
@@ -147,6 +148,7 @@ def run(demo: Demo) -> None:
         for name, listing in (("consul-api", consul), ("eureka-api", eureka)):
             demo.wait_for(lambda: listing() == watched, "the registry")  # noqa: B023
             demo.event(name, "the instances are {names}", names=", ".join(listing()))
+            demo.node(name, facts={"view": ", ".join(listing())})
         text = "{count} instances run, and the APIs of ZooKeeper, Consul and Eureka list just these"
         demo.check(watched == consul() == eureka() == sorted(running), text, count=len(running))
         zk.stop()

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from quorate.common.time_units import SECOND
+from quorate.demos.events import Entry
 from quorate.demos.mysql_ledger import MySqlServer, temporary_server
 from quorate.demos.narration import TIMEOUT, Demo, until_killed
 from quorate.kv.client.sync import Client
@@ -21,27 +22,39 @@ from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.sync import Coordinator
 
 
+def show_locks(demo: Demo, participant: str, prepared: bool) -> None:
+    """Report a participant. While it has a prepared transaction, it holds locks and does not know the outcome."""
+    facts = {"locks": "held" if prepared else "none", "in doubt": "yes" if prepared else "no"}
+    demo.node(participant, role="participant", facts=facts)
+
+
 class Narrated(Participant):
     """Makes a participant print its votes and its outcomes."""
 
     demo: Demo
 
     def prepare(self, branch: Branch) -> Generator[Any, Any, Any]:
+        self.demo.message("coordinator", self.name, "PREPARE: can you commit?")
         try:
             vote = yield from super().prepare(branch)  # type: ignore[safe-super]
         except VotedNoError as error:
-            self.demo.event(self.name, "PREPARE: votes no ({reason})", reason=error)
+            self.demo.message(self.name, "coordinator", "NO: votes no ({reason})", reason=error)
+            self.demo.node(self.name, facts={"vote": "against"})
             raise
-        self.demo.event(self.name, "PREPARE: stores the change, keeps its locks, and votes yes")
+        self.demo.message(self.name, "coordinator", "YES: stores the change, keeps its locks, and votes yes")
+        self.demo.node(self.name, facts={"vote": "in favor"})
+        show_locks(self.demo, self.name, prepared=True)
         return vote
 
     def commit(self, branch: Branch) -> Generator[Any, Any, None]:
         yield from super().commit(branch)  # type: ignore[safe-super]
-        self.demo.event(self.name, "COMMIT: applies the change")
+        self.demo.message("coordinator", self.name, "COMMIT: applies the change")
+        show_locks(self.demo, self.name, prepared=False)
 
     def rollback(self, branch: Branch) -> Generator[Any, Any, None]:
         yield from super().rollback(branch)  # type: ignore[safe-super]
-        self.demo.event(self.name, "ROLLBACK: discards the change")
+        self.demo.message("coordinator", self.name, "ROLLBACK: discards the change")
+        show_locks(self.demo, self.name, prepared=False)
 
 
 class Bank(Narrated, Kv):
@@ -73,10 +86,13 @@ class NarratedLog(KvLog):
             self.demo.die("coordinator")
         stored = yield from super().decide(record, attached_writes)
         if stored.decision is Decision.COMMIT:
-            self.demo.event("coordinator", "has written COMMIT to the replicated log: all voted yes")
+            self.demo.message("coordinator", "log", "COMMIT: is written to the replicated log: all voted yes")
         elif not self.printed:
             self.printed = True
-            self.demo.event("coordinator", "has written ABORT to the replicated log: no decision came in time")
+            self.demo.message("coordinator", "log", "ABORT: is written to the replicated log: no decision came in time")
+        records = [*(yield from self.finished("", limit=10)), *(yield from self.records())]
+        records.sort(key=lambda each: each.at)
+        self.demo.node("log", role="decision log", log=[Entry(each.decision.name) for each in records])
         if self.crash == "after":
             self.demo.die("coordinator")
         return stored
@@ -103,6 +119,7 @@ class Program:
             participants.append(kind(self.mysql.name, **self.mysql.arguments))
         for participant in participants:
             participant.demo = self.demo
+        self.demo.node("coordinator", status="up", leads=True)
         with Client(self.decisions) as store:
             log = NarratedLog(self.demo, store, crash)
             with Coordinator(log, participants, space=f"demo-{self.demo.id}", sweep_every=None) as coordinator:
@@ -126,7 +143,8 @@ class Program:
         with Client(self.bank_a, timeout=TIMEOUT / SECOND) as bank_a:
             balance = int(bank_a.list()[0].value) - 30
             bank_a.put("alice", b"%d" % balance)
-        self.demo.event("bank-a", "Alice now has {balance}", balance=balance)
+        self.demo.message("program", "bank-a", "put: Alice now has {balance}", balance=balance)
+        self.demo.node("bank-a", facts={"Alice": balance})
         self.demo.die("program")
 
     def recover(self) -> None:
@@ -153,7 +171,20 @@ def run(demo: Demo) -> None:
 
         def balances() -> dict[str, int]:
             alice, bob = (int(item.value) for item in (*bank_a.list(), *bank_b.list()))
+            demo.node("bank-a", facts={"Alice": alice})
+            demo.node("bank-b", facts={"Bob": bob})
             return {"alice": alice, "bob": bob, "total": alice + bob}
+
+        def prepared() -> dict[str, int]:
+            """Ask each participant for the number of its prepared transactions."""
+            found = {"bank-a": len(bank_a.coordinator.held()), "bank-b": len(bank_b.coordinator.held())}
+            if demo.postgres:
+                found["postgres"] = len(postgres_ledger.prepared(demo.postgres, demo.id))
+            if mysql:
+                found[mysql.name] = mysql.execute("xa recover")
+            for name, count in found.items():
+                show_locks(demo, name, count > 0)
+            return found
 
         def check(transfers: int, text: str) -> None:
             found = balances()
@@ -164,9 +195,12 @@ def run(demo: Demo) -> None:
                 rows = mysql.execute("select amount from transfers")
                 demo.check(rows == transfers, "Rows in {product}: {rows}", product=mysql.product, rows=rows)
             demo.check((found["alice"], found["bob"]) == (100 - 30 * transfers, 100 + 30 * transfers), text, **found)
+            for name in prepared():
+                demo.node(name, facts={"vote": None})
 
         def check_in_doubt() -> None:
-            locked = sum(len(bank.coordinator.held()) for bank in (bank_a, bank_b))
+            found = prepared()
+            locked = found["bank-a"] + found["bank-b"]
             demo.state(
                 locked == 2, "In doubt: {count} banks do not know the outcome, and keep their locks", count=locked
             )
@@ -175,12 +209,16 @@ def run(demo: Demo) -> None:
         demo.say("Alice has 100 at bank-a, and Bob has 100 at bank-b. A program moves 30 to Bob.")
         bank_a.put("alice", b"100")
         bank_b.put("bob", b"100")
+        balances()
         until_killed(program.transfer_in_two_writes)
         found = balances()
         demo.anomaly(found["total"] < 200, "Money is lost: Alice {alice} + Bob {bob} = {total}", **found)
         bank_a.put("alice", b"100")
 
+        demo.clear()
         demo.part("The mechanism: first all participants vote, and then all follow one decision")
+        balances()
+        prepared()
         demo.say("Both have 100 again. The same transfer is now one transaction.")
         demo.say("A coordinator asks each bank for its vote with PREPARE, and then sends COMMIT or ROLLBACK to all.")
         program.transfer()

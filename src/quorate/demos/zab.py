@@ -8,6 +8,7 @@ from kazoo.retry import KazooRetry
 
 from quorate.common.time_units import SECOND
 from quorate.demos.narration import TIMEOUT, Demo
+from quorate.demos.zab_state import ZabState
 from quorate.testing import Cluster
 
 # These lines are in the members' debug logs. A zxid is the leader's epoch, followed by a counter of eight digits.
@@ -56,45 +57,67 @@ def run(demo: Demo) -> None:
             with connect(servers[server]) as zk:
                 zk.ensure_path("/color")
                 zk.set("/color", value.encode())
-            demo.event(f"client-{client}", "sets /color to {value} at server {server}", value=value, server=server)
+                text = "setData: /color is now {value}"
+                demo.message(f"client-{client}", f"server-{server}", text, value=value)
+                demo.node(f"server-{server}", facts={"/color": zk.get("/color")[0].decode()})
         with connect(servers[1]) as one, connect(servers[2]) as two:
             a, b = (zk.get("/color")[0].decode() for zk in (one, two))
     demo.anomaly(a != b, "Both got the same writes, but one has {a} and the other {b}", a=a, b=b)
 
+    demo.clear()
     demo.part("The mechanism: the leader gives each write its place in one order")
     with Cluster(zookeeper=3, log_level="debug") as cluster:
         ensemble = cluster.zookeeper
-        old = ensemble.leader
+        old, state = ensemble.leader, ZabState(demo, ensemble)
         demo.say("A client writes through a follower, which passes the request to {leader}.", leader=old.name)
         demo.say("The leader numbers each write with a zxid: 0x100000002 is epoch 1, write 2, in hexadecimal.")
         demo.say("The epoch counts the leaders, so a new leader's zxids are higher than all earlier ones.")
         with connect(ensemble.followers[0].address) as zk:
             zk.sync("/")
-            with demo.following(ensemble, BROADCAST, until=["PROPOSAL", "ACK", "COMMIT"]):
+            state.show()
+            with demo.following(ensemble, BROADCAST, until=["PROPOSAL", "ACK", "COMMIT"], observe=state.observe):
                 _, stat = zk.create("/orders", include_data=True)
                 demo.event("client", "{path} is created with zxid {zxid:#x}", path="/orders", zxid=stat.czxid)
+            state.show()
 
             def write(numbers: range) -> None:
                 for number in numbers:
                     zk.retry(zk.ensure_path, f"/orders/{number}")  # A repeated attempt does no harm.
                 demo.event("client", "{count} more writes are acknowledged", count=len(numbers))
+                state.show()
 
             write(range(WRITES // 2))
 
             demo.part("A fault: the leader dies")
-            demo.say(
-                "The others elect the member with the highest zxid, or among equals the one with the highest number."
-            )
-            demo.say("It proposes a new epoch with LEADERINFO, and a majority must agree with ACKEPOCH.")
-            with demo.following(ensemble, ELECTION, until=["Notification", "LEADING, epoch"]):
-                demo.fault(old, "the leader is killed with SIGKILL")
-                old.kill()
-                zk.retry(zk.sync, "/")
+            with connect(old.address) as unlucky:
+                zk.sync("/")
+                state.show()
+                demo.fault(old, "the leader is cut off from its followers")
+                ensemble.cut(old)
+                demo.node(old, status="cut off")
+                reply = unlucky.create_async("/lost")
+                demo.wait_for(lambda: reply.ready() or "/lost" in state.on_disk(old.name).values(), "the leader")
+                demo.message("client", old, "create: {path} reaches no follower, and is not committed", path="/lost")
+                state.show_log(old.name)
+                demo.say(
+                    "The others elect the member with the highest zxid, "
+                    "or among equals the one with the highest number."
+                )
+                demo.say("It proposes a new epoch with LEADERINFO, and a majority must agree with ACKEPOCH.")
+                with demo.following(
+                    ensemble, ELECTION, until=["Notification", "LEADING, epoch"], observe=state.observe
+                ):
+                    demo.fault(old, "the leader is killed with SIGKILL")
+                    old.kill()
+                    demo.node(old, status="down", leads=False)
+                    zk.retry(zk.sync, "/")
+            ensemble.heal()
             write(range(WRITES // 2, WRITES))
 
         demo.say("The old leader starts again. It must catch up before it serves clients.")
-        with demo.following(ensemble, CATCH_UP, until=["UPTODATE", "FOLLOWING, epoch"]):
+        with demo.following(ensemble, CATCH_UP, until=["UPTODATE", "FOLLOWING, epoch"], observe=state.observe):
             old.start()
+        state.show()
         present = {str(number) for number in range(WRITES)}
         for member in ensemble:
             with connect(member.address) as zk:

@@ -233,7 +233,7 @@ def test_the_pages_on_consistency_have_the_same_links() -> None:
 def test_the_pages_on_consistency_quote_the_demos_as_they_are(page: Path) -> None:
     chinese = tomllib.loads((ROOT / "src/quorate/demos/zh.toml").read_text())
     templates = [re.sub(r"\\\{.*?\\\}", ".+", re.escape(text)) for text in (*chinese, *chinese.values())]
-    line = re.compile(rf"(?:\d\. |   [✓✗•] | +[\d.]+ s  .{{15}} |   )(?:{'|'.join(templates)})")
+    line = re.compile(rf"(?:\d\. |   [✓✗•] | +[\d.]+ s  .{{22}} |   )(?:{'|'.join(templates)})")
     transcripts = re.findall(r"```text\n\$ quorate demo (\w+).*?\n(.*?)```", page.read_text(), re.DOTALL)
     assert [name for name, _ in transcripts] == list(MECHANISMS)
     assert [each for _, text in transcripts for each in text.splitlines() if each and not line.fullmatch(each)] == []

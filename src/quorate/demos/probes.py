@@ -1,0 +1,56 @@
+"""Access to the status APIs and the files of running members."""
+
+import asyncio
+import json
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
+from typing import Any
+
+from quorate.common.address import split_host_port
+from quorate.common.disk import Done, Operation
+from quorate.common.time_units import SECOND
+from quorate.demos.narration import TIMEOUT
+from quorate.inspection.errors import UnreachableError
+from quorate.inspection.zookeeper import four_letter_word
+from quorate.runtime.disk.file_disk import FileDisk
+from quorate.testing import Member
+
+_LOG_BYTES = 256 << 10
+"""More than a demo writes to a log. The rest of the file is preallocated, and slow to scan."""
+
+
+def get(member: Member, path: str) -> Any:
+    """Return the JSON from a member's HTTP port, or None if the status is not 200."""
+    connection = HTTPConnection("127.0.0.1", member.ports["http"], timeout=TIMEOUT / SECOND)
+    connection.request("GET", path, headers={"Accept": "application/json", "Connection": "close"})
+    with connection.getresponse() as response:
+        return json.load(response) if response.status == 200 else None
+
+
+def ask(address: str, word: bytes) -> str:
+    """Return ZooKeeper's response to a four-letter word, or "" if the member is down."""
+    try:
+        return asyncio.run(four_letter_word(*split_host_port(address), word, None, TIMEOUT / SECOND))
+    except UnreachableError:
+        return ""
+
+
+class _LiveDisk(FileDisk):
+    """The start of each file of a running member. It ignores the repairs that a log's reader submits."""
+
+    def submit(self, operations: Sequence[Operation], done: Done) -> None: ...
+
+    def size(self, path: str) -> int:
+        return min(super().size(path), _LOG_BYTES)
+
+    def read(self, path: str, offset: int = 0, length: int = -1) -> bytes:
+        left = max(self.size(path) - offset, 0)
+        return super().read(path, offset, left if length < 0 else min(length, left))
+
+
+@contextmanager
+def opened(folder: str) -> Iterator[FileDisk]:
+    """Open a running member's data directory, to read its log."""
+    with closing(asyncio.new_event_loop()) as loop, closing(_LiveDisk(folder, loop)) as disk:
+        yield disk
