@@ -36,10 +36,13 @@ def chinese() -> Mapping[str, str]:
     return tomllib.loads((resources.files("quorate.console") / "zh.toml").read_text(encoding="utf-8"))
 
 
-def _(text: str, /, **values: object) -> str:
-    """Translate a text, and fill in its ``{fields}``. An unknown text, such as a server's own state, stays as it is."""
+def _(text: str, /, *, context: str = "", **values: object) -> str:
+    """Translate a text, and fill in its ``{fields}``. An unknown text, such as a server's own state, stays as it is.
+
+    A ``context`` tells the meanings of one English word apart. The key is then ``CONTEXT: TEXT``.
+    """
     if LANGUAGE.get() == "zh":
-        text = chinese().get(text, text)
+        text = chinese().get(f"{context}: {text}" if context else text, text)
     return text.format(**values) if values else text
 
 

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.common.time_units import SECOND
+from quorate.console.language import _
 from quorate.inspection.errors import UnreachableError
 from quorate.inspection.service_model import CheckInfo, InstanceInfo
 from quorate.registry.registry import Registry
@@ -27,7 +28,7 @@ class LocalCatalog:
         synced: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._registry.service.read(lambda fresh: None if synced.done() else synced.set_result(fresh), _STALENESS)
         if not await synced:
-            raise UnreachableError("this node has no leader")
+            raise UnreachableError(_("this node has no leader"))
         return self._registry.catalog
 
     async def services(self) -> Sequence[str]:
@@ -54,7 +55,7 @@ def _checks(one: Instance) -> list[CheckInfo]:
 
 
 def _instance(one: Instance, node: Node) -> InstanceInfo:
-    notes = [(name, text) for name, text in (("Source", one.source), ("Override", one.override)) if text]
+    notes = [(name, text) for name, text in ((_("Source"), one.source), (_("Override"), one.override)) if text]
     status = one._replace(checks=(*node.checks, *one.checks)).health
     checks = [*_node_checks(node), *_checks(one)]
     return InstanceInfo(

@@ -6,9 +6,10 @@ from typing import Final, NamedTuple
 
 from quorate.cluster.services import SERVICES, Service, StatusProbe
 from quorate.cluster.services.table import Address
-from quorate.cluster.verdict import Verdict, verdict_of
+from quorate.cluster.verdict import SERVING, Verdict, verdict_of
 from quorate.common.environment import Environment
 from quorate.common.time_units import SECOND
+from quorate.console.language import _
 from quorate.console.progress import epoch, lag, progress_of
 from quorate.net.oneshot import OneShot
 
@@ -50,9 +51,9 @@ async def probe_members(env: Environment, addresses: Mapping[str, Sequence[Addre
         }
         # A cluster with one Redis server is not meant to fail over.
         no_failover = name == "sentinel" and len(addresses.get("redis", ())) == 1
-        evidence = {address: service.evidence(replies) for address, (replies, _) in own.items()}
+        evidence = {address: service.evidence(replies) for address, (replies, _progress) in own.items()}
         verdict = verdict_of(evidence, members_only=no_failover)
-        peers, unit = [progress for _, progress in own.values()], f"lag ({service.measure.unit})"
+        peers, unit = [progress for _replies, progress in own.values()], f"lag ({service.measure.unit})"
         rows = [
             _row(service, address, replies, verdict, {"epoch": epoch(progress, everyone), unit: lag(progress, peers)})
             for address, (replies, progress) in own.items()
@@ -82,4 +83,5 @@ def _row(service: Service, address: str, responses: list[bytes], verdict: Verdic
     if status is None or not status[0]:
         return MemberRow(address, state)
     values = first | dict(zip(service.columns, status[1:], strict=True))
-    return MemberRow(address, state, verdict.label(address, status[0]), values)
+    role = status[0] if state == SERVING else f"{_(status[0])} ({_(state)})"
+    return MemberRow(address, state, role, values)

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.cluster.services.table import Address, Progress, Service
+from quorate.console.language import _
 from quorate.errors import RemoteProtocolError
 
 UNKNOWN: Final = "-"
@@ -23,7 +24,7 @@ def epoch(own: Progress, everyone: Sequence[Progress]) -> str:
     epochs = [max(config_epochs)] if config_epochs else own.epochs
     if not epochs:
         return UNKNOWN
-    return str(epochs[0]) if min(epochs) == max(epochs) else f"{min(epochs)} to {max(epochs)}"
+    return str(epochs[0]) if min(epochs) == max(epochs) else _("{low} to {high}", low=min(epochs), high=max(epochs))
 
 
 def lag(own: Progress, peers: Sequence[Progress]) -> str:

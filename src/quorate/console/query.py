@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from typing import Final, Generic, TypeVar
 from urllib.parse import urlencode
 
+from quorate.console.language import _
 from quorate.errors import UsageError
 
 _T = TypeVar("_T")
@@ -77,7 +78,7 @@ class Query:
     def required(self, name: str) -> str:
         """Return a parameter. Raises UsageError if it is missing."""
         if name not in self._parameters:
-            raise UsageError(f"the request lacks the parameter {name!r}")
+            raise UsageError(_("the request lacks the parameter {name!r}", name=name))
         return self._parameters[name]
 
     def number(self, name: str) -> int | None:
@@ -93,7 +94,9 @@ class Query:
             at = datetime.fromisoformat(text)
             return max(round(at.replace(tzinfo=at.tzinfo or UTC).timestamp() * 1000), 0)
         except (ValueError, OverflowError):
-            raise UsageError(f"{name} is {text[:40]!r}, expected one such as 2026-01-31T12:00:00") from None
+            raise UsageError(
+                _("{name} is {text!r}, expected one such as 2026-01-31T12:00:00", name=name, text=text[:40])
+            ) from None
 
     def page(self, rows: Sequence[_T], name_of: Callable[[_T], str] | None = None) -> ListPage[_T]:
         """Return the page ``page`` of ``rows``. With ``name_of``, keep only the rows whose name contains ``q``."""
@@ -106,5 +109,7 @@ class Query:
 def natural(name: str, text: str) -> int:
     """Parse the value of the parameter ``name``. Raises UsageError."""
     if not (text.isascii() and text.isdigit() and len(text) <= 18):
-        raise UsageError(f"{name} is {text[:40]!r}, expected a number from 0 up, with at most 18 digits")
+        raise UsageError(
+            _("{name} is {text!r}, expected a number from 0 up, with at most 18 digits", name=name, text=text[:40])
+        )
     return int(text)

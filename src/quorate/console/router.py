@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator
+from contextvars import copy_context
 from functools import cache, cached_property
 from importlib import import_module, resources
 from importlib.resources.abc import Traversable
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl, quote
 
 from quorate.common.time_units import SECOND
-from quorate.console.language import LANGUAGE, _, language_of
+from quorate.console.language import LANGUAGE, _, language_of, translatable
 from quorate.console.query import ROOT, Query
 from quorate.console.sources import Sources
 from quorate.errors import ConfigError, QuorateError, UsageError
@@ -37,12 +38,13 @@ _PRIVATE: Final = (*_SECURITY, ("Cache-Control", "no-store"))
 _CONTENT_TYPES: Final = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml", "woff2": "font/woff2"}
 _FAULTS_API: Final = ("faults/rules", "faults/wait", "faults/requests")
 _FAULT_METHODS: Final = {"faults": ("POST",), "faults/rules": ("POST", "DELETE")}
-_TOKEN_REQUIRED: Final = "this console requires a token: open the URL that was printed when it started"
-_LOCKED: Final = f"""<!doctype html>
-<title>Token required · Quorate</title>
-<link rel="stylesheet" href="{ROOT}static/console.css">
-<script src="{ROOT}static/token.js" data-locked></script>
-<p class="notice bad locked"><strong>Access denied</strong>{_TOKEN_REQUIRED}. The browser needs JavaScript.</p>
+_TOKEN_REQUIRED: Final = translatable("this console requires a token: open the URL that was printed when it started")
+_LOCKED: Final = """<!doctype html>
+<html lang="{language}">
+<title>{title} · Quorate</title>
+<link rel="stylesheet" href="{root}static/console.css">
+<script src="{root}static/token.js" data-locked></script>
+<p class="notice bad locked"><strong>{heading}</strong>{text}</p>
 """
 _TIMEOUT: Final = 25 * SECOND
 _REQUESTS_MAX: Final = 32
@@ -149,7 +151,7 @@ class Console:
             pending.respond(await self._respond(request, query))
         except Exception:
             log.exception("the console cannot show %r", request.path)
-            pending.respond(error_response(500, "the console cannot show this page; its log has the reason"))
+            pending.respond(error_response(500, _("the console cannot show this page; its log has the reason")))
 
     async def _respond(self, request: Request, query: Query) -> Response:
         if query.path in _FAULTS_API and self.sources.faults:
@@ -161,7 +163,7 @@ class Console:
         section = next((one for one in self._navigation if query.path in (*one.views, *one.forms)), None)
         try:
             if section is None:
-                raise NotFoundError("there is no such page, or this console was not given an address of its service")
+                raise NotFoundError(_("there is no such page, or this console was not given an address of its service"))
             if query.path in section.forms:
                 page = await self._forms.respond(query, request.body if request.method == "POST" else None)
                 if isinstance(page, str):
@@ -184,7 +186,10 @@ class Console:
             status, heading = _classify(error)
             name, found = (
                 "error",
-                {"heading": heading, "reason": str(error) or f"no response within {_TIMEOUT / SECOND:g} s"},
+                {
+                    "heading": heading,
+                    "reason": str(error) or _("no response within {seconds:g} s", seconds=_TIMEOUT / SECOND),
+                },
             )
         return await self._page(request, query, section or _SECTIONS[0], status, name, found)
 
@@ -214,8 +219,16 @@ def without_token(request: Request) -> Response:
     if (file := _static_files().get(request.path.removeprefix(ROOT))) is not None:
         return file
     if request.method == "GET" and "text/html" in request.headers.get("accept", ""):
-        return Response(403, _LOCKED.encode(), "text/html; charset=utf-8", _PRIVATE)
+        return Response(403, copy_context().run(_locked_page, request).encode(), "text/html; charset=utf-8", _PRIVATE)
     return error_response(403, _TOKEN_REQUIRED)
+
+
+def _locked_page(request: Request) -> str:
+    LANGUAGE.set(language := language_of(request.headers))
+    text = _("{reason}. The browser needs JavaScript.", reason=_(_TOKEN_REQUIRED))
+    return _LOCKED.format(
+        language=language, root=ROOT, title=_("Token required"), heading=_("Access denied"), text=text
+    )
 
 
 def _redirect(location: str, query: Query) -> Response:
@@ -227,12 +240,12 @@ def _redirect(location: str, query: Query) -> Response:
 def _classify(error: Exception) -> tuple[int, str]:
     """Return the HTTP status and the heading for an error of a view."""
     if isinstance(error, AccessDeniedError):
-        return 403, "Access denied"
+        return 403, _("Access denied")
     if isinstance(error, NotFoundError):
-        return 404, "Not found"
+        return 404, _("Not found")
     if isinstance(error, UsageError) and not isinstance(error, ConfigError):
-        return 400, "Invalid request"
-    return 502, "Request failed"
+        return 400, _("Invalid request")
+    return 502, _("Request failed")
 
 
 def _render(template: str, context: dict[str, Any]) -> bytes:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 from quorate.cluster.services.table import Address
 from quorate.common.environment import Environment
 from quorate.console.history import Plots, Recent
+from quorate.console.language import _
 from quorate.inspection.errors import NotFoundError
 from quorate.inspection.service_model import CheckInfo, InstanceInfo
 
@@ -88,5 +89,5 @@ class Sources:
 def require(source: _T | None) -> _T:
     """Return ``source``. Raises NotFoundError if it is None."""
     if source is None:
-        raise NotFoundError("this console was not given an address of that service (see quorate ui --help)")
+        raise NotFoundError(_("this console was not given an address of that service (see quorate ui --help)"))
     return source

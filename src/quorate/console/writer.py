@@ -18,6 +18,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorate.common.time_units import HOUR, MILLISECOND, MINUTE, SECOND
+from quorate.console.language import _
 from quorate.console.sources import Sources
 from quorate.console.writer_targets import PREFIX, Target
 from quorate.errors import QuorateError
@@ -101,7 +102,7 @@ class Writer:
             raise
         except Exception:
             log.exception("the writer of %s failed", self._name)
-            self.errors["run"] = "the console's log has the reason"
+            self.errors["run"] = _("the console's log has the reason")
         finally:
             self.state, self.ended = "stopped", self.ended or time.time()
             for clients in self._clients:
@@ -154,5 +155,5 @@ class Writer:
             await self._create()  # The set is gone, as after a reset. The next read-back counts the loss.
             raise
         if marker not in found:
-            raise InspectionError("the response came from a member that is behind")
+            raise InspectionError(_("the response came from a member that is behind"))
         self.verified, self.lost = len(expected), sum(value not in found for value in expected)

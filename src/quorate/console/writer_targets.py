@@ -7,6 +7,7 @@ from typing import ClassVar, Final
 
 from quorate.cluster.services.sentinel import MASTER
 from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.console.language import _, translatable
 from quorate.console.sources import Sources, require
 from quorate.inspection.errors import UnreachableError
 from quorate.inspection.kafka import KafkaClient
@@ -176,7 +177,7 @@ class RedisTarget(Target):
     """A set on the master. A master is never followed by one of an older epoch, which would lack the newer writes."""
 
     source = "sentinel"
-    modes = ("WAIT", "plain writes")
+    modes = ("WAIT", translatable("plain writes"))
     _epoch, _master, _master_name = -1, "", ""
     _failed = True
 
@@ -192,7 +193,7 @@ class RedisTarget(Target):
         return master, (await sentinels.execute(master, *commands))[-1]
 
     async def _strings(self, *commands: tuple[str, ...]) -> set[str]:
-        _, reply = await self._execute(*commands)
+        _master, reply = await self._execute(*commands)
         items = reply if isinstance(reply, list) else []
         return {item.decode(errors="replace") for item in items if isinstance(item, bytes)}
 
@@ -201,7 +202,7 @@ class RedisTarget(Target):
         wait = [("WAIT", "1", str(_REPLICATION_TIMEOUT // MILLISECOND))] * (self.mode == "WAIT")
         master, reply = await self._execute(("SADD", self.name, value), *wait, locate=locate)
         if wait and not reply:
-            raise UnreachableError(f"no replica of {master} has confirmed the write")
+            raise UnreachableError(_("no replica of {master} has confirmed the write", master=master))
         self.server, self._failed = master, False
 
     async def read_back(self, marker: str) -> Collection[str]:

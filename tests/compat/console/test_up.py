@@ -108,6 +108,26 @@ def test_every_view_escapes_its_data_and_fits_the_screen(cluster: Running, page:
     assert not page.errors
 
 
+@pytest.mark.parametrize("name", PAGES)
+def test_every_view_in_chinese(cluster: Running, name: str) -> None:
+    text = shown(page_of(cluster.console, PAGES[name]), 404 if name == "missing" else 200, {"Accept-Language": "zh-CN"})
+    assert re.search("[一-龥]", text.partition("<main")[2].partition("</main>")[0])
+    assert not re.search(r"\{[a-z]+\}", text), "a field was not filled in"
+    assert "<i class=x>" not in text, "stored markup must be escaped"
+
+
+def test_the_language_switch_lasts_over_pages(cluster: Running, tmp_path: Path) -> None:
+    with Page(page_of(cluster.console, PAGES["topics"]), tmp_path, PHONE) as page:
+        page.follow("#language")
+        assert page.run("document.title") == "主题 · Quorate"
+        page.follow("aside a[href='/ui/faults']")
+        assert page.run("byId('live').click(), [root.lang, byId('live').innerText]") == ["zh-CN", "已暂停"]
+        assert page.run("root.scrollWidth <= innerWidth")
+        page.follow("#language")
+        assert page.run("document.title") == "Faults · Quorate"
+        assert not page.errors
+
+
 def test_every_service_shows_role_epoch_and_lag(cluster: Running, page: Page) -> None:
     page.open(cluster.console)
     rows = "[...document.querySelectorAll('#members tbody tr')]"

@@ -23,7 +23,7 @@ class Form(NamedTuple):
 
     Attributes:
         template: The template's name. It must need nothing from a service, which may have failed.
-        failure: The heading for a submission that was rejected.
+        failure: Returns the heading for a submission that was rejected.
         describe: Returns the template's variables that follow from the URL.
         submit: Takes the URL and the body. Returns the URL of the next page, or the variables that show a conflict.
         load: Returns further variables for the first display.
@@ -32,7 +32,7 @@ class Form(NamedTuple):
     """
 
     template: str
-    failure: str
+    failure: Callable[[], str]
     describe: Callable[[Query], Context]
     submit: Callable[[Sources, Query, Query], Awaitable[str | Context]]
     load: Callable[[Sources, Query], Awaitable[Context]]

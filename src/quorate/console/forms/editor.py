@@ -13,6 +13,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 from quorate.console.forms import Form, Notice
 from quorate.console.forms.fields import data_of, editable
+from quorate.console.language import _, translatable
 from quorate.console.query import Query, url
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context
@@ -28,6 +29,29 @@ _Entry = TypeVar("_Entry")
 
 _VALUE_MAX: Final = 1 << 20
 """The size of the largest value that a form may hold. Its encoding must fit into a request's body."""
+
+
+class _Wording(NamedTuple):
+    title: str
+    failure: str
+    no_effect: str
+
+
+_ACTIONS: Final = {
+    "create": _Wording(
+        translatable("Create a {noun}"),
+        translatable("The {noun} was not created"),
+        translatable("Nothing was changed."),
+    ),
+    "edit": _Wording(
+        translatable("Edit the {noun}"), translatable("The {noun} was not changed"), translatable("Nothing was saved.")
+    ),
+    "delete": _Wording(
+        translatable("Delete the {noun}"),
+        translatable("The {noun} was not deleted"),
+        translatable("Nothing was deleted."),
+    ),
+}
 
 
 class Stored(NamedTuple):
@@ -46,7 +70,7 @@ class Stored(NamedTuple):
 class _Editor(ABC, Generic[_Entry]):
     """The forms of one service. The URL's parameter ``name`` is the key or the path."""
 
-    noun = "key"
+    noun = translatable("key")
     creation_hint = ""
     repeats_writes = False
     """Whether ``write`` may conflict with its own first attempt, whose response was lost."""
@@ -74,33 +98,43 @@ class _Editor(ABC, Generic[_Entry]):
         return {
             f"{folder}/{action}": Form(
                 "editor",
-                f"The {self.noun} was not {outcome}",
+                partial(self._with_noun, wording.failure),
                 partial(self._describe, action),
                 partial(self._submit, action),
                 partial(self._load, action),
             )
-            for action, outcome in (("create", "created"), ("edit", "changed"), ("delete", "deleted"))
+            for action, wording in _ACTIONS.items()
         }
 
+    def _with_noun(self, text: str) -> str:
+        return _(text, noun=_(self.noun))
+
     def _describe(self, action: str, query: Query) -> Context:
-        context = {"action": action, "noun": self.noun, "hint": self.creation_hint}
+        title = self._with_noun(_ACTIONS[action].title)
+        context = {"title": title, "action": action, "noun": self.noun, "hint": self.creation_hint}
         if action == "create":
-            return context | {"title": f"Create a {self.noun}", "subject": "", "back": self.listing(query.text("name"))}
+            return context | {"subject": "", "back": self.listing(query.text("name"))}
         name = query.required("name")
-        return context | {"title": f"{action.title()} the {self.noun}", "subject": name, "back": self.view(name)}
+        return context | {"subject": name, "back": self.view(name)}
 
     async def _load(self, action: str, sources: Sources, query: Query) -> Context:
         name = query.text("name")
         if action == "create":
             return {"fields": {"name": name}}
         if (entry := await self.read(sources, name)) is None:
-            raise NotFoundError(f"there is no {self.noun} {name}")
+            raise NotFoundError(_("there is no {noun} {name}", noun=_(self.noun), name=name))
         current = self.stored(entry)
         fields = _fields(current)
         if action == "delete":
             return {"fields": fields, "current": current}
         if len(current.value) > _VALUE_MAX:
-            raise UsageError(f"the value has {len(current.value)} bytes, and the console edits at most {_VALUE_MAX}")
+            raise UsageError(
+                _(
+                    "the value has {size} bytes, and the console edits at most {limit}",
+                    size=len(current.value),
+                    limit=_VALUE_MAX,
+                )
+            )
         fields["value_format"], fields["value"] = editable(current.value)
         return {"fields": fields}
 
@@ -119,13 +153,19 @@ class _Editor(ABC, Generic[_Entry]):
         # An earlier attempt may have succeeded although its response was lost.
         if (None if current is None else current.value) == value:
             return target(name, "deleted" if value is None else "unchanged")
-        verb = "changed" if action == "create" else "deleted" if value is None else "saved"
-        outcome = "Your change may have been made before another one." if in_doubt else f"Nothing was {verb}."
+        outcome = _("Your change may have been made before another one.") if in_doubt else _(_ACTIONS[action].no_effect)
         if action == "create":
-            notice = Notice(f"The {self.noun} exists already", f"{outcome} Choose another name.", "warn")
+            notice = Notice(
+                _("The {noun} exists already", noun=_(self.noun)),
+                _("{outcome} Choose another name.", outcome=outcome),
+                "warn",
+            )
             return {"notice": notice, "current": current}
-        heading = f"The {self.noun} was {'changed' if current else 'deleted'} after you opened it"
-        advice = "Check its current value first." if value is None else "Your text is still below."
+        if current:
+            heading = _("The {noun} was changed after you opened it", noun=_(self.noun))
+        else:
+            heading = _("The {noun} was deleted after you opened it", noun=_(self.noun))
+        advice = _("Check its current value first.") if value is None else _("Your text is still below.")
         notice = Notice(heading, f"{outcome} {advice}", "warn")
         return {"notice": notice, "current": current, "fields": _fields(current) | {"conflict": "1"}}
 
@@ -157,8 +197,8 @@ class _StoreEditor(_Editor[Item]):
         return True
 
     def stored(self, entry: Item) -> Stored:
-        remark = f"The key belongs to lease {entry.lease}, and ends with it." if entry.lease else ""
-        return Stored(entry.value, str(entry.modified), f"version {entry.version}", remark)
+        remark = _("The key belongs to lease {lease}, and ends with it.", lease=entry.lease) if entry.lease else ""
+        return Stored(entry.value, str(entry.modified), _("version {number}", number=entry.version), remark)
 
     def view(self, name: str, done: str | None = None) -> str:
         return url("kv/key", key=name, done=done)
@@ -168,13 +208,13 @@ class _StoreEditor(_Editor[Item]):
 
 
 class _ConsulEditor(_Editor[ConsulKey]):
-    creation_hint = "A slash separates folders."
+    creation_hint = translatable("A slash separates folders.")
     repeats_writes = True
 
     async def read(self, sources: Sources, name: str) -> ConsulKey | None:
         # Consul's HTTP server would redirect such a path to another key.
         if {"", ".", ".."} & set(name.removesuffix("/").split("/")):
-            raise UsageError(f"{name[:100]!r} is not a key of Consul, expected one such as app/config")
+            raise UsageError(_("{name!r} is not a key of Consul, expected one such as app/config", name=name[:100]))
         return await require(require(sources.writers).consul).key(name)
 
     async def write(self, sources: Sources, name: str, value: bytes | None, old: ConsulKey | None) -> bool:
@@ -183,8 +223,8 @@ class _ConsulEditor(_Editor[ConsulKey]):
         return await (consul.delete(name, index) if value is None else consul.put(name, value, index, flags))
 
     def stored(self, entry: ConsulKey) -> Stored:
-        remark = f"Session {entry.session} holds a lock on this key." if entry.session else ""
-        return Stored(entry.value, str(entry.modified), f"modify index {entry.modified}", remark)
+        remark = _("Session {session} holds a lock on this key.", session=entry.session) if entry.session else ""
+        return Stored(entry.value, str(entry.modified), _("modify index {number}", number=entry.modified), remark)
 
     def view(self, name: str, done: str | None = None) -> str:
         return url("consul/keys", key=name, done=done)
@@ -194,8 +234,10 @@ class _ConsulEditor(_Editor[ConsulKey]):
 
 
 class _ZnodeEditor(_Editor[Znode]):
-    noun = "znode"
-    creation_hint = "Missing parents are created too. The new znodes are persistent, and their ACL is open to all."
+    noun = translatable("znode")
+    creation_hint = translatable(
+        "Missing parents are created too. The new znodes are persistent, and their ACL is open to all."
+    )
 
     async def read(self, sources: Sources, name: str) -> Znode | None:
         client = require(require(sources.writers).zookeeper)
@@ -221,8 +263,8 @@ class _ZnodeEditor(_Editor[Znode]):
         return True
 
     def stored(self, entry: Znode) -> Stored:
-        remark = "The znode is ephemeral, and ends with its owner's session." if entry.stat.ephemeral_owner else ""
-        return Stored(entry.data, str(entry.stat.mzxid), f"version {entry.stat.version}", remark)
+        remark = _("The znode is ephemeral, and ends with its owner's session.") if entry.stat.ephemeral_owner else ""
+        return Stored(entry.data, str(entry.stat.mzxid), _("version {number}", number=entry.stat.version), remark)
 
     def view(self, name: str, done: str | None = None) -> str:
         return url("zookeeper", path=name, done=done)

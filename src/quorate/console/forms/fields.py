@@ -7,6 +7,7 @@ in a format: ``text`` with LF, ``crlf`` with CR LF, or ``hex`` for everything el
 import re
 from typing import Final
 
+from quorate.console.language import _
 from quorate.console.query import Query
 from quorate.errors import UsageError
 
@@ -35,11 +36,15 @@ def data_of(form: Query, name: str) -> bytes:
     if format in _LINE_BREAKS:
         return _LINE_BREAK.sub(_LINE_BREAKS[format], text).encode(errors="surrogateescape")
     if format != "hex":
-        raise UsageError(f"the {name} has the format {format[:40]!r}, expected text, crlf or hex")
+        raise UsageError(
+            _("the {name} has the format {text!r}, expected text, crlf or hex", name=_(name), text=format[:40])
+        )
     try:
         return bytes.fromhex(text)
     except ValueError:
-        raise UsageError(f"the {name} is not hexadecimal, expected pairs of digits such as 00 ff") from None
+        raise UsageError(
+            _("the {name} is not hexadecimal, expected pairs of digits such as 00 ff", name=_(name))
+        ) from None
 
 
 def pairs_of(form: Query, name: str) -> list[tuple[str, str]]:
@@ -50,5 +55,12 @@ def pairs_of(form: Query, name: str) -> list[tuple[str, str]]:
         if key.strip() and equals:
             pairs.append((key.strip(), value))
         elif line.strip():
-            raise UsageError(f"line {number} of the {name} is {line[:40]!r}, expected NAME=VALUE")
+            raise UsageError(
+                _(
+                    "line {number} of the {name} is {text!r}, expected NAME=VALUE",
+                    number=number,
+                    name=_(name),
+                    text=line[:40],
+                )
+            )
     return pairs

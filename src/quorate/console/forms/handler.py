@@ -12,6 +12,7 @@ from urllib.parse import parse_qsl
 
 from quorate.common.time_units import SECOND
 from quorate.console.forms import Form, Notice, editor, kafka
+from quorate.console.language import _
 from quorate.console.query import HEX, Query
 from quorate.console.sources import Sources
 from quorate.console.views import Context
@@ -42,7 +43,9 @@ class FormHandler:
         Raises QuorateError or TimeoutError if the form cannot be shown.
         """
         if self._sources.writers is None:
-            raise AccessDeniedError("this console is read-only; `quorate ui --write` serves one that may change data")
+            raise AccessDeniedError(
+                _("this console is read-only; `quorate ui --write` serves one that may change data")
+            )
         form = _FORMS[query.path]
         context = form.describe(query)
         if body is None:
@@ -67,10 +70,12 @@ class FormHandler:
                 outcome = await form.submit(self._sources, query, fields)
         except (QuorateError, TimeoutError) as error:
             if not _may_have_written(error):
-                return 422, {"notice": Notice(form.failure, str(error))}
-            reason = str(error) or f"no response within {_TIMEOUT / SECOND:g} s"
-            text = f"The change may have been made, so check that before you repeat it. The cause: {reason}"
-            return 504, {"notice": Notice("The outcome is unknown", text, "warn")}
+                return 422, {"notice": Notice(form.failure(), str(error))}
+            reason = str(error) or _("no response within {seconds:g} s", seconds=_TIMEOUT / SECOND)
+            text = _(
+                "The change may have been made, so check that before you repeat it. The cause: {reason}", reason=reason
+            )
+            return 504, {"notice": Notice(_("The outcome is unknown"), text, "warn")}
         return outcome if isinstance(outcome, str) else (409, outcome)
 
 
@@ -81,7 +86,7 @@ def _parse(body: bytes) -> dict[str, str]:
         fields = {}
     # Only a URL may have parameters in hexadecimal, which can be any bytes.
     if not fields.get("once") or any(name.endswith(HEX) for name in fields):
-        raise UsageError("the request's body is not one of the console's forms in UTF-8")
+        raise UsageError(_("the request's body is not one of the console's forms in UTF-8"))
     return fields
 
 

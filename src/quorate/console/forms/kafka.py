@@ -5,6 +5,7 @@ from typing import Final, get_args
 
 from quorate.console.forms import Form, Notice
 from quorate.console.forms.fields import data_of, pairs_of
+from quorate.console.language import _
 from quorate.console.query import Query, natural, url
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context
@@ -38,7 +39,7 @@ async def _partition_count(sources: Sources, query: Query) -> Context:
 async def _produce(sources: Sources, query: Query, form: Query) -> str:
     key = data_of(form, "key") or None
     if form.text("tombstone") and key is None:
-        raise UsageError("a tombstone requires a key")
+        raise UsageError(_("a tombstone requires a key"))
     value = None if form.text("tombstone") else data_of(form, "value")
     headers = [(name, text.encode(errors="surrogateescape")) for name, text in pairs_of(form, "headers")]
     record = NewRecord(value, key, headers, form.number("partition"))
@@ -63,7 +64,7 @@ async def _setting(sources: Sources, query: Query) -> Context:
     for setting in await _kafka(sources).topic_settings(name):
         if setting.name == key:
             return {"fields": {"value": setting.value or "", "overridden": "1" if setting.overridden else ""}}
-    raise NotFoundError(f"topic {name} has no setting {key}")
+    raise NotFoundError(_("topic {name} has no setting {key}", name=name, key=key))
 
 
 async def _configure(sources: Sources, query: Query, form: Query) -> str:
@@ -77,12 +78,12 @@ async def _preview(sources: Sources, query: Query) -> Context:
     group = await _kafka(sources).group(query.required("name"))
     context: Context = {"topics": sorted({offset.topic for offset in group.offsets})}
     if not query.text("target"):
-        active = Notice("The group is active", "Stop its consumers before you reset its offsets.", "warn")
+        active = Notice(_("The group is active"), _("Stop its consumers before you reset its offsets."), "warn")
         return context if group.state == "Empty" else context | {"notice": active}
     try:
         resets = await _plan(_kafka(sources), group.id, query)
     except QuorateError as error:
-        return context | {"notice": Notice("The offsets cannot be reset", str(error))}
+        return context | {"notice": Notice(_("The offsets cannot be reset"), str(error))}
     rows = (
         f"{one.topic}:{one.partition}:{'' if one.previous_offset is None else one.previous_offset}:{one.new_offset}"
         for one in resets
@@ -93,7 +94,13 @@ async def _preview(sources: Sources, query: Query) -> Context:
 async def _plan(kafka: KafkaClient, group: str, query: Query) -> list[OffsetReset]:
     targets: dict[str, ResetTarget] = {name: name for name in get_args(ResetTarget)}
     if (target := targets.get(query.text("target"))) is None:
-        raise UsageError(f"the target is {query.text('target')[:40]!r}, expected one of {', '.join(targets)}")
+        raise UsageError(
+            _(
+                "the target is {text!r}, expected one of {choices}",
+                text=query.text("target")[:40],
+                choices=", ".join(targets),
+            )
+        )
     value: int | None = 0
     if target == "time":
         value = query.time("time")
@@ -103,10 +110,10 @@ async def _plan(kafka: KafkaClient, group: str, query: Query) -> list[OffsetRese
         text = query.text("shift")
         value = natural("the shift", text.removeprefix("-")) * (-1 if text[0] == "-" else 1) if text else None
     if value is None:
-        raise UsageError(f"the {target} is missing")
+        raise UsageError(_("the {target} is missing", target=target))
     topic, partition = query.text("topic").strip(), query.number("partition")
     if partition is not None and not topic:
-        raise UsageError("a partition requires a topic")
+        raise UsageError(_("a partition requires a topic"))
     selection = {topic: [] if partition is None else [partition]} if topic else None
     return await kafka.reset_offsets(group, target, value, selection=selection, dry_run=True)
 
@@ -115,7 +122,9 @@ async def _reset(sources: Sources, query: Query, form: Query) -> str:
     resets = []
     for entry in form.required("plan").split(" "):
         if (found := _RESET.fullmatch(entry)) is None:
-            raise UsageError(f"the plan has the entry {entry[:40]!r}, expected TOPIC:PARTITION:PREVIOUS:NEW")
+            raise UsageError(
+                _("the plan has the entry {text!r}, expected TOPIC:PARTITION:PREVIOUS:NEW", text=entry[:40])
+            )
         resets.append(OffsetReset(found[1], int(found[2]), int(found[3]) if found[3] else None, int(found[4])))
     await _kafka(sources).apply_reset(query.required("name"), resets)
     return url("kafka/group", name=query.required("name"), done="reset")
@@ -124,36 +133,36 @@ async def _reset(sources: Sources, query: Query, form: Query) -> str:
 FORMS: Final = {
     "kafka/produce": Form(
         "produce",
-        "The record was not produced",
-        lambda query: _page("Produce a record", "kafka/topic", query),
+        lambda: _("The record was not produced"),
+        lambda query: _page(_("Produce a record"), "kafka/topic", query),
         _produce,
         _partition_count,
     ),
     "kafka/create": Form(
         "create_topic",
-        "The topic was not created",
-        lambda _: {"title": "Create a topic", "subject": "", "back": url("kafka/topics")},
+        lambda: _("The topic was not created"),
+        lambda query: {"title": _("Create a topic"), "subject": "", "back": url("kafka/topics")},
         _create,
         _nothing,
     ),
     "kafka/extend": Form(
         "add_partitions",
-        "No partition was added",
-        lambda query: _page("Add partitions", "kafka/partitions", query),
+        lambda: _("No partition was added"),
+        lambda query: _page(_("Add partitions"), "kafka/partitions", query),
         _extend,
         _partition_count,
     ),
     "kafka/setting": Form(
         "setting",
-        "The setting was not changed",
-        lambda query: _page("Change a setting", "kafka/settings", query),
+        lambda: _("The setting was not changed"),
+        lambda query: _page(_("Change a setting"), "kafka/settings", query),
         _configure,
         _setting,
     ),
     "kafka/reset": Form(
         "reset",
-        "The offsets were not reset",
-        lambda query: _page("Reset offsets", "kafka/group", query),
+        lambda: _("The offsets were not reset"),
+        lambda query: _page(_("Reset offsets"), "kafka/group", query),
         _reset,
         _preview,
     ),

@@ -121,6 +121,7 @@ addEventListener("DOMContentLoaded", () => {
   });
   byId("language").addEventListener("click", ({ target }) => {
     document.cookie = `quorate-language=${target.lang}; path=/; max-age=31536000; samesite=lax`;
+    if (globalThis.withToken) history.replaceState(null, "", withToken(location));
     location.reload();
   });
   byId("live").addEventListener("click", () => {

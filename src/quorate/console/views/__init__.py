@@ -6,6 +6,8 @@ raises a ``QuorateError`` to show that error instead. A module's ``summary`` ret
 
 from typing import Any, NamedTuple
 
+from quorate.console.language import _
+
 Context = dict[str, Any]
 
 
@@ -20,9 +22,5 @@ class Summary(NamedTuple):
 
 
 def health(problems: int, what: str, tone: str = "bad") -> tuple[str, str]:
-    """Return the state and the tone of a ``Summary``."""
-    return (f"{problems:,} {what}", tone) if problems else ("healthy", "good")
-
-
-def counted(count: int, noun: str) -> str:
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+    """Return the state and the tone of a ``Summary``. ``what`` has the field ``{count}``."""
+    return (what.format(count=f"{problems:,}"), tone) if problems else (_("healthy"), "good")

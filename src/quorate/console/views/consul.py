@@ -4,9 +4,10 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from quorate.console.language import _, counted
 from quorate.console.query import Query
 from quorate.console.sources import Sources, require
-from quorate.console.views import Context, Summary, counted, health
+from quorate.console.views import Context, Summary, health
 from quorate.inspection.errors import NotFoundError
 from quorate.inspection.service_model import InstanceInfo
 from quorate.registry.client.records import CRITICAL, PASSING, STATUSES, WARNING
@@ -38,9 +39,16 @@ def _rank(status: str) -> int:
 async def summary(sources: Sources) -> Summary:
     catalog = require(sources.catalog)
     names, statuses = await catalog.services(), [check.status for check in await catalog.checks()]
-    worst = CRITICAL if CRITICAL in statuses else WARNING
-    state = health(statuses.count(worst), worst, "bad" if worst == CRITICAL else "warn")
-    return Summary(*state, len(names), "service", counted(len(statuses), "health check"))
+    if CRITICAL in statuses:
+        state = health(statuses.count(CRITICAL), _("{count} critical"))
+    else:
+        state = health(statuses.count(WARNING), _("{count} warning"), "warn")
+    return Summary(
+        *state,
+        len(names),
+        counted(len(names), "service", "services"),
+        counted(len(statuses), "{count} health check", "{count} health checks"),
+    )
 
 
 async def services(sources: Sources, query: Query) -> Context:
@@ -57,7 +65,7 @@ async def service(sources: Sources, query: Query) -> Context:
     name = query.required("name")
     instances = sorted(await require(sources.catalog).instances(name), key=lambda one: (_rank(one.status), one.id))
     if not instances:
-        raise NotFoundError(f"service {name} has no instance that the console may read")
+        raise NotFoundError(_("service {name} has no instance that the console may read", name=name))
     return {"title": name, "summary": _row(name, instances), "page": query.page(instances)}
 
 

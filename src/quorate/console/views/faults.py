@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, TypeVar
 from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError, ControlClient
 from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
+from quorate.console.language import _
 from quorate.console.query import Query
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context
@@ -53,7 +54,7 @@ async def supervised(sources: Sources, use: Callable[[ControlClient], Result]) -
             raise ClusterError(str(error)) from None
 
     if not sources.data_dir:
-        raise NotFoundError("the members are not run by `quorate up`")
+        raise NotFoundError(_("the members are not run by `quorate up`"))
     return await asyncio.to_thread(request)
 
 
@@ -64,7 +65,9 @@ async def submit(sources: Sources, form: Query) -> None:
         return
     fault = form.required("fault")
     if fault not in _FAULTS:
-        raise UsageError(f"there is no fault {fault[:40]!r}, expected one of {', '.join(_FAULTS)}")
+        raise UsageError(
+            _("there is no fault {name!r}, expected one of {choices}", name=fault[:40], choices=", ".join(_FAULTS))
+        )
     if fault == "add_rule":
         await supervised(sources, lambda control: control.add_rule(**{name: form.text(name) for name in FIELDS}))
     elif fault == "remove_rules":
@@ -83,15 +86,21 @@ def _control_writer(sources: Sources, form: Query) -> None:
     """Start the writer of the service ``writer`` with the ``mode``, or ``stop`` it. Raises UsageError."""
     kind, mode = TARGETS.get(form.text("writer")), form.text("mode")
     if kind is None or getattr(sources, kind.source) is None:
-        raise UsageError(f"this cluster has no writer for {form.text('writer')[:40]!r}")
+        raise UsageError(_("this cluster has no writer for {service!r}", service=form.text("writer")[:40]))
     writer = _writer_of(sources, kind)
     if form.text("stop"):
         if writer is not None:
             writer.stop()
     elif mode not in kind.modes:
-        raise UsageError(f"the writer's mode is {mode[:40]!r}, expected {' or '.join(map(repr, kind.modes))}")
+        raise UsageError(
+            _(
+                "the writer's mode is {mode!r}, expected {choices}",
+                mode=mode[:40],
+                choices=" or ".join(map(repr, kind.modes)),
+            )
+        )
     elif writer is not None and writer.state != "stopped":
-        raise UsageError("the writer is running; stop it first")
+        raise UsageError(_("the writer is running; stop it first"))
     else:
         sources.jobs[kind.source] = Writer(kind, mode, require(sources.connect))
 
@@ -150,7 +159,13 @@ async def faults(sources: Sources, query: Query) -> Context:
     services = list(dict.fromkeys(member.service for member in everyone))
     service = query.text("service") or services[0]
     if service not in services:
-        raise NotFoundError(f"the cluster does not run {service[:40]!r}; it has {', '.join(services)}")
+        raise NotFoundError(
+            _(
+                "the cluster does not run {service!r}; it has {choices}",
+                service=service[:40],
+                choices=", ".join(services),
+            )
+        )
     members = [member for member in everyone if member.service == service]
     events = [event for event in events if _service_of(event.member) in (service, "")]
     window, now = query.number("window") or _WINDOW // SECOND, time.time()
@@ -213,7 +228,7 @@ def lane(name: str, present_role: str, events: Sequence[messages.Event], now: fl
     changes = [(percent(event.time), event.what) for event in roles] or [(0, present_role)]
     spans = [
         RoleSpan(role, start, max(round(end - start, 2), 0.3))
-        for (start, role), (end, _) in pairwise([*changes, (100, "")])
+        for (start, role), (end, _next) in pairwise([*changes, (100, "")])
         if end > 0
     ]
     recent = [event for event in own if event.time > now - window]

@@ -5,9 +5,10 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final
 
+from quorate.console.language import _, counted
 from quorate.console.query import PAGE_SIZE, Query, natural
 from quorate.console.sources import Sources, require
-from quorate.console.views import Context, Summary, counted, health
+from quorate.console.views import Context, Summary, health
 from quorate.inspection.errors import InspectionError, NotFoundError
 from quorate.inspection.kafka import Group, Record, Topic
 
@@ -24,8 +25,10 @@ def _end_offsets(topics: Iterable[Topic]) -> dict[tuple[str, int], int]:
 def _health(topics: Sequence[Topic]) -> tuple[str, str]:
     found = [partition for topic in topics for partition in topic.partitions]
     if offline := sum(partition.leader is None for partition in found):
-        return health(offline, "offline")
-    return health(sum(len(partition.isr) < len(partition.replicas) for partition in found), "under-replicated", "warn")
+        return health(offline, _("{count} offline"))
+    return health(
+        sum(len(partition.isr) < len(partition.replicas) for partition in found), _("{count} under-replicated"), "warn"
+    )
 
 
 def total_lag(groups: Iterable[Group]) -> int | None:
@@ -44,8 +47,8 @@ async def summary(sources: Sources) -> Summary:
     with suppress(InspectionError):
         lag = total_lag(await kafka.groups(limit=_GROUPS_MAX))
     sources.plots.gauge("lag", lag)
-    detail = counted(sum(len(topic.partitions) for topic in found), "partition")
-    return Summary(*_health(everything), len(found), "topic", detail)
+    detail = counted(sum(len(topic.partitions) for topic in found), "{count} partition", "{count} partitions")
+    return Summary(*_health(everything), len(found), counted(len(found), "topic", "topics"), detail)
 
 
 async def topics(sources: Sources, query: Query) -> Context:
@@ -92,7 +95,7 @@ async def records(sources: Sources, query: Query) -> Context:
     topic, context = await _topic(sources, query)
     kafka, chosen = require(sources.kafka), query.number("partition")
     if chosen is not None and chosen >= len(topic.partitions):
-        raise NotFoundError(f"topic {topic.name} has no partition {chosen}")
+        raise NotFoundError(_("topic {name} has no partition {partition}", name=topic.name, partition=chosen))
     selected = [partition for partition in topic.partitions if chosen in (None, partition.id)]
     searching = any(map(query.text, ("key", "value", "until")))
     # A search is not refreshed, so it waits for a slow leader.
@@ -140,7 +143,7 @@ def _filter(query: Query) -> Callable[[Record], bool]:
 def _cursor(text: str) -> dict[int, int]:
     """Parse ``PARTITION:OFFSET,...``."""
     pairs = (pair.partition(":") for pair in text.split(",") if pair)
-    return {natural("after", id): natural("after", offset) for id, _, offset in pairs}
+    return {natural("after", id): natural("after", offset) for id, _colon, offset in pairs}
 
 
 async def record(sources: Sources, query: Query) -> Context | bytes:
@@ -148,14 +151,25 @@ async def record(sources: Sources, query: Query) -> Context | bytes:
     partition, offset = (natural(what, query.required(what)) for what in ("partition", "offset"))
     kafka = require(sources.kafka)
     if partition >= len((await kafka.topic(name, offsets=False)).partitions):
-        raise NotFoundError(f"topic {name} has no partition {partition}")
+        raise NotFoundError(_("topic {name} has no partition {partition}", name=name, partition=partition))
     held_back = offset in (await kafka.held_back(name, [partition]))[partition]
     found = await kafka.read(name, partitions=[partition], offset=offset, committed=not held_back, limit=1)
     if not found or found[0].offset != offset:
-        raise NotFoundError(f"partition {partition} of topic {name} has no committed record at offset {offset}")
+        raise NotFoundError(
+            _(
+                "partition {partition} of topic {name} has no committed record at offset {offset}",
+                partition=partition,
+                name=name,
+                offset=offset,
+            )
+        )
     if query.text("download"):
         return found[0].value or b""
-    return {"title": f"Partition {partition}, offset {offset}", "record": found[0], "held_back": held_back}
+    return {
+        "title": _("Partition {partition}, offset {offset}", partition=partition, offset=offset),
+        "record": found[0],
+        "held_back": held_back,
+    }
 
 
 async def groups(sources: Sources, query: Query) -> Context:

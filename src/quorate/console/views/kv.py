@@ -1,5 +1,6 @@
 """The views of the key-value store's keys and their versions."""
 
+from quorate.console.language import _, counted
 from quorate.console.query import PAGE_SIZE, Query
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context, Summary, health
@@ -10,7 +11,8 @@ from quorate.inspection.transactions import store_branches
 async def summary(sources: Sources) -> Summary:
     client = require(sources.kv).client
     prepared = {branch.transaction for branch in await store_branches(client)}
-    return Summary(*health(0, ""), (await client.status())["keys"], "key", f"{len(prepared):,} in doubt")
+    count, detail = (await client.status())["keys"], _("{count} in doubt", count=f"{len(prepared):,}")
+    return Summary(*health(0, ""), count, counted(count, "key", "keys"), detail)
 
 
 async def keys(sources: Sources, query: Query) -> Context:
@@ -24,5 +26,7 @@ async def key(sources: Sources, query: Query) -> Context | bytes:
         name, revision=query.number("revision") or 0, limit=1 if download else 10
     )
     if not history.versions:
-        raise NotFoundError("that revision has been compacted" if history.compacted else f"there is no key {name}")
+        raise NotFoundError(
+            _("that revision has been compacted") if history.compacted else _("there is no key {name}", name=name)
+        )
     return history.versions[0].value if download else {"title": name, "history": history}

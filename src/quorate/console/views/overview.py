@@ -7,10 +7,11 @@ from typing import Final
 
 from quorate.cluster.control_client import ControlClient
 from quorate.cluster.verdict import NOT_SERVING, SERVING
+from quorate.console.language import LANGUAGE, _, counted
 from quorate.console.members import MemberRow, MemberTable, probe_members
 from quorate.console.query import Query
 from quorate.console.sources import Sources
-from quorate.console.views import Context, Summary, counted
+from quorate.console.views import Context, Summary
 from quorate.console.views.faults import supervised
 from quorate.errors import QuorateError
 from quorate.inspection.errors import AccessDeniedError
@@ -26,7 +27,9 @@ _TILES: Final = (
 
 
 async def overview(sources: Sources, query: Query) -> Context:
-    probes = sources.recent.get("members", partial(probe_members, sources.env, sources.members), wait=True)
+    probes = sources.recent.get(
+        f"members {LANGUAGE.get()}", partial(probe_members, sources.env, sources.members), wait=True
+    )
     tile_coroutines = [_tile(sources, *rest) for needs, *rest in _TILES if getattr(sources, needs)]
     tables, children, tiles = await asyncio.gather(probes, _children(sources), asyncio.gather(*tile_coroutines))
     tables = [*(tables or ()), *_unprobed(sources, children)]
@@ -34,7 +37,9 @@ async def overview(sources: Sources, query: Query) -> Context:
     down["sentinel"] = down.get("sentinel", 0) + down.get("redis", 0)  # The Redis servers have no tile of their own.
     for tile in tiles:
         if (count := down.get(tile["icon"])) and tile["summary"].tone == "good":
-            tile["summary"] = tile["summary"]._replace(state=f"{counted(count, 'member')} down", tone="warn")
+            tile["summary"] = tile["summary"]._replace(
+                state=counted(count, "{count} member down", "{count} members down"), tone="warn"
+            )
     rows = [member for table in tables for member in table.members]
     return {
         "tiles": tiles,
@@ -71,8 +76,10 @@ def _unprobed(sources: Sources, children: Context) -> list[MemberTable]:
 async def _tile(sources: Sources, module: str, title: str, path: str) -> Context:
     views = await asyncio.to_thread(import_module, f"{__package__}.{module}")
     try:
-        summary = await sources.recent.get(module, partial(views.summary, sources)) or Summary("waiting", "plain")
+        summary = await sources.recent.get(f"{module} {LANGUAGE.get()}", partial(views.summary, sources)) or Summary(
+            _("waiting"), "plain"
+        )
     except QuorateError as error:
-        state = "access denied" if isinstance(error, AccessDeniedError) else "unavailable"
+        state = _("access denied") if isinstance(error, AccessDeniedError) else "unavailable"
         summary = Summary(state, "bad", detail=str(error))
     return {"icon": module, "title": title, "path": path, "summary": summary}

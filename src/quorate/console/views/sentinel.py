@@ -2,9 +2,10 @@
 
 import asyncio
 
+from quorate.console.language import _, counted
 from quorate.console.query import Query
 from quorate.console.sources import Sources, require
-from quorate.console.views import Context, Summary, counted
+from quorate.console.views import Context, Summary
 
 
 async def summary(sources: Sources) -> Summary:
@@ -13,13 +14,14 @@ async def summary(sources: Sources) -> Summary:
     state = "healthy", "good"
     down, blocked = sum(len(one.down) for one in assessed), sum(bool(one.blocker) for one in assessed)
     detached = sum(len(one.detached) for one in assessed)
-    texts = [f"{counted(count, 'server')} {word}" for count, word in ((down, "down"), (detached, "detached")) if count]
-    texts += ["no failover"] * bool(blocked)
-    texts += ["file not writable"] * any(one.unwritable for one in assessed)
+    texts = [counted(down, "{count} server down", "{count} servers down")] * bool(down)
+    texts += [counted(detached, "{count} server detached", "{count} servers detached")] * bool(detached)
+    texts += [_("no failover")] * bool(blocked)
+    texts += [_("file not writable")] * any(one.unwritable for one in assessed)
     if texts:
         state = ", ".join(texts), "bad" if (down and blocked) or any(one.down for one in found) else "warn"
-    replicas = counted(sum(one.number("num-slaves") for one in found), "replica")
-    return Summary(*state, len(found), "master", replicas)
+    replicas = counted(sum(one.number("num-slaves") for one in found), "{count} replica", "{count} replicas")
+    return Summary(*state, len(found), counted(len(found), "master", "masters"), replicas)
 
 
 async def masters(sources: Sources, query: Query) -> Context:

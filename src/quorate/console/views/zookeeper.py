@@ -4,6 +4,7 @@ import asyncio
 from bisect import bisect_left
 from typing import Final
 
+from quorate.console.language import _, counted
 from quorate.console.query import Query
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context, Summary, health
@@ -18,7 +19,8 @@ _SIBLINGS: Final = 12
 
 async def summary(sources: Sources) -> Summary:
     root = await require(sources.zookeeper).stat("/")
-    return Summary(*health(0, ""), root.num_children if root else 0, "znode", "below the root")
+    count = root.num_children if root else 0
+    return Summary(*health(0, ""), count, counted(count, "znode", "znodes"), _("below the root"))
 
 
 async def znode(sources: Sources, query: Query) -> Context | bytes:
