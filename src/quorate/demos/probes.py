@@ -28,7 +28,7 @@ def get(member: Member, path: str) -> Any:
         return json.load(response) if response.status == 200 else None
 
 
-def ask(address: str, word: bytes) -> str:
+def send_word(address: str, word: bytes) -> str:
     """Return ZooKeeper's response to a four-letter word, or "" if the member is down."""
     try:
         return asyncio.run(four_letter_word(*split_host_port(address), word, None, TIMEOUT / SECOND))

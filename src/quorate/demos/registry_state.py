@@ -5,7 +5,7 @@ import re
 from kazoo.client import KazooClient
 
 from quorate.demos.narration import Demo
-from quorate.demos.probes import ask
+from quorate.demos.probes import send_word
 from quorate.testing import Service
 
 
@@ -33,7 +33,7 @@ class RegistryState:
 
     def show_members(self) -> None:
         for name, address in self._addresses.items():
-            if found := dict(re.findall(r"zk_(\w+)\t(.*)", ask(address, b"mntr"))):
+            if found := dict(re.findall(r"zk_(\w+)\t(.*)", send_word(address, b"mntr"))):
                 facts = {"ephemeral znodes": found.get("ephemerals_count"), "watches": found.get("watch_count")}
                 role = found.get("server_state")
                 self._demo.node(name, role=role, leads=role == "leader", facts=facts)
@@ -46,4 +46,6 @@ class RegistryState:
 
     def _server_of(self, session: int) -> str:
         """Return the member to which a session is connected, or ""."""
-        return next((name for name, at in self._addresses.items() if f"sid={session:#x}," in ask(at, b"cons")), "")
+        return next(
+            (name for name, at in self._addresses.items() if f"sid={session:#x}," in send_word(at, b"cons")), ""
+        )

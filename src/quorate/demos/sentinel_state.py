@@ -55,5 +55,5 @@ class SentinelState:
 
 def _read(server: Member) -> tuple[dict[str, Any], set[int]]:
     with Redis.from_url(f"redis://{server.address}") as client:
-        info, orders = client.pipeline(transaction=False).info("replication").smembers("orders").execute()  # type: ignore[attr-defined]
+        info, orders = client.pipeline(transaction=False).info("replication").smembers("orders").execute()
     return info, set(map(int, orders))

@@ -33,7 +33,7 @@ CATCH_UP = {
     r"member (?P<to>\d): UPTODATE": "UPTODATE: you may serve clients",
     r"FOLLOWING, epoch 0x(?P<epoch>\w+), leader (?P<leader>\d)": "follows member {leader} in epoch {epoch}",
 }
-WRITES = 500
+WRITES = 200
 
 
 @contextmanager

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from quorate.demos.narration import Demo
-from quorate.demos.probes import ask, opened
+from quorate.demos.probes import opened, send_word
 from quorate.demos.replica_log import ReplicaLog, read_live
 from quorate.testing import Service
 from quorate.zookeeper.persistence.txn_log import FOLDER, LogReader, log_files
@@ -24,7 +24,7 @@ class ZabState:
     def show(self) -> None:
         """Report the current state of the members that serve."""
         for member in self._ensemble:
-            if found := re.search(r"Zxid: (\w+)\nMode: (\w+)", ask(member.address, b"srvr")):
+            if found := re.search(r"Zxid: (\w+)\nMode: (\w+)", send_word(member.address, b"srvr")):
                 self._logs[member.name].committed = int(found[1], 16)
                 epoch = (self._folders[member.name] / FOLDER / "currentEpoch").read_text()
                 self._serves(member.name, found[2] == "leader", int(epoch))
@@ -39,10 +39,12 @@ class ZabState:
 
     def observe(self, name: str, line: str) -> None:
         """Report the state that a member had when it wrote this line of its debug log."""
-        if found := re.search(r": (PROPOSAL|ACK|COMMIT) (0x\w+)", line):
-            if found[1] == "COMMIT":
-                self._logs[name].committed = int(found[2], 16)
-            self.show_log(name, int(found[2], 16))
+        if found := re.search(r": (PROPOSAL|ACK|COMMIT) (0x\w+)(\w{8})(?:\.\.(\w+))?", line):
+            kind, epoch, first, last = found.groups()
+            zxid = int(epoch, 16) << 32 | int(last or first, 16)
+            if kind == "COMMIT":
+                self._logs[name].committed = max(self._logs[name].committed, zxid)
+            self.show_log(name, zxid)
         elif found := re.search(r"Notification LOOKING round \d+ vote (\d)", line):
             self._demo.node(name, role="looking", leads=False, status="up", facts={"vote": f"zookeeper/{found[1]}"})
         elif found := re.search(r"(LEADING|FOLLOWING), epoch (0x\w+)", line):
