@@ -121,6 +121,10 @@ def test_a_cache_in_front_of_a_database_may_drop_a_key() -> None:
     assert signature(trained([NEW], [run("pay", PAID, CART)], is_race=True), run("pay", PAID)) is None
 
 
+def test_a_cache_may_drop_a_key_after_the_last_row_is_deleted() -> None:
+    assert signature(trained([NEW], [run("delete", CART)], is_race=True), run("delete")) is None
+
+
 @pytest.mark.parametrize(
     ("observation", "is_race", "expected"),
     [

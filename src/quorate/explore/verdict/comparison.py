@@ -283,7 +283,7 @@ class Checker:
         if change.kind is ChangeKind.MISSING:
             # A cache has plain strings, and a database behind it. Any other key is the only copy of its data.
             is_string = "value" in {name.partition(".")[0] for name in entry.fields}
-            may_be_cache = is_string and any(other.kind is EntryKind.ROW for other in found)
+            may_be_cache = is_string and any(other.kind is EntryKind.ROW for other in (*found, *self.seed))
             if may_be_cache or entry.ttl < waits.CALLER_TIMEOUT:
                 return "The absence of keys that may be a cache, or may have expired during the run"
         is_note = entry.resource not in self._serial_resources or entry.ttl < waits.CALLER_TIMEOUT
