@@ -3,6 +3,7 @@
 import pytest
 
 from quorate.explore.footprints import Catalog, ForeignKey, footprint_of
+from quorate.faults.protocols import mysql_sql
 from quorate.faults.protocols import postgres_wire as wire
 from quorate.faults.protocols.postgres import PostgresAdapter, PostgresRequest
 from quorate.faults.protocols.redis import RedisRequest
@@ -45,6 +46,12 @@ def test_sql(statement: str, other: str, conflicts: bool) -> None:
 def test_redis(command: RedisRequest, conflicts: bool) -> None:
     write = footprint_of("redis", RedisRequest("SET", {"key": ["job:17"]}, write=True), CATALOG)
     assert footprint_of("redis", command, CATALOG).conflicts_with(write) == conflicts
+
+
+@pytest.mark.parametrize(("condition", "tables"), [("1=0", []), ("1=1", ["users"]), ("1=0 or id=1", ["users"])])
+def test_a_query_for_only_the_columns_reads_no_table(condition: str, tables: list[str]) -> None:
+    (statement,) = mysql_sql.analyze(f"select * from `shop`.`users` where {condition}").statements
+    assert statement.tables == tables
 
 
 def test_a_read_only_block_is_a_long_poll_and_not_a_write() -> None:

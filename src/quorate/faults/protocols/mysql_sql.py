@@ -37,12 +37,16 @@ _STATEMENT: Final = re.compile(r"(?>(?:`[^`]*`|[^;])+)")
 _PROGRAM: Final = re.compile(r"\s*(?:CREATE\b.*\bBEGIN\b(?!`)|BEGIN\s+NOT\s+ATOMIC)", re.IGNORECASE | re.DOTALL)
 _AUTOCOMMIT: Final = re.compile(r"(?<!global[ .])\bautocommit\s*:?=\s*(\w+)", re.IGNORECASE)
 _MODIFIER: Final = re.compile(r"(?<!`)\b(?:LOW_PRIORITY|HIGH_PRIORITY|DELAYED|IGNORE(?! (?:INDEX|KEY)))\s", re.I)
+_COLUMN_PROBE: Final = re.compile(r"select \* from [\w.`]+ where 1 ?= ?0", re.IGNORECASE)
+"""Hibernate asks for a table's columns in this way at each start. The statement reads no row."""
 _BEFORE_TABLE: Final = ("from", "join", "into", "update", "table", "tables", "truncate")
 _LOCKING: Final = {("for", "update"), ("for", "share"), ("share", "mode"), ("get_lock", "(")}
 
 
 def analyze(text: str) -> Script:
     """Return the statements in any text, also in an invalid one."""
+    if _COLUMN_PROBE.fullmatch(text):
+        return Script([_statement(text)._replace(tables=[])], text.replace("`", ""))
     text = sql.without_values(text, COMMENT_OR_VALUE)
     return _script(text) if len(text) <= sql.CACHED_LENGTH_MAX else _script.__wrapped__(text)
 
