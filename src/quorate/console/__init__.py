@@ -16,6 +16,8 @@
     keeps the samples of the plots, and the last results of slow queries;
 ``writer``, ``writer_targets``
     count the acknowledged and the lost writes for the Faults view;
+``experiments``, ``explanation``
+    suggest faults to inject, and explain what they did to the writer;
 ``local_catalog``
     is a Consul server's source of services;
 ``server``

@@ -15,9 +15,10 @@ import re
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.common.time_units import HOUR, MILLISECOND, MINUTE, SECOND
+from quorate.console.explanation import Loss, Run
 from quorate.console.language import _
 from quorate.console.sources import Sources
 from quorate.console.writer_targets import PREFIX, Target
@@ -37,6 +38,13 @@ _ABANDONED_AFTER: Final = 1 * HOUR
 """Data of this age was left by a console that was killed. Newer data may belong to another console."""
 
 
+class _Write(NamedTuple):
+    value: str
+    sent: float
+    acknowledged: float
+    server: str
+
+
 class Writer:
     """One run, which starts at once. Times are in seconds since the Unix epoch.
 
@@ -44,6 +52,7 @@ class Writer:
         state: "starting", "writing", "stopping" or "stopped".
         failed: The number of writes without an acknowledgement. They may or may not be stored.
         verified: The number of acknowledged writes that the last successful read-back has looked for.
+        lost: The lost writes, each with the address of the first server that lacked it.
         errors: The error of each activity whose last attempt failed.
     """
 
@@ -52,8 +61,9 @@ class Writer:
         self._clients = connect(), connect()
         self.target = kind(self._name, mode, *self._clients)
         self.state = "starting"
-        self.acknowledged: list[str] = []
-        self.failed = self.verified = self.lost = 0
+        self.acknowledged: list[_Write] = []
+        self.failed = self.verified = 0
+        self.lost: dict[_Write, str] = {}
         self.errors: dict[str, str] = {}
         self.started, self.ended = time.time(), 0.0
         self._outages: list[tuple[float, float]] = []
@@ -73,6 +83,25 @@ class Writer:
     def outages(self) -> list[tuple[float, float]]:
         """The start and the end of each period without acknowledgements. The current one ends now."""
         return self._outages + [(self._waiting_since, self.ended or time.time())] * self.unavailable
+
+    def observed(self, member_at: Callable[[str], str]) -> Run:
+        """Return the observations so far. ``member_at`` returns the name of the member at an address."""
+        losses = []
+        groups = itertools.groupby(self.acknowledged, lambda write: (write.server, self.lost.get(write)))
+        for (server, lacking), writes in groups:
+            if lacking is not None:
+                times = [write.acknowledged for write in writes]
+                losses.append(Loss(len(times), times[0], times[-1], member_at(server), member_at(lacking)))
+        return Run(
+            mode=self.target.mode,
+            started=self.started,
+            until=self.ended or time.time(),
+            verified=self.verified,
+            verified_until=self.acknowledged[self.verified - 1].sent if self.verified else 0.0,
+            losses=losses,
+            outages=self.outages,
+            unavailable=self.unavailable,
+        )
 
     def stop(self) -> None:
         """Stop writing. A last read-back and the deletion follow."""
@@ -143,8 +172,9 @@ class Writer:
 
     async def _write(self) -> None:
         value = str(len(self.acknowledged) + self.failed + 1)
+        sent = time.time()
         await self.target.write(value)
-        self.acknowledged.append(value)
+        self.acknowledged.append(_Write(value, sent, time.time(), self.target.server))
         self._outages, self._waiting_since = self.outages, 0.0
 
     async def _read_back(self) -> None:
@@ -156,4 +186,5 @@ class Writer:
             raise
         if marker not in found:
             raise InspectionError(_("the response came from a member that is behind"))
-        self.verified, self.lost = len(expected), sum(value not in found for value in expected)
+        self.verified = len(expected)
+        self.lost = {one: self.lost.get(one, self.target.read_from) for one in expected if one.value not in found}

@@ -37,6 +37,8 @@ class Target(ABC):
         self.name, self.mode, self._writing, self._reading = name, mode, writing, reading
         self.server = ""
         """The address of the server that acknowledged the last write, if the client chooses it."""
+        self.read_from = ""
+        """Likewise, the address of the server that answered the last read-back."""
 
     async def create(self) -> None:  # noqa: B027
         """Create the empty set, if the first write does not."""
@@ -98,7 +100,7 @@ class KafkaTarget(Target):
         records = await self._consumer.read(self.name, partitions=[0], committed=False, limit=None, max_bytes=None)
         found = {(record.value or b"").decode(errors="replace") for record in records}
         if marker in found:
-            self._leaders[self._consumer] = address
+            self.read_from = self._leaders[self._consumer] = address
         return found
 
     async def names(self) -> Collection[str]:
@@ -193,7 +195,7 @@ class RedisTarget(Target):
         return master, (await sentinels.execute(master, *commands))[-1]
 
     async def _strings(self, *commands: tuple[str, ...]) -> set[str]:
-        _master, reply = await self._execute(*commands)
+        self.read_from, reply = await self._execute(*commands)
         items = reply if isinstance(reply, list) else []
         return {item.decode(errors="replace") for item in items if isinstance(item, bytes)}
 

@@ -84,7 +84,7 @@ def test_a_partitioned_kafka_leader(brokers: Cluster, mode: str) -> None:
     with writing(brokers, "kafka", mode) as card:
         # On a stalled machine, the leader may change just before the cut. That round loses nothing.
         for _ in range(5):
-            kafka.cut(card.member(kafka))
+            kafka.cut(leader := card.member(kafka))
             card.progress(safe=safe)
             kafka.heal()
             if safe or card["Lost"]:
@@ -96,6 +96,8 @@ def test_a_partitioned_kafka_leader(brokers: Cluster, mode: str) -> None:
         card.stop()
         assert (card["Lost"] == 0) == safe
         assert card["Lost"] < card["Acknowledged"]
+        assert f"{leader.name} was partitioned from the others" in card.html
+        assert ("No loss has been found" if safe else f"{leader.name} truncates its log") in card.html
 
 
 def test_a_deleted_topic_is_a_loss() -> None:
@@ -103,6 +105,7 @@ def test_a_deleted_topic_is_a_loss() -> None:
         stored = card.verified
         cluster.reset()
         card.until(lambda: card["Lost"] >= stored, "the loss")
+        assert "No recorded fault" in card.html
         card.progress(safe=False)
         card.stop()
 
@@ -144,6 +147,7 @@ def test_a_redis_master_dies_with_writes_that_were_read_back(mode: str) -> None:
             card.stop()
             assert (card["Lost"] == 0) == safe
             assert card["Unavailable"] > 0
+            assert (f"The sentinels promoted {card.member(sentinels.redis).name}," in card.html) != safe
 
 
 def test_the_store_and_the_writers_data() -> None:
@@ -184,6 +188,8 @@ def test_live_counts_in_a_browser(tmp_path: Path) -> None:
         page.follow("#writer [name=stop]")
         page.until("document.querySelector('#writer [name=mode]') !== null")
         assert page.run(f"[{lost}, {unverified}]") == [0, 0]
+        assert re.search(r"zookeeper/\d was killed at", page.run("byId('writer').innerText"))
+        assert page.run("document.querySelector('.tabs a').innerText") == "zookeeper Zab"
         wait_until(
             lambda: "quorate-writer" not in shown(page_of(ui.printed, url("zookeeper"))), TIMEOUT_S, "the deletion"
         )

@@ -130,6 +130,8 @@ addEventListener("DOMContentLoaded", () => {
     setLive(live);
   });
   document.querySelector("aside [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
+  const tab = document.querySelector(".tabs [aria-current]");
+  if (tab) tab.parentElement.scrollLeft = tab.offsetLeft - (innerWidth - tab.offsetWidth) / 2;
   document.fonts.ready.then(drawPlots);
   setTimeout(refresh, REFRESH_MS);
 });

@@ -12,6 +12,8 @@ from typing import Final, NamedTuple, TypeVar
 from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError, ControlClient
 from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
+from quorate.console.experiments import MECHANISMS
+from quorate.console.explanation import Finding, explain
 from quorate.console.language import _
 from quorate.console.query import Query
 from quorate.console.sources import Sources, require
@@ -153,7 +155,7 @@ def _serve_api(request: Request, query: Query, control: ControlClient) -> Respon
 
 
 async def faults(sources: Sources, query: Query) -> Context:
-    everyone, events, rules = await supervised(
+    everyone, all_events, rules = await supervised(
         sources, lambda control: (control.members(), control.events(), control.rules())
     )
     services = list(dict.fromkeys(member.service for member in everyone))
@@ -167,7 +169,7 @@ async def faults(sources: Sources, query: Query) -> Context:
             )
         )
     members = [member for member in everyone if member.service == service]
-    events = [event for event in events if _service_of(event.member) in (service, "")]
+    events = [event for event in all_events if _service_of(event.member) in (service, "")]
     window, now = query.number("window") or _WINDOW // SECOND, time.time()
     kind = TARGETS.get(service)
     writer = _writer_of(sources, kind) if kind else None
@@ -175,6 +177,8 @@ async def faults(sources: Sources, query: Query) -> Context:
     return {
         "modes": kind.modes if kind and getattr(sources, kind.source) else (),
         "writer": writer and _counts(writer, everyone),
+        "findings": _findings(writer, everyone, all_events) if writer else (),
+        "mechanisms": MECHANISMS,
         "services": services,
         "service": service,
         "members": members,
@@ -188,17 +192,30 @@ async def faults(sources: Sources, query: Query) -> Context:
     }
 
 
+def _member_at(members: Sequence[messages.MemberStatus], address: str) -> str:
+    port = address.rpartition(":")[2]
+    return next((one.name for one in members if one.address.endswith(f":{port}")), "")
+
+
+def _findings(
+    writer: Writer, everyone: Sequence[messages.MemberStatus], events: Sequence[messages.Event]
+) -> list[Finding]:
+    """Explain the writer's result. Redis and its sentinels share a writer, so the events of both count."""
+    names = {member.name for member in everyone if TARGETS.get(member.service) is type(writer.target)}
+    own = [event for event in events if event.member in names or not event.member]
+    return explain(writer.observed(partial(_member_at, everyone)), own, len(names))
+
+
 def _counts(writer: Writer, members: Sequence[messages.MemberStatus]) -> Context:
     """Return a copy of the writer's state, because the page is rendered in another thread."""
-    port = writer.target.server.rpartition(":")[2]
     return {
         "state": "unavailable" if writer.state == "writing" and writer.unavailable else writer.state,
         "mode": writer.target.mode,
-        "member": next((one.name for one in members if one.address.endswith(f":{port}")), ""),
+        "member": _member_at(members, writer.target.server),
         "acknowledged": len(writer.acknowledged),
         "unverified": len(writer.acknowledged) - writer.verified,
         "failed": writer.failed,
-        "lost": writer.lost,
+        "lost": len(writer.lost),
         "outages": [end - start for start, end in writer.outages],
         "errors": dict(writer.errors),
     }
