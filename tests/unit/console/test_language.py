@@ -88,6 +88,10 @@ def test_no_template_has_unmarked_text() -> None:
         assert not set(words) - NAMES, path.name
 
 
+def test_the_style_sheet_has_no_text() -> None:
+    assert not re.findall(r'content: "\w.*', (PACKAGE / "static/console.css").read_text())
+
+
 @pytest.mark.parametrize(
     ("accepted", "cookie", "expected"),
     [
