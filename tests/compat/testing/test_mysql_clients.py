@@ -1,4 +1,4 @@
-"""Go's driver, mysql2 and Connector/J get MySQL's faults, and reports show the values of their prepared statements."""
+"""Go's driver, mysql2, Connector/J and mysqlclient get MySQL's faults, and reports show their values."""
 
 import subprocess
 from functools import cache
@@ -20,6 +20,8 @@ CLIENTS = {
     "node": (NPM, ["node", "writer.mjs"]),
     "java": (MAVEN, ["java", *QUICK_JAVA, "-cp", "jars/*", "Writer.java"]),
 }
+SYSTEM_PYTHON = "/usr/bin/python3"
+"""It has Debian's build of mysqlclient, for which PyPI has no Linux wheel."""
 pytestmark = pytest.mark.compat
 started, server = mysql_proxy.started, mysql_proxy.server
 
@@ -45,3 +47,17 @@ def test_an_error_writes_nothing_and_a_lost_response_writes(server: XaServer, la
     assert mysql_values.parameters(insert.execution) == values
     assert mysql_values.rows(select.execution) == [list(zip(["id", "note", "at", "price"], values, strict=True))]
     assert (insert.write, commit.write, commit.outcome.effect) == (False, True, True)
+
+
+def test_mysqlclient_gets_an_error_and_a_lost_response(server: XaServer) -> None:
+    if not Path(SYSTEM_PYTHON).exists() or subprocess.call([SYSTEM_PYTHON, "-c", "import MySQLdb"]):
+        pytest.skip("python3-mysqldb is not installed")
+    writer = Path(__file__).with_name("mysql_clients") / "writer.py"
+    policy = mysql_proxy.Script({2: Error("lock_deadlock")}, {6: DropResponse()})
+
+    def run(port: int) -> None:
+        output = subprocess.check_output([SYSTEM_PYTHON, writer, str(port)], text=True, timeout=TIMEOUT_S)
+        assert output.split() == ["1213", "ok", "2013"]
+
+    through_proxy("mysql", f"127.0.0.1:{server.port}", run, policy)
+    assert server.query("select id from orders order by id") == [(2,), (3,)]
