@@ -66,6 +66,8 @@ def _limits(job: Job, profile: Profile, workloads: Sequence[Workload], apps: Map
         yield f"Faults after the first {OCCURRENCES} occurrences of {point}."
     for point in sorted({str(point) for workload in workloads for point in workload.irregular}):
         yield f"Faults at {point}, because only one of two fault-free runs has sent it."
+    for point in sorted({str(step.point) for step in steps if step.point.operation == "CALL"}):
+        yield f"Races and faults between the statements of a stored procedure, at {point}."
     if not scenario.races:
         yield "Races, because the scenario has races = false."
     if job.can_pass_time and profile.recovering_apps:

@@ -2,10 +2,11 @@
 
 A footprint may be too large, which costs some needless races. It must never be too small, because the search would then
 skip a race that matters. So a request whose reach is unknown, such as a script, counts as touching its whole service.
+For the same reason, the names of tables are in lower case: MySQL may ignore their case, and does so on macOS.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -42,13 +43,37 @@ class ForeignKey(NamedTuple):
 
 
 class Catalog(NamedTuple):
-    """The objects of a SQL database through which a statement reaches tables that it does not name."""
+    """The objects of a SQL database through which a statement does more than its text says."""
 
     indirect_readers: frozenset[str] = frozenset()
     """The views, partitions and functions."""
     indirect_writers: frozenset[str] = frozenset()
     """The views, the partitions, and the tables with triggers."""
     foreign_keys: tuple[ForeignKey, ...] = ()
+    nontransactional: frozenset[str] = frozenset()
+    """The tables whose changes need no commit and survive a rollback, such as those of MyISAM."""
+
+
+def merged(catalogs: Collection[Catalog]) -> Catalog:
+    """Return the catalog for footprints, which name a table in lower case and without its database."""
+    keys = [key for each in catalogs for key in each.foreign_keys]
+    return Catalog(
+        indirect_readers=_lowercase(name for each in catalogs for name in each.indirect_readers),
+        indirect_writers=_lowercase(name for each in catalogs for name in each.indirect_writers),
+        foreign_keys=tuple(ForeignKey(key.child.lower(), key.parent.lower(), key.cascades) for key in keys),
+        nontransactional=_lowercase(name for each in catalogs for name in each.nontransactional),
+    )
+
+
+def _lowercase(names: Iterable[str]) -> frozenset[str]:
+    return frozenset(map(str.lower, names))
+
+
+def has_written_without_commit(request: Request, catalog: Catalog) -> bool:
+    """Return whether an executed request has changed a table that takes no part in transactions."""
+    if not isinstance(request, SqlRequest):
+        return False
+    return not catalog.nontransactional.isdisjoint(_lowercase(request.changed_tables))
 
 
 @dataclass(frozen=True)
@@ -93,7 +118,7 @@ def footprint_of(service: str, request: Request, catalog: Catalog) -> Footprint:
     if isinstance(request, SqlRequest):
         footprints = [_of_statement(service, statement, catalog) for statement in request.statements]
         if request.write:  # A commit publishes the writes of earlier requests.
-            tables = request.names["table"]
+            tables = _lowercase(request.names["table"])
             is_known = tables and not request.names["function"] and catalog.indirect_writers.isdisjoint(tables)
             footprints.append(_named(service, (), tables if is_known else [_EVERYTHING]))
         return union(footprints)
@@ -126,9 +151,10 @@ def _with_children(tables: set[str], catalog: Catalog) -> set[str]:
 
 
 def _of_statement(service: str, statement: Statement, catalog: Catalog) -> Footprint:
-    tables = {table for table in statement.tables if not table.startswith("pg_")}
-    reads = {*tables, *statement.names} if tables else set()
-    if not catalog.indirect_readers.isdisjoint(statement.names):
+    tables = {table.lower() for table in statement.tables if not (service == "postgres" and table.startswith("pg_"))}
+    names = _lowercase(statement.names)
+    reads = {*tables, *names} if tables else set()
+    if not catalog.indirect_readers.isdisjoint(names):
         reads.add(_EVERYTHING)
     deletes = "delete" in statement.names or statement.command in ("TRUNCATE", "REPLACE")
     writes: set[str] = set()

@@ -38,14 +38,18 @@ class MySqlService(DatabaseService):
         """Return ``DATABASE_URL``, and the variables of the ``mysql`` client and of the image.
 
         They are ``MYSQL_HOST``, ``MYSQL_TCP_PORT``, ``MYSQL_PWD``, ``MYSQL_USER`` and ``MYSQL_DATABASE``.
+        An application that reads ``MYSQL_HOST`` usually reads ``MYSQL_PORT`` and ``MYSQL_PASSWORD``, so these are
+        set too. It would otherwise reach the developer's own server on port 3306.
         """
         host, _, port = self.addresses[0].rpartition(":")
         return {
             "DATABASE_URL": self.url,
             "MYSQL_HOST": host,
             "MYSQL_TCP_PORT": port,
+            "MYSQL_PORT": port,
             "MYSQL_USER": self._credentials["user"],
             "MYSQL_PWD": self._credentials["password"],
+            "MYSQL_PASSWORD": self._credentials["password"],
             "MYSQL_DATABASE": self._credentials["database"],
         }
 

@@ -119,3 +119,37 @@ def test_open_transaction_makes_the_store_busy_and_loses_no_trigger(url: str) ->
 def test_recipe_has_the_same_verdict_as_on_postgres(tmp_path: Path, service: str, name: str, fixed: bool) -> None:
     output = explore(port_recipe(name, tmp_path, service), 0 if fixed else 1, "--jobs=1", FIXED=str(int(fixed)))
     assert re.findall(r"FINDING \d+: (.*?) \(", output) == ([] if fixed else [DIAGNOSES[name].title])
+
+
+def test_transaction_on_myisam_can_be_left_half_done(tmp_path: Path) -> None:
+    scenario = port_recipe("sql_check_then_act", tmp_path, "mariadb")
+    tables = "(free int) ENGINE = MyISAM; CREATE TABLE tickets (seat int)"
+    scenario.write_text("races = false\n" + scenario.read_text().replace("(free int)", tables))
+    app = scenario.with_suffix(".py")
+    insert = '        db.execute("INSERT INTO tickets VALUES (1)")\n'
+    app.write_text(app.read_text().replace("    return 200", f"{insert}    return 200"))
+    output = explore(scenario, 1, "--jobs=1", FIXED="1")
+    assert re.search(r"web: mysql UPDATE hall .* wrong", output)
+
+
+def test_upstream_server_needs_the_name_of_its_database(cluster: Cluster, tmp_path: Path) -> None:
+    options = f"--upstream=mysql={cluster.mysql.addresses[0]}", "--reset=true"
+    variables = cluster.mysql.env() | {"MYSQL_DATABASE": ""}
+    assert "MYSQL_DATABASE is not set" in explore(port_recipe("sql_check_then_act", tmp_path), 2, *options, **variables)
+
+
+def test_defaults_of_clients_do_not_lead_to_the_users_own_server(tmp_path: Path) -> None:
+    scenario = port_recipe("sql_check_then_act", tmp_path, "mariadb")
+    schema = """schema = 'echo "[$((MYSQL_PORT - MYSQL_TCP_PORT))] $MYSQL_UNIX_PORT"; false'"""
+    scenario.write_text(re.sub("schema = .*", schema, scenario.read_text()))
+    assert "[0] /dev/null/" in explore(scenario, 3, "--jobs=1", MYSQL_PORT="3306")
+
+
+def test_report_says_that_a_procedure_is_not_searched_inside(tmp_path: Path) -> None:
+    scenario = port_recipe("sql_check_then_act", tmp_path, "mariadb")
+    update = "UPDATE hall SET free = free - 1 WHERE free > 0"
+    procedure = f"(free int); CREATE PROCEDURE book() {update}"
+    scenario.write_text("races = false\n" + scenario.read_text().replace("(free int)", procedure))
+    app = scenario.with_suffix(".py")
+    app.write_text(app.read_text().replace(update, "CALL book()"))
+    assert "of a stored procedure, at web: mysql CALL book" in explore(scenario, 0, "--jobs=1", FIXED="1")

@@ -119,9 +119,10 @@ def test_a_search_that_misses_most_faults_has_no_verdict(tmp_path: Path) -> None
 
 
 def test_only_env_passes_on_the_addresses_of_other_servers(tmp_path: Path) -> None:
-    keys = """schema = 'echo "[$DATABASE_URL$PGHOST$BROKER$MYSQL_HOST$DB] $CHOSEN"; false'\nenv = {CHOSEN = '$BROKER'}"""
-    inherited = {"DATABASE_URL": "mysql://live", "PGHOST": "live", "BROKER": "redis://live"}
-    inherited |= {"MYSQL_HOST": "live", "DB": "jdbc:mysql://live"}
+    inherited = {"DATABASE_URL": "mysql://live", "PGHOST": "live", "BROKER": "redis://live", "MYSQL_HOST": "live"}
+    inherited |= {"ORM": "mysql+pymysql://live", "JDBC": "jdbc:mariadb://live", "GO": "root@tcp(live:3306)/shop"}
+    inherited |= {"DB": "jdbc:mysql://live"}
+    keys = f"""schema = 'echo "[${"$".join(inherited)}] $CHOSEN"; false'\nenv = {{CHOSEN = '$BROKER'}}"""
     assert "[] redis://live" in explore(worker(tmp_path, "mark", SERIAL + keys), 3, "--jobs=1", **inherited)
 
 

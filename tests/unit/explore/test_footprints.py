@@ -2,9 +2,10 @@
 
 import pytest
 
-from quorate.explore.footprints import Catalog, ForeignKey, footprint_of
+from quorate.explore.footprints import Catalog, ForeignKey, footprint_of, merged
 from quorate.faults.protocols import mysql_sql
 from quorate.faults.protocols import postgres_wire as wire
+from quorate.faults.protocols.mysql import MySqlRequest
 from quorate.faults.protocols.postgres import PostgresAdapter, PostgresRequest
 from quorate.faults.protocols.redis import RedisRequest
 from quorate.faults.protocols.sql import analyze
@@ -31,6 +32,23 @@ def test_sql(statement: str, other: str, conflicts: bool) -> None:
     requests = [PostgresRequest("", {}, statements=analyze(text).statements) for text in (statement, other)]
     first, second = (footprint_of("postgres", request, CATALOG) for request in requests)
     assert first.conflicts_with(second) == second.conflicts_with(first) == conflicts
+
+
+@pytest.mark.parametrize(
+    ("read", "write"),
+    [
+        ("SELECT * FROM Orders", "UPDATE ORDERS SET n = 1"),
+        ("SELECT * FROM users", "UPDATE AUDITED SET n = 1"),
+        ("SELECT * FROM ITEMS", "DELETE FROM ORDERS"),
+        ("SELECT getstock()", "UPDATE orders SET n = 1"),
+        ("SELECT * FROM pg_payments", "UPDATE pg_payments SET n = 1"),
+    ],
+)
+def test_spelling_of_a_name_hides_no_conflict_on_mysql(read: str, write: str) -> None:
+    catalog = Catalog(frozenset({"GetStock"}), frozenset({"Audited"}), (ForeignKey("Items", "Orders", cascades=True),))
+    requests = [MySqlRequest("", {}, statements=mysql_sql.analyze(text).statements) for text in (read, write)]
+    first, second = (footprint_of("mysql", request, merged([catalog])) for request in requests)
+    assert first.conflicts_with(second)
 
 
 @pytest.mark.parametrize(

@@ -39,10 +39,11 @@ from quorate.testing.frameworks import framework_variables
 _DEATHS_MAX: Final = 5
 _SERVER_VARIABLE: Final = re.compile(
     r"DATABASE_URL|PG(HOST|HOSTADDR|PORT|SERVICE)|KAFKA_BOOTSTRAP_SERVERS|(REDIS|REDIS_SENTINEL|ZOOKEEPER)_HOSTS"
-    r"|CONSUL_HTTP_ADDR|MYSQL_(HOST|TCP_PORT|UNIX_PORT)"
+    r"|CONSUL_HTTP_ADDR|(MYSQL|MARIADB)_(HOST|(TCP_|UNIX_)?PORT)"
 )
 _SERVER_URL: Final = re.compile(
-    r"(\w+[:+])?(postgres|postgresql|postgis|mysql2?|mariadb|rediss?|valkeys?|sentinel|kafka)(\+\w+)?://"
+    r"(\w+[:+])*(postgres|postgresql|postgis|mysql\w*|mariadb|rediss?|valkeys?|sentinel|kafka)([+:]\w+)?://"
+    r"|\S*@(tcp|unix)\(\S*\)/"  # The form of Go's driver for MySQL.
 )
 
 

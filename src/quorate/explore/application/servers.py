@@ -45,6 +45,8 @@ log = logging.getLogger(__name__)
 
 _LOCK_DELAY: Final = 15.0
 """The seconds for which Consul, by default, refuses the lock of an expired session to all others."""
+_NO_SOCKET: Final = "/dev/null/use-127.0.0.1-in-place-of-localhost"
+"""For ``localhost``, MySQL's C library would use the socket of the user's own server. Its error shows this path."""
 
 
 class Snapshot(NamedTuple):
@@ -106,6 +108,8 @@ class Servers:
                     self.addresses[service.name] = list(service.addresses)
                     self.pids += [member.pid for member in service if member.pid]
             self.variables = cluster_variables(services, SERVICES)
+            if "mysql" in self.addresses:
+                self.variables["MYSQL_UNIX_PORT"] = _NO_SOCKET
             for service in services.all():
                 if service.name in SERVICES:
                     self._add_stores(services, service)
@@ -134,7 +138,7 @@ class Servers:
                 self.host_names |= dict.fromkeys(member.names, aliases[host])
 
     def _add_stores(self, services: ServiceSet, service: Service) -> None:
-        """Add a store for each server that has data of its own. Raises UsageError for a second cluster."""
+        """Add a store for each server that has data of its own. Raises UsageError if one cannot be compared."""
         is_sql, is_upstream = service.name in SQL_SERVICES, service.name in services.upstream
         members = services.control.members(service.name)
         leaders = [member for member in members if member.role in service.leader_roles] or members[:1]
@@ -149,6 +153,8 @@ class Servers:
             prefix = "" if is_first else (member.container or service.name) + ("." if is_sql else "/")
             login = services.credentials.get(member.address, {})
             if service.name == "mysql":
+                if is_upstream and not login["database"]:
+                    raise UsageError("--upstream mysql: MYSQL_DATABASE is not set, expected the database to compare")
                 login = admin_login(login) | {"database": login["database"]}
             url = server_url(service.name, member.address, login) if service.name in SCHEMES else ""
             store = self._store(service.name, url, is_upstream=is_upstream)

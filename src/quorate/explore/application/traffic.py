@@ -17,7 +17,7 @@ from quorate.explore.application.idle import IdleClock
 from quorate.explore.application.request_labels import RequestLabels
 from quorate.explore.application.sessions import ClientSessions
 from quorate.explore.data import ActionResult
-from quorate.explore.footprints import Catalog, Footprint, footprint_of
+from quorate.explore.footprints import Catalog, Footprint, footprint_of, has_written_without_commit
 from quorate.explore.plan import OCCURRENCES, Experiment, Kind, Point, Step
 from quorate.explore.stores.messages import MessageStore, publication
 from quorate.explore.verdict.findings import Event
@@ -241,6 +241,7 @@ class Traffic:
             return None
         is_offset_commit = request.operation == "OffsetCommit"
         is_effect = request.write and outcome.effect and (bool(call.footprint) or is_offset_commit)
+        is_effect |= has_written_without_commit(request, self.catalog)
         is_effect &= point not in self.ambient or run.occurrences[point] > 0
         run.silences.append(Sleep(point.app, self.clock.now - self.active_at, self._is_poll(call)))
         self.active_at = self.clock.now

@@ -63,6 +63,10 @@ _FOREIGN_KEYS: Final = """
     SELECT table_name, referenced_table_name, delete_rule NOT IN ('RESTRICT', 'NO ACTION')
     FROM information_schema.referential_constraints WHERE constraint_schema {}
 """
+_NONTRANSACTIONAL: Final = """
+    SELECT table_name FROM information_schema.tables
+    WHERE table_schema {} AND engine IN ('MyISAM', 'MRG_MyISAM', 'Aria', 'MEMORY', 'CSV')
+"""
 _BINARY_TYPES: Final = ("binary", "blob", "bit", "vector", "geometry", "point", "linestring", "polygon", "collection")
 """The endings of the types whose values are not text."""
 _STATEMENT_BYTES: Final = 1 << 20
@@ -249,6 +253,7 @@ class MySqlStore(SqlStore):
             foreign_keys=tuple(
                 ForeignKey(child, parent, bool(cascades)) for child, parent, cascades in self._list(_FOREIGN_KEYS)
             ),
+            nontransactional=frozenset(name for (name,) in self._list(_NONTRANSACTIONAL)),
         )
 
     def _tables(self) -> list[_Table]:

@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from quorate.explore.data import DataEntry
-from quorate.explore.footprints import Catalog
+from quorate.explore.footprints import Catalog, merged
 from quorate.explore.stores.store import Contents, SqlStore, Store
 
 
@@ -65,10 +65,4 @@ class StoreSet:
         ]
 
     async def catalog(self) -> Catalog:
-        """Return the catalogs of all databases as one, because a footprint names a table without its database."""
-        catalogs = [await each.store.catalog() for each in await self._all() if isinstance(each.store, SqlStore)]
-        return Catalog(
-            indirect_readers=frozenset(name for each in catalogs for name in each.indirect_readers),
-            indirect_writers=frozenset(name for each in catalogs for name in each.indirect_writers),
-            foreign_keys=tuple(key for each in catalogs for key in each.foreign_keys),
-        )
+        return merged([await each.store.catalog() for each in await self._all() if isinstance(each.store, SqlStore)])

@@ -254,9 +254,9 @@ def _without_real_writes(analyses: Sequence[_Analysis], ambient: set[Point]) -> 
     used = _names(
         union(step.footprint for analysis in analyses for step in own_steps(analysis.recorded.steps, ambient))
     )
-    logs = {column for column in usual if column.name == _ADDED and column.table.rpartition(".")[2] not in used}
+    logs = {column for column in usual if column.name == _ADDED and _table_name(column.table) not in used}
     bookkeeping = {column for column in usual if column in times | logs or column.table in expiring}
-    real = {column.table.rpartition(".")[2] for column in usual - bookkeeping}
+    real = {_table_name(column.table) for column in usual - bookkeeping}
     steps = [step for reader in readers for step in reader.recorded.steps]
     return ambient - {step.point for step in steps if not real.isdisjoint(_names(step.footprint))}, bookkeeping
 
@@ -264,10 +264,10 @@ def _without_real_writes(analyses: Sequence[_Analysis], ambient: set[Point]) -> 
 def _ambient_for(analysis: _Analysis, ambient: Collection[Point], bookkeeping: set[Column]) -> frozenset[Point]:
     """Return the ambient statements that have nothing to do with a request's own work."""
     steps = analysis.recorded.steps
-    written = {name for step in own_steps(steps, ambient) for _, name in step.footprint.writes}
-    named = {reference.column.table for reference in analysis.references}
+    written = {name.lower() for step in own_steps(steps, ambient) for _, name in step.footprint.writes}
+    named = _footprint_names(reference.column for reference in analysis.references)
     # A framework may save the session in every request, including the one that puts something into it.
-    changed = {column.table for column, is_real in analysis.changes.items() if is_real and column not in bookkeeping}
+    changed = _footprint_names({column for column, is_real in analysis.changes.items() if is_real} - bookkeeping)
     relevant = set()
     for step in steps:
         tables = changed - written if step.footprint.writes else changed | written | named
@@ -329,9 +329,18 @@ def _resource(entry: DataEntry) -> str:
 def _footprint_name(entry: DataEntry) -> str:
     """Return the name under which a footprint has an entry. That lacks a schema, or the number of a Redis database."""
     if entry.kind is EntryKind.ROW:
-        return entry.resource.rpartition(".")[2]
-    return stable_name(entry.resource.removeprefix(entry.prefix)).removeprefix("*/")
+        return _table_name(entry.resource)
+    return stable_name(entry.resource.removeprefix(entry.prefix)).removeprefix("*/").lower()
+
+
+def _footprint_names(columns: Iterable[Column]) -> set[str]:
+    """Return the names under which a footprint may have some columns, each of which belongs to a key or a table."""
+    return {name for column in columns for name in (column.table.lower(), _table_name(column.table))}
+
+
+def _table_name(resource: str) -> str:
+    return resource.rpartition(".")[2].lower()
 
 
 def _names(footprint: Footprint) -> set[str]:
-    return {name.removesuffix(KEYS) for _, name in footprint.reads | footprint.writes}
+    return {name.removesuffix(KEYS).lower() for _, name in footprint.reads | footprint.writes}

@@ -263,6 +263,8 @@ class MySqlAdapter(Adapter[MySqlRequest]):
             if has_result_set and self._session.commits_each_statement and not request.on_executed:
                 status &= ~wire.IN_TRANSACTION  # The server may end the rows before the statement's own transaction.
             _, effect = self._session.execute(statement, status, has_rows=count > 0)
+            if statement.writes and count:
+                request.changed_tables += tuple(statement.tables)
             is_counted = has_result_set or statement.counted
             shapes[f"{statement.command} 0" if is_counted and not count else statement.command] = None
             request.outcome = RequestOutcome("", request.outcome.effect or effect, ", ".join(shapes))

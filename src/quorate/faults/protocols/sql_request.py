@@ -23,6 +23,8 @@ class SqlRequest(Request):
     is_transaction: bool = False
     """Whether it is a whole transaction that writes, and whose commit ``HoldCommit`` can separate from the rest."""
     outcome: RequestOutcome = field(default_factory=RequestOutcome)
+    changed_tables: tuple[str, ...] = ()
+    """The tables in which MySQL has changed rows for it. Some of its engines do not wait for a commit."""
     digest: int | None = None
     """A checksum of its rows and row counts, if the adapter ``keeps_values`` and has seen them whole."""
 
