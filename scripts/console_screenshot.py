@@ -34,7 +34,7 @@ def main() -> None:
 
 def photograph(console: str, profile: Path) -> None:
     with Page(console.replace("/?", "/ui/faults?service=kafka&"), profile) as page:
-        page.resize(1280, 1040)
+        page.resize(1280, 774)
         page.prefer("light")
         time.sleep(3 * PAUSE_S)
         page.follow("#writer [value='acks=1']")
