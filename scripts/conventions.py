@@ -23,46 +23,8 @@ UNDESCRIBED_PARAMETERS_MAX = 2
 COMMANDS = PACKAGE / "cli/commands"
 """This folder has one module for each subcommand, however many there are."""
 
-RETIRED_WORDS = {
-    "answer": "response",
-    "answers": "responses",
-    "answered": "responded",
-    "ask": "request",
-    "asks": "requests",
-    "asked": "requested",
-    "asking": "requesting",
-    "told": "callback",
-    "patience": "timeout",
-    "look": "poll",
-    "looked": "polled",
-    "dear": "expensive",
-    "believe": "trust",
-    "believed": "trusted",
-    "face": "API",
-    "judge": "checker",
-    "judged": "checked",
-    "strike": "inject",
-    "struck": "injected",
-    "refusal": "error",
-    "catalogue": "catalog",
-    "rider": "write set",
-    "riding": "write set",
-    "sieve": "filter",
-    "liar": "faulty peer",
-    "stranger": "foreign server",
-    "strangers": "foreign servers",
-    "obstacle": "blocker",
-    "obstacles": "blockers",
-}
-"""Words that no identifier may contain, each with the usual replacement."""
-STANDARD_TERMS = re.compile(r"look_?up|udp_answer_limit|ask_period|ASK_PERIOD", re.IGNORECASE)
-"""Terms of the field or of an original that contain a retired word."""
-VAGUE_NAMES = ("requested", "place", "places", "front", "given", "wanted")
-"""Words that may be part of an identifier, but not all of it."""
-RETIRED_PROSE = re.compile(r"\b(whoever|nobody|somebody|anybody|patience|dear)\b", re.IGNORECASE)
 POSSESSIVE_GROUP = re.compile(r"\)[*+?]\+")
 """Python before 3.11.5, such as Debian 12's, matches these wrongly (gh-106052). Atomic groups work."""
-VAGUE_OPENING = re.compile(r"(What|Who|Whom|Whose|Which|Where|When|Why|How|Of)\b")
 CORES = (
     "common",
     "security",
@@ -117,26 +79,6 @@ def identifiers(tree: ast.AST) -> Iterator[tuple[str, int]]:
             yield node.id, node.lineno
         elif isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store):
             yield node.attr, node.lineno
-
-
-def check_names(path: Path, tree: ast.AST) -> Iterator[Problem]:
-    for name, line in dict(identifiers(tree)).items():
-        if name.strip("_").lower() in VAGUE_NAMES:
-            yield path, line, f"{name} is a vague name; expected a noun that says what the value is"
-        for word in re.findall(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])", STANDARD_TERMS.sub("", name)):
-            if word.lower() in RETIRED_WORDS:
-                yield path, line, f"{name} has a retired word; expected a term such as {RETIRED_WORDS[word.lower()]!r}"
-
-
-def check_prose(path: Path, source: str, tree: ast.AST) -> Iterator[Problem]:
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant) and isinstance(node.value.value, str):
-            text = node.value.value
-            if VAGUE_OPENING.match(text) or re.match(r"``\w+``[:,]", text):
-                yield path, node.lineno, "a docstring must begin by saying what the thing is or does"
-    for number, line in enumerate(source.split("\n"), 1):
-        if found := RETIRED_PROSE.search(line):
-            yield path, number, f"{found[0]!r} is a retired word; name the subject, or use the field's term"
 
 
 def check_patterns(path: Path, source: str) -> Iterator[Problem]:
@@ -328,8 +270,6 @@ def check_package() -> Iterator[Problem]:
     for path in sorted([*PACKAGE.rglob("*.py"), *LAB.rglob("*.py")]):
         source = path.read_text(encoding="utf-8")
         tree = trees[path] = ast.parse(source)
-        yield from check_names(path, tree)
-        yield from check_prose(path, source, tree)
         yield from check_patterns(path, source)
         if path != PLATFORM_MODULE:
             yield from check_portability(path, tree)

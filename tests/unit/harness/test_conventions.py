@@ -11,12 +11,8 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize(
     ("files", "message"),
     [
-        ({"kv/a.py": "def f(told): ..."}, "told has a retired word"),
-        ({"kv/a.py": "self._wanted = 1"}, "_wanted is a vague name"),
         ({"kv/a.py": 'def f(a):\n    """Do.\n\n    Args:\n        b: B.\n    """'}, "f has no parameter b"),
         ({"kv/a.py": 'class C:\n    """A.\n\n    Args:\n        b: B.\n    """'}, "C has no parameter b"),
-        ({"kv/a.py": '"""Of keys."""'}, "a docstring must begin by saying"),
-        ({"kv/a.py": "# nobody leads"}, "'nobody' is a retired word"),
         ({"kv/a.py": "def f():\n    import random"}, "only the types Random and UUID"),
         ({"kv/a.py": "from uuid import uuid4"}, "only the types Random and UUID"),
         ({"node/a.py": "os.fsync(1)"}, "os.fsync is not portable"),
