@@ -41,7 +41,7 @@ async def put_order(order_id: UUID, fields: OrderFields, session: Session, respo
     try:
         async with session.begin():
             session.add(Order(id=order_id, **fields.model_dump()))
-            await outbox.add_async(session, "order", order_id, "placed", fields.model_dump())
+            await outbox.aadd(session, "order", order_id, "placed", fields.model_dump())
     except IntegrityError:
         # An earlier or concurrent request has committed this id, with its event.
         order = await session.get_one(Order, order_id)

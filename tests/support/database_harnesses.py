@@ -69,7 +69,7 @@ class DatabaseHarness(Harness):
     def begun(self, participant: Any, branch: Branch) -> Flow[Any]:
         session = participant.session_of(branch)
         if session is None:
-            connect = participant.connect_async if self.asynchronous else participant.connect
+            connect = participant.aconnect if self.asynchronous else participant.connect
             session = yield from call("connect", connect)
             self.sessions.append(session)
             yield from participant.begin_on(branch, session, SECONDS)

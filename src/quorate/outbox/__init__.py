@@ -25,7 +25,7 @@ from quorate.outbox.connections import NoTransactionError
 from quorate.outbox.consumer.event import Event
 from quorate.outbox.consumer.loop import AsyncConsumer, Consumer
 from quorate.outbox.dialects import ddl
-from quorate.outbox.events import add, add_async
+from quorate.outbox.events import aadd, add
 from quorate.outbox.inbox import Inbox
 from quorate.outbox.relay import Relay
 from quorate.outbox.table import DatabaseError
@@ -41,7 +41,7 @@ __all__ = [
     "NoTransactionError",
     "Relay",
     "Status",
+    "aadd",
     "add",
-    "add_async",
     "ddl",
 ]

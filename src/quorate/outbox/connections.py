@@ -17,7 +17,7 @@ async def join_transaction(connection: Any, *, is_async: bool) -> Adapter:
         kind = type(connection).__name__
         if is_async:
             raise TypeError(f"the {kind} is blocking; call add or Inbox.record instead")
-        raise TypeError(f"the {kind} is for asyncio; await add_async or Inbox.record_async instead")
+        raise TypeError(f"the {kind} is for asyncio; await aadd or Inbox.arecord instead")
     adapter = drivers.adapt(connection)
     if await adapter.autocommits():
         raise NoTransactionError(

@@ -71,7 +71,7 @@ def add(
     return run_blocking(_insert(connection, columns, _encode_payload(payload), is_async=False))
 
 
-async def add_async(
+async def aadd(
     connection: Any,
     aggregate_type: str,
     aggregate_id: str | int | UUID,

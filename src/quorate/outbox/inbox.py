@@ -60,7 +60,7 @@ class Inbox:
         """
         return run_blocking(self._record(connection, id_of(message), is_async=False))
 
-    async def record_async(self, connection: Any, message: Any) -> bool:
+    async def arecord(self, connection: Any, message: Any) -> bool:
         """Record a message's id on a connection or session for asyncio. See ``Inbox.record``."""
         return await self._record(connection, id_of(message), is_async=True)
 

@@ -112,7 +112,7 @@ class Postgres(PostgresParticipant):
 
         return connect(self.conninfo, CONNECT_TIMEOUT / SECOND, **self._options)
 
-    async def connect_async(self) -> Session:
+    async def aconnect(self) -> Session:
         """Open a session in autocommit mode for an asyncio transaction.
 
         Raises:
@@ -185,7 +185,7 @@ class XaDatabase(XaParticipant):
 
         return connect(self.parameters, CONNECT_TIMEOUT / SECOND)
 
-    async def connect_async(self) -> Session:
+    async def aconnect(self) -> Session:
         """Open a session for an asyncio transaction, with aiomysql.
 
         Raises:

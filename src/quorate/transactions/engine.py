@@ -139,7 +139,7 @@ class Engine:
         self.participants[name] = participant
         if isinstance(participant, DatabaseParticipant) and participant.max_open and name not in self.pools:
             capacity = participant.max_open
-            connect = participant.connect_async if self.asynchronous else participant.connect
+            connect = participant.aconnect if self.asynchronous else participant.connect
             self.pools[name] = Pool(name, connect, capacity, f"max_open = {capacity}", resets=True)
 
     def new_gtid(self, timeout: float | None) -> gtids.Gtid:

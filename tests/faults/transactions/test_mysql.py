@@ -431,7 +431,7 @@ def test_asyncio_refuses_a_server_without_tls(mariadb: XaServer) -> None:
         opened(mariadb, ssl_disabled=False, ssl={"check_hostname": False}) as stock,
         pytest.raises(ParticipantError, match="TLS is configured, but the server lacks it"),
     ):
-        asyncio.run(stock.connect_async())
+        asyncio.run(stock.aconnect())
 
 
 def test_the_tls_mode_of_an_option_file_is_carried_out(mariadb: XaServer, decisions: Path, tmp_path: Path) -> None:
@@ -441,7 +441,7 @@ def test_the_tls_mode_of_an_option_file_is_carried_out(mariadb: XaServer, decisi
         with pytest.raises(ParticipantError, match="2026"):
             stock.connect()
         with pytest.raises(ParticipantError, match="2026"):
-            asyncio.run(stock.connect_async())
+            asyncio.run(stock.aconnect())
     file.write_text("[client]\nssl-mode=PREFERRED\n")
     assert query_with_asyncio(decisions, mariadb.participant("stock", read_default_file=str(file)), "select 1") == (1,)
 

@@ -164,7 +164,7 @@ class Shop:
 
         async def with_async_event(value: Any) -> Any:
             result = change(value)
-            await outbox.add_async(value.connection, "stock", 1, "sold", {})
+            await outbox.aadd(value.connection, "stock", 1, "sold", {})
             return result
 
         if self.row.is_async:
@@ -176,7 +176,7 @@ class Shop:
         return self.wait(delete(self.row, version=version))
 
     def add_event(self) -> None:
-        add: Any = outbox.add_async if self.row.is_async else outbox.add
+        add: Any = outbox.aadd if self.row.is_async else outbox.add
         self.wait(add(self.connection, "stock", 1, "counted", {}))
 
     @contextmanager
@@ -264,7 +264,7 @@ def test_a_lost_response_before_the_commit_is_a_failure(shop: Shop, server: Post
 @clients("postgresql-psycopg-aio", "postgresql-asyncpg", "postgresql-orm-aio", "mysql-aiomysql")
 def test_cancellation_rolls_back(shop: Shop) -> None:
     async def canceled(_value: Any) -> None:
-        await outbox.add_async(shop.connection, "stock", 1, "sold", {})
+        await outbox.aadd(shop.connection, "stock", 1, "sold", {})
         task.cancel()
         await asyncio.Event().wait()
 

@@ -66,7 +66,7 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
         """Open a session for a blocking transaction. Raises ConnectionBrokenError."""
         raise NotImplementedError
 
-    async def connect_async(self) -> Session:
+    async def aconnect(self) -> Session:
         """Open a session for an asyncio transaction. Raises ConnectionBrokenError."""
         raise NotImplementedError
 

@@ -57,13 +57,13 @@ class Client(NamedTuple):
     is_async: bool
 
     async def add(self, payload: object, **named: Any) -> None:
-        add: Any = outbox.add_async if self.is_async else outbox.add
+        add: Any = outbox.aadd if self.is_async else outbox.add
         assert isinstance(await done(add(self.connection, "order", 1, "created", payload, **named)), UUID)
 
     async def write(self, name: str) -> None:
         """Record an id, which also removes the old ones, and add an event."""
         inbox = outbox.Inbox("billing", retention=timedelta(days=1))
-        record: Any = inbox.record_async if self.is_async else inbox.record
+        record: Any = inbox.arecord if self.is_async else inbox.record
         assert [await done(record(self.connection, name)) for _ in range(2)] == [True, False]
         await self.add(name + PAYLOAD)
 
@@ -170,12 +170,12 @@ def test_rows_share_the_outcome_of_the_transaction(kind: str, database: Database
             calls: list[Any] = [
                 partial(outbox.add, client.connection, "order", 1, "created", "outside"),
                 partial(inbox.record, client.connection, "outside"),
-                partial(outbox.add_async, client.connection, "order", 1, "created", "outside"),
-                partial(inbox.record_async, client.connection, "outside"),
+                partial(outbox.aadd, client.connection, "order", 1, "created", "outside"),
+                partial(inbox.arecord, client.connection, "outside"),
             ]
             right, wrong = (calls[2:], calls[:2]) if client.is_async else (calls[:2], calls[2:])
             for call in wrong:
-                with pytest.raises(TypeError, match="await add_async" if client.is_async else "is blocking; call add"):
+                with pytest.raises(TypeError, match="await aadd" if client.is_async else "is blocking; call add"):
                     await done(call())
             for call in right:
                 await done(client.execute("select 1"))  # A pipeline is busy now, which looks like a transaction.
@@ -422,7 +422,7 @@ def test_flask_sqlalchemy(postgres: Database, has_binds: bool) -> None:
 def test_an_update_and_its_event_join_two_phase_commit(kind: str, database: Database, tmp_path: Path) -> None:
     async def sell(row: optimistic.RowValues) -> dict[str, int]:
         database.run("update joined set units = 5, version = 2 where version = 1")
-        await outbox.add_async(row.connection, *EVENT)
+        await outbox.aadd(row.connection, *EVENT)
         return {"units": row["units"] - 1}
 
     @optimistic.retry(deadline=TIMEOUT_S)

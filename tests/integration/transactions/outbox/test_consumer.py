@@ -201,7 +201,7 @@ def test_a_session_is_flushed_and_can_add_the_next_event(shop: Shop) -> None:
         name: orm.Mapped[str]
 
     async def handle(session: Any, event: outbox.Event) -> None:
-        add = outbox.add_async if "async" in shop.kind else outbox.add
+        add = outbox.aadd if "async" in shop.kind else outbox.add
         await resolved(add(session, "shipment", 1, "sent", name_of(event)))
         session.add(Effect(id=int(name_of(event)), name=name_of(event)))
         if event.offset == 0:
