@@ -15,7 +15,7 @@ from quorate.zookeeper.server import history_guard
 
 BUGS = {
     "an empty member is healthy": (
-        [Patch(health, "Health", lambda *_: Health("")), Patch(client_path, "_TRIALS", {})],
+        [Patch(health, "Health", lambda *_: Health("")), Patch(client_path, "_PROBES", {})],
         ("store", "wipe 1; repair"),
         "the status is green, but member 1 lacks",
     ),

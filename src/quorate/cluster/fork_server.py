@@ -187,7 +187,12 @@ class _Server:
             if name in (*DATABASES, "http"):
                 continue  # None of its processes is forked.
             if launcher.preload(launcher.REDIS_PROXY if name == "redis" else SERVICES[name].command[1]):
-                for module in ("runtime.net.faults", "faults.injector", "ensembles.trial", *_MODULES.get(name, ())):
+                for module in (
+                    "runtime.net.faults",
+                    "faults.injector",
+                    "ensembles.validate_settings",
+                    *_MODULES.get(name, ()),
+                ):
                     import_module(f"quorate.{module}")
                 if name == "kafka":
                     self._codecs = self._codecs or _KafkaCodecs()

@@ -19,7 +19,7 @@ from quorate.compose.container import Build, Container, Instruction, build_of
 from quorate.compose.document import MALFORMED, Definition, Document
 from quorate.compose.files import Permission, Project, project_folder
 from quorate.compose.network import Network, ServiceReplica
-from quorate.compose.server import Home, NotAServerError, Server, Stage, trial_stage
+from quorate.compose.server import Home, NotAServerError, Server, Stage, dry_run_stage
 from quorate.compose.shell import Call, Shell
 from quorate.compose.shell_syntax import UnsupportedError
 from quorate.errors import ConfigError, UsageError
@@ -38,7 +38,7 @@ _MALFORMED: Final = "its keys or its command have an unexpected form; check them
 class Composition:
     """A ``cluster.description.Producer``.
 
-    Addresses and folders are known only in the supervisor. So the constructor makes all members once as a trial, and a
+    Addresses and folders are known only in the supervisor. The constructor first makes all members in a dry run, and a
     file is refused before anything has started.
 
     Attributes:
@@ -80,8 +80,8 @@ class Composition:
             raise UsageError(f"--compose-skip {min(unknown)}: expected one of {', '.join(self._document.services)}")
         self._replicas = list(self._active_replicas(skipped))
         servers = self._servers([f"127.1.0.{number + 2}" for number in range(len(self._replicas))])
-        with trial_stage() as trial:
-            members = self._members(servers, trial, dict.fromkeys(servers, seats.Seat()))
+        with dry_run_stage() as dry_run:
+            members = self._members(servers, dry_run, dict.fromkeys(servers, seats.Seat()))
         self.services = list(dict.fromkeys(member.service for member in members))
         self._can_share_address = _can_share_address(members)
         self.report = list(self._report(servers, members))

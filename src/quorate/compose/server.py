@@ -34,7 +34,7 @@ class NotAServerError(Exception):
 
 
 class Stage(NamedTuple):
-    """The part of ``cluster.description.Site`` that containers need. A trial run has its own."""
+    """The part of ``cluster.description.Site`` that containers need. A dry run has its own."""
 
     folder: Callable[[str, int, str], str]
     free_port: Callable[[], int]
@@ -45,7 +45,7 @@ class Stage(NamedTuple):
 
 
 @contextmanager
-def trial_stage() -> Iterator[Stage]:
+def dry_run_stage() -> Iterator[Stage]:
     """Yield a stage for members that are only checked, and never started."""
     with tempfile.TemporaryDirectory() as folder:
         yield Stage(lambda *_: tempfile.mkdtemp(dir=folder), itertools.count(1).__next__)

@@ -7,7 +7,7 @@ from quorate.cluster.member import MemberSpec
 from quorate.compose.container import Container
 from quorate.compose.files import Permission, Project
 from quorate.compose.images.kafka import Kafka
-from quorate.compose.server import Home, Stage, trial_stage
+from quorate.compose.server import Home, Stage, dry_run_stage
 from quorate.compose.shell import Call
 from quorate.compose.text import Origin
 from quorate.runtime.net.container import MACHINE, ContainerNetwork
@@ -26,8 +26,8 @@ class SingleBroker:
         self._listener = listener
         self._port = port
         self.notices: list[str] = []
-        with trial_stage() as trial:
-            self.id = self._member(trial).number
+        with dry_run_stage() as dry_run:
+            self.id = self._member(dry_run).number
 
     def members(self, site: Site) -> list[MemberSpec]:
         return [self._member(Stage(site.folder, site.free_port))]

@@ -70,9 +70,9 @@ class Ensembles(NamedTuple):
         sizes = {name: self.sizes.get(name) for name in self.services}
         changes = folder.choose_ports(self.nodes, self.port_base, preferred_base, sizes=sizes, fixed=self.ports)
         for name in filter(options.settings.get, started):
-            from quorate.ensembles import trial
+            from quorate.ensembles import validate_settings
 
-            trial.check(SERVICES[name], folder.layout(name, 1, started))
+            validate_settings.check(SERVICES[name], folder.layout(name, 1, started))
         sys.stderr.writelines(f"{change}\n" for change in changes)
         _warn_of_exposure(self.bind)
         folder.write(started)

@@ -29,7 +29,7 @@ def describe(
         backlogs = [" then ".join(map(str, schedule)) for schedule in baseline.allowed_backlogs]
         locations["Differences that also arise if the workers begin only after both actions"] += backlogs
     locations["Ignored by the scenario"] += job.scenario.ignore
-    for reason, location in sorted({tolerated for trial in result.trials for tolerated in trial.tolerated}):
+    for reason, location in sorted({tolerated for outcome in result.outcomes for tolerated in outcome.tolerated}):
         locations[reason].append(location)
     locations["The data on these servers"] += job.scenario.outside
     result.not_compared += [

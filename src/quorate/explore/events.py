@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from quorate.explore.verdict.findings import Finding, Trial
+from quorate.explore.verdict.findings import ExperimentOutcome, Finding
 
 
 class StageStarted(NamedTuple):
@@ -21,13 +21,13 @@ class Progressed(NamedTuple):
 class Suspected(NamedTuple):
     """An outcome is wrong, and its confirmation begins."""
 
-    trial: Trial
+    outcome: ExperimentOutcome
 
 
 class Cleared(NamedTuple):
     """A suspected outcome has turned out to be right."""
 
-    trial: Trial
+    outcome: ExperimentOutcome
 
 
 class Confirmed(NamedTuple):

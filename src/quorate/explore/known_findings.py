@@ -14,28 +14,28 @@ from quorate.errors import UsageError
 from quorate.explore.data import EntryKind
 from quorate.explore.footprints import stable_name
 from quorate.explore.secrets import MASK
-from quorate.explore.verdict.findings import Severity, Trial
+from quorate.explore.verdict.findings import ExperimentOutcome, Severity
 
 _HEADER: Final = "# The known findings of `quorate explore`. Delete a line once its bug is fixed."
 
 
-def lines_of(trial: Trial) -> set[str]:
+def lines_of(outcome: ExperimentOutcome) -> set[str]:
     """Return the lines that together accept a wrong outcome."""
-    damage = {"a failed check"} if trial.failure else set()
-    for change in trial.difference.changes if trial.difference else ():
+    damage = {"a failed check"} if outcome.failure else set()
+    for change in outcome.difference.changes if outcome.difference else ():
         entry = change.entry
         if entry.kind is not EntryKind.RESPONSE:
             resource = entry.resource if entry.kind is EntryKind.ROW else stable_name(entry.resource)
             columns = [f".{stable_name(name) if '.' in name else name}" for name in change.columns] or [""]
             damage |= {f"{change.kind.value} {resource}{column}" for column in columns}
-    cause = f"{'race of' if trial.race else 'fault in'} {' and '.join(sorted(trial.routes)) or trial.app}"
-    return {" ".join(f"{trial.severity.label} | {cause} | {item}".split()) for item in damage or ["responses"]}
+    cause = f"{'race of' if outcome.race else 'fault in'} {' and '.join(sorted(outcome.routes)) or outcome.app}"
+    return {" ".join(f"{outcome.severity.label} | {cause} | {item}".split()) for item in damage or ["responses"]}
 
 
-def has(known: Collection[str], trial: Trial) -> bool:
+def has(known: Collection[str], outcome: ExperimentOutcome) -> bool:
     """Return whether the known lines accept a wrong outcome. A masked secret in a line stands for any word."""
     patterns = [r"\S*".join(map(re.escape, line.split(MASK))) for line in known if MASK in line]
-    return all(line in known or any(re.fullmatch(pattern, line) for pattern in patterns) for line in lines_of(trial))
+    return all(line in known or any(re.fullmatch(pattern, line) for pattern in patterns) for line in lines_of(outcome))
 
 
 def read(path: Path) -> frozenset[str]:

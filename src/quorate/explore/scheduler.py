@@ -10,11 +10,11 @@ from typing import Final, NamedTuple
 from quorate.explore import plan
 from quorate.explore.baseline import Baseline
 from quorate.explore.events import Cleared, Confirmed, Progressed, SearchEvent, Suspected
+from quorate.explore.examination import RUN_ERRORS, Examination, untried
 from quorate.explore.plan import Experiment, Kind, Workload
 from quorate.explore.runner import Job
 from quorate.explore.selection import Selection
-from quorate.explore.trials import RUN_ERRORS, Examination, untried
-from quorate.explore.verdict.findings import Result, Severity, Trial, Verdict, same_cause
+from quorate.explore.verdict.findings import ExperimentOutcome, Result, Severity, Verdict, same_cause
 
 _EQUIVALENT_KILLS: Final = {Kind.ERROR: Kind.KILL_BEFORE, Kind.LOST_RESPONSE: Kind.KILL_AFTER}
 
@@ -26,7 +26,7 @@ class Limits(NamedTuple):
     """The monotonic time after which no experiment begins."""
     selection: Selection
     command: str
-    is_known: Callable[[Trial], bool]
+    is_known: Callable[[ExperimentOutcome], bool]
     """Tells whether the baseline file accepts a wrong outcome."""
 
 
@@ -56,8 +56,8 @@ class _Entry(NamedTuple):
 class _Suspicion:
     """A wrong outcome before any recovery. Outcomes with the same cause and symptom share its confirmation."""
 
-    trial: Trial
-    confirmed: Trial | None = None
+    outcome: ExperimentOutcome
+    confirmed: ExperimentOutcome | None = None
     """The result of the confirmation, once it has ended."""
     similar: list[Examination] = field(default_factory=list)
     """The outcomes that wait for that result."""
@@ -77,7 +77,7 @@ class Scheduler:
         self._queue: list[_Entry] = []
         self._planned: set[_Entry] = set()
         self._suspicions: list[_Suspicion] = []
-        self._unconfirmed: list[tuple[Examination, Trial]] = []
+        self._unconfirmed: list[tuple[Examination, ExperimentOutcome]] = []
         self._prepared_sources = 0
         self._busy_jobs = 0
         self._changed = asyncio.Event()
@@ -122,18 +122,18 @@ class Scheduler:
     def conclude(self) -> None:
         """Complete the result, also if the search was interrupted."""
         result = self._result
-        for examination, trial in self._unconfirmed:
+        for examination, outcome in self._unconfirmed:
             latest = examination.verdict()  # The baseline may have learned the noise since then.
-            result.add(trial if latest.verdict is Verdict.WRONG and not result.finding_for(latest) else latest)
+            result.add(outcome if latest.verdict is Verdict.WRONG and not result.finding_for(latest) else latest)
         for suspicion in self._suspicions:
             if suspicion.confirmed is None:
-                result.add(replace(suspicion.trial, verdict=Verdict.UNCONFIRMED))
+                result.add(replace(suspicion.outcome, verdict=Verdict.UNCONFIRMED))
             # A budget must not excuse an outcome that was wrong, and was still waiting for its own confirmation.
             for other in suspicion.similar:
                 if _entry_of(other) in self._queue:
                     self._queue.remove(_entry_of(other))
                     result.add(replace(other.verdict(), verdict=Verdict.UNCONFIRMED))
-        result.untried = len(self._planned) - len(result.trials) + len(self.sources)
+        result.untried = len(self._planned) - len(result.outcomes) + len(self.sources)
 
     def _take(self, job: Job) -> _Entry | None:
         """Remove the next experiment from the queue, or return None if a source comes first.
@@ -175,12 +175,12 @@ class Scheduler:
 
     async def _examine(self, job: Job, entry: _Entry) -> None:
         examination = Examination(job, entry.baseline, entry.experiment, self._limits.command, self._limits.is_known)
-        trial = await examination.attempt()
-        self._skip_equivalent_kill(examination, trial)
-        if trial.verdict is not Verdict.WRONG:
-            self._add(examination, trial)
+        outcome = await examination.attempt()
+        self._skip_equivalent_kill(examination, outcome)
+        if outcome.verdict is not Verdict.WRONG:
+            self._add(examination, outcome)
             return
-        known = [suspicion for suspicion in self._suspicions if _resembles(trial, suspicion.trial)]
+        known = [suspicion for suspicion in self._suspicions if _resembles(outcome, suspicion.outcome)]
         confirmed = [suspicion.confirmed for suspicion in known if suspicion.confirmed]
         wrong = next((other for other in confirmed if other.verdict is Verdict.WRONG), None)
         if wrong:
@@ -188,14 +188,14 @@ class Scheduler:
         elif known and not confirmed:
             known[0].similar.append(examination)
         else:
-            await self._confirm(examination, trial, is_new=not known and not self._result.finding_for(trial))
+            await self._confirm(examination, outcome, is_new=not known and not self._result.finding_for(outcome))
 
-    async def _confirm(self, examination: Examination, trial: Trial, *, is_new: bool) -> None:
-        suspicion = _Suspicion(trial)
+    async def _confirm(self, examination: Examination, outcome: ExperimentOutcome, *, is_new: bool) -> None:
+        suspicion = _Suspicion(outcome)
         self._suspicions.append(suspicion)
-        is_new &= trial.severity is Severity.DATA_LOSS or not examination.baseline.case.is_recorded
+        is_new &= outcome.severity is Severity.DATA_LOSS or not examination.baseline.case.is_recorded
         if is_new:
-            self._emit(Suspected(trial))
+            self._emit(Suspected(outcome))
         confirmed = suspicion.confirmed = await examination.confirm(self._result.finding_for)
         self._add(examination, confirmed)
         if is_new and confirmed.verdict not in (Verdict.WRONG, Verdict.UNCONFIRMED):
@@ -209,23 +209,23 @@ class Scheduler:
             else:
                 self._queue.insert(0, _entry_of(other))
 
-    def _add(self, examination: Examination, trial: Trial) -> None:
-        if trial.verdict is Verdict.UNCONFIRMED:
-            self._unconfirmed.append((examination, trial))
+    def _add(self, examination: Examination, outcome: ExperimentOutcome) -> None:
+        if outcome.verdict is Verdict.UNCONFIRMED:
+            self._unconfirmed.append((examination, outcome))
         else:
-            self._result.add(trial)
+            self._result.add(outcome)
         self._report()
 
-    def _add_similar(self, examination: Examination, confirmed: Trial) -> None:
+    def _add_similar(self, examination: Examination, confirmed: ExperimentOutcome) -> None:
         self._result.add(examination.verdict(), like=confirmed)
         self._report()
 
-    def _skip_equivalent_kill(self, examination: Examination, trial: Trial) -> None:
+    def _skip_equivalent_kill(self, examination: Examination, outcome: ExperimentOutcome) -> None:
         """Skip a kill if the error at its step has ended the request, because the kill would leave the same data."""
         experiment, profile = examination.experiment, examination.baseline.case.profile
         kill = experiment._replace(kind=_EQUIVALENT_KILLS.get(experiment.kind, experiment.kind))
         entry = _Entry(examination.baseline, kill)
-        has_ended = examination.stopped_at_fault and not any(action.succeeded for action in trial.actions)
+        has_ended = examination.stopped_at_fault and not any(action.succeeded for action in outcome.actions)
         if has_ended and profile.is_synchronous and not profile.recovering_apps and entry in self._queue:
             self._queue.remove(entry)
             self._result.add(
@@ -233,19 +233,19 @@ class Scheduler:
             )
 
     def _report(self) -> None:
-        findings = [found for found in self._result.findings if found.trial.severity is Severity.DATA_LOSS]
+        findings = [found for found in self._result.findings if found.outcome.severity is Severity.DATA_LOSS]
         while self._may_report and self._reported < len(findings):
             self._emit(Confirmed(findings[self._reported]))
             self._reported += 1
         recorded = sum(entry.baseline.case.is_recorded for entry in self._planned)
         expected = len(self.sources) * recorded // max(1, self._prepared_sources)
         if self._planned:
-            self._emit(Progressed(len(self._result.trials) + len(self._unconfirmed), len(self._planned) + expected))
+            self._emit(Progressed(len(self._result.outcomes) + len(self._unconfirmed), len(self._planned) + expected))
 
 
 def _entry_of(examination: Examination) -> _Entry:
     return _Entry(examination.baseline, examination.experiment)
 
 
-def _resembles(trial: Trial, other: Trial) -> bool:
-    return same_cause(trial, other) and (trial.symptom, trial.severity) == (other.symptom, other.severity)
+def _resembles(outcome: ExperimentOutcome, other: ExperimentOutcome) -> bool:
+    return same_cause(outcome, other) and (outcome.symptom, outcome.severity) == (other.symptom, other.severity)

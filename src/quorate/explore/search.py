@@ -248,7 +248,7 @@ class Search:
         return cases
 
     def _require_experiments(self, scheduler: Scheduler) -> None:
-        if self.result.trials:
+        if self.result.outcomes:
             return
         if self.result.untried:
             raise QuorateError("the budget ended before the first experiment, so nothing was tested")

@@ -1,6 +1,6 @@
 """Does what a new client of each service does, at the advertised addresses, without changing any user data.
 
-The members' own reports cover only the problems that they know of. These trials find the others, also on the originals.
+The members' own reports cover only the problems that they know of. These probes find the others, also on the originals.
 Each write passes through the same checks and the same log as an application's, but has nothing to change.
 """
 
@@ -34,8 +34,8 @@ def try_clients(targets: Sequence[ClientTarget]) -> list[QuorateError | None]:
 
     async def attempt(target: ClientTarget) -> QuorateError | None:
         try:
-            if target.service in _TRIALS:
-                await _TRIALS[target.service](target)
+            if target.service in _PROBES:
+                await _PROBES[target.service](target)
         except QuorateError as error:
             return error
         return None
@@ -50,7 +50,7 @@ def _unused_key() -> str:
     return f"quorate-status-{secrets.token_hex(16)}"
 
 
-# Each trial imports its own client, because loading all of them would take longer than the trials.
+# Each probe imports its own client, because loading all of them would take longer than the probes.
 
 
 async def _zookeeper(target: ClientTarget) -> None:
@@ -79,7 +79,7 @@ async def _consul(target: ClientTarget) -> None:
 
 
 async def _kafka(target: ClientTarget) -> None:
-    from quorate.inspection.kafka import Login, trial
+    from quorate.inspection.kafka import Login, probe
     from quorate.inspection.kafka.connections import Connections
 
     if target.role == "broker":
@@ -87,7 +87,7 @@ async def _kafka(target: ClientTarget) -> None:
         login = Login(found["mechanism"], found["user"], found["password"]) if "password" in found else None
         # One request gets half of this time.
         with closing(Connections(target.address, target.tls, login, 2 * target.timeout)) as connections:
-            await trial.run(connections)
+            await probe.run(connections)
 
 
 async def _sentinel(target: ClientTarget) -> None:
@@ -144,7 +144,7 @@ async def _mysql(target: ClientTarget) -> None:
         raise AccessDeniedError(str(error)) from None  # A missing driver says nothing about the server.
 
 
-_TRIALS: Final = {
+_PROBES: Final = {
     "zookeeper": _zookeeper,
     "kv": _kv,
     "consul": _consul,

@@ -12,7 +12,7 @@ from quorate.kafka.metadata.image import NO_LEADER, MetadataImage
 from quorate.kafka.replication.replica_manager import ReplicaManager
 
 _WRITE_DELAY_MAX: Final = 10 * SECOND
-"""A disk that takes longer is reported. No client trial can find it, because Kafka has no write without an effect."""
+"""A disk that takes longer is reported. No client probe can find it, because Kafka has no write without an effect."""
 
 
 def partition_problems(image: MetadataImage, topics: TopicConfigs) -> list[str]:

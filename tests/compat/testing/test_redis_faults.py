@@ -156,7 +156,7 @@ def test_the_port_follows_its_server(cluster: Cluster) -> None:
     wait_until(lambda: replica.pid != pid, TIMEOUT_S, "the server has died with its proxy")
 
 
-def test_a_director_sees_effects_scripts_and_commands_outside_the_table(cluster: Cluster) -> None:
+def test_a_fault_policy_sees_effects_scripts_and_commands_outside_the_table(cluster: Cluster) -> None:
     digest = sha1(b"return 1").hexdigest()
     steps = [
         (("BLPOP", "seen:jobs", "0.01"), "write blocking"),

@@ -33,7 +33,7 @@ Node count: 9
 MNTR = "zk_version\t3.8.0\nzk_server_state\tfollower\nzk_watch_count\t5\nzk_global_sessions\t3\nzk_local_sessions\t1\n"
 REFUSED = "mntr is not executed because it is not in the whitelist.\n"
 PLAIN = {"json": False, "members_only": True, "cacert": "", "cert": "", "cert_key": ""}
-"""A fake server cannot serve the client trial."""
+"""A fake server cannot serve the client probe."""
 FULL = PLAIN | {"members_only": False}
 NOT_SERVING = "This ZooKeeper instance is not currently serving requests\n"
 

@@ -182,11 +182,11 @@ def locking_queue(scenario: Scenario) -> None:
 
 def barrier(scenario: Scenario) -> None:
     """Repeated waits end once the barrier is removed."""
-    keeper, waiting = scenario.client().Barrier("/barrier"), scenario.client().Barrier("/barrier")
-    keeper.create()
+    owner, waiting = scenario.client().Barrier("/barrier"), scenario.client().Barrier("/barrier")
+    owner.create()
     scenario.ready.release()
     assert scenario.lost.wait(TIMEOUT_S)
-    assert keeper.remove()
+    assert owner.remove()
     over: list[bool] = []
     while not any(over):
         retry(lambda: over.append(waiting.wait(0.5)))

@@ -227,7 +227,7 @@ class Kafka(Servers):
         """Write to every partition with records, commit an offset, and join a group."""
         node, topics = self._any_broker()
         rows = [(topic, row) for topic in (_REPLICATED, _SINGLE) for row in topics.get(topic, ())]
-        if not rows or not all(row["leader_id"] >= 0 and self._produce(topic, row, "trial") for topic, row in rows):
+        if not rows or not all(row["leader_id"] >= 0 and self._produce(topic, row, "probe") for topic, row in rows):
             return False
         self._groups += 1
         group = f"group {self._groups}"
@@ -237,8 +237,8 @@ class Kafka(Servers):
         committed = self._request(node, Api.OFFSET_COMMIT, 5, group_id=group, topics=offsets)
         if not committed or committed["topics"][0]["partitions"][0]["error_code"]:
             return False
-        member: Message = {"session_timeout_ms": 600_000, "rebalance_timeout_ms": 600_000, "protocol_type": "trial"}
-        protocols = [{"name": "trial", "metadata": b""}]
+        member: Message = {"session_timeout_ms": 600_000, "rebalance_timeout_ms": 600_000, "protocol_type": "probe"}
+        protocols = [{"name": "probe", "metadata": b""}]
         joined = self._request(node, Api.JOIN_GROUP, 3, group_id=group, member_id="", protocols=protocols, **member)
         return joined.get("error_code") == 0
 

@@ -15,7 +15,7 @@ from quorate.explore.reports import html, json_report, junit, text
 from quorate.explore.reports.diagram import diagram_of
 from quorate.explore.reports.terminal import TerminalReport
 from quorate.explore.verdict.advice import Diagnosis, diagnose
-from quorate.explore.verdict.findings import ANY_APP, Event, Finding, Result, Severity, Trial, Verdict
+from quorate.explore.verdict.findings import ANY_APP, Event, ExperimentOutcome, Finding, Result, Severity, Verdict
 
 pytestmark = pytest.mark.slow
 
@@ -28,21 +28,21 @@ MARKED = Change(ChangeKind.DOUBLED, DataEntry(EntryKind.ROW, "processed", {"id":
 EVENTS = [Event("pay", "", "starts"), Event("web", "postgres", "COMMIT <script>\x1b\udcff", "response lost")]
 
 
-def is_new(result: Result, trial: Trial) -> bool:
-    """Add a trial, and return whether it has become a finding of its own."""
-    result.add(trial)
-    return result.findings[-1].trial is trial
+def is_new(result: Result, outcome: ExperimentOutcome) -> bool:
+    """Add an outcome, and return whether it has become a finding of its own."""
+    result.add(outcome)
+    return result.findings[-1].outcome is outcome
 
 
-def wrong(*changes: Change, succeeded: bool = True, race: bool = False) -> Trial:
+def wrong(*changes: Change, succeeded: bool = True, race: bool = False) -> ExperimentOutcome:
     actions, difference = [ActionResult("pay", succeeded)], Difference(changes, ("pay",))
-    return Trial(
+    return ExperimentOutcome(
         "lost response", "web: COMMIT", Verdict.WRONG, actions, race=race, difference=difference, events=EVENTS
     )
 
 
 @pytest.mark.parametrize(
-    ("trial", "expected"),
+    ("outcome", "expected"),
     [
         (wrong(UNSENT), Diagnosis.LOST_MESSAGE),
         (wrong(DOUBLED), Diagnosis.DUPLICATE),
@@ -55,8 +55,8 @@ def wrong(*changes: Change, succeeded: bool = True, race: bool = False) -> Trial
         (wrong(DOUBLED, race=True), Diagnosis.CHECK_THEN_ACT),
     ],
 )
-def test_the_advice_follows_from_the_difference(trial: Trial, expected: Diagnosis) -> None:
-    assert diagnose(trial) is expected
+def test_the_advice_follows_from_the_difference(outcome: ExperimentOutcome, expected: Diagnosis) -> None:
+    assert diagnose(outcome) is expected
 
 
 def test_one_finding_for_each_cause() -> None:
@@ -107,7 +107,7 @@ def test_each_step_before_a_lost_webhook_has_the_same_cause() -> None:
 
 
 def test_a_stale_write_is_one_cause_whatever_it_undoes() -> None:
-    def undone(column: str) -> Trial:
+    def undone(column: str) -> ExperimentOutcome:
         change = Change(ChangeKind.STALE, ORDER, replace(ORDER, fields={**ORDER.fields, column: "new"}))
         return replace(wrong(change, race=True), actions=[ActionResult(column, True), ActionResult("save", True)])
 
@@ -127,8 +127,8 @@ def test_a_half_done_action_is_one_cause_wherever_it_stops() -> None:
 
 def test_the_reports() -> None:
     result = Result("shop")
-    for trial in (wrong(STALE), wrong(STALE), Trial("refusal", "web: COMMIT", Verdict.NOT_TESTED)):
-        result.add(trial)
+    for outcome in (wrong(STALE), wrong(STALE), ExperimentOutcome("refusal", "web: COMMIT", Verdict.NOT_TESTED)):
+        result.add(outcome)
     report = text.finding(result.findings[0]) + text.closing(result)
     assert "stale row orders (id=1): paid is false, expected true" in report
     assert report.endswith("shop: incomplete: 1 finding from 0 races and 2 faults in 0 s, 1 not tested")
@@ -148,7 +148,7 @@ def test_the_reports() -> None:
     [(Verdict.PASSED, 5, 0), (Verdict.NOT_TESTED, 0, 0), (Verdict.UNCONFIRMED, 0, 0), (Verdict.UNDECIDED, 0, 1)],
 )
 def test_a_partial_search_does_not_read_as_a_complete_one(verdict: Verdict, untried: int, errors: int) -> None:
-    result = Result("shop", [Trial("refusal", "web: COMMIT", verdict)], untried=untried)
+    result = Result("shop", [ExperimentOutcome("refusal", "web: COMMIT", verdict)], untried=untried)
     assert text.summary(result).startswith("shop: incomplete: 0 findings")
     (suite,) = ElementTree.fromstring(junit.render([result]))
     assert suite.find("testcase[@name='the search']/skipped") is not None
@@ -173,7 +173,7 @@ def test_a_partial_search_does_not_read_as_a_complete_one(verdict: Verdict, untr
 def test_a_budget_excuses_only_the_experiments_beyond_it(
     result: Result, verdict: Verdict, without_budget: int, with_budget: int
 ) -> None:
-    result.add(Trial("refusal", "web: COMMIT", verdict))
+    result.add(ExperimentOutcome("refusal", "web: COMMIT", verdict))
     assert exit_status(result, has_budget=False) == without_budget
     assert exit_status(result, has_budget=True) == with_budget
 
@@ -195,12 +195,16 @@ def test_each_request_and_the_missing_record_have_lanes() -> None:
 
 
 def test_the_summary_counts_known_outcomes_but_no_skipped_kills() -> None:
-    result = Result("shop", [Trial("kill", "web: COMMIT", verdict) for verdict in (Verdict.KNOWN, Verdict.EQUIVALENT)])
+    result = Result(
+        "shop", [ExperimentOutcome("kill", "web: COMMIT", verdict) for verdict in (Verdict.KNOWN, Verdict.EQUIVALENT)]
+    )
     assert text.summary(result) == "shop: 0 findings from 0 races and 1 fault in 0 s, 1 known"
 
 
 def test_only_the_terminal_abridges_a_large_result() -> None:
-    result = Result("shop", [Trial("refusal", f"web: UPDATE t{number}", Verdict.PASSED) for number in range(100)])
+    result = Result(
+        "shop", [ExperimentOutcome("refusal", f"web: UPDATE t{number}", Verdict.PASSED) for number in range(100)]
+    )
     result.findings = [Finding(0, replace(wrong(STALE), severity=Severity(rank))) for rank in (1, 2, 3, 3, 3)]
     for name, change in (("PUT /a #1", STALE), ("PUT /a #2", LOGGED), ("PUT /b", UNSENT)):
         result.add(replace(wrong(change), actions=[ActionResult(name, False)], app="api", severity=Severity.NOT_ATOMIC))
@@ -229,5 +233,5 @@ def test_each_field_of_the_json_is_documented() -> None:
     (change,) = finding["changes"]
     assert (change["expected"]["paid"], change["actual"]["paid"]) == ("true", "false")
     page = (ROOT / "docs/testing/findings.md").read_text()
-    names = [*report, *report["counts"], *finding, *change, *finding["trial"], *finding["steps"][0]]
+    names = [*report, *report["counts"], *finding, *change, *finding["outcome"], *finding["steps"][0]]
     assert [name for name in names if f"`{name}`" not in page] == []

@@ -15,7 +15,7 @@ from quorate.explore.reports.masking import masked
 from quorate.explore.reports.terminal import TerminalReport
 from quorate.explore.secrets import Secrets
 from quorate.explore.stores import messages
-from quorate.explore.verdict.findings import Event, Result, Trial, Verdict
+from quorate.explore.verdict.findings import Event, ExperimentOutcome, Result, Verdict
 
 
 @pytest.mark.parametrize(
@@ -79,9 +79,11 @@ def result_with_secrets() -> Result:
         Change(ChangeKind.EXTRA, DataEntry(EntryKind.KEY, "cache[1]:a", {})),
         Change(ChangeKind.STALE, user, replace(user, fields={"id": "1", "reset_token": "open-barley"})),
     )
-    trial = Trial("pause", "web: redis GET open-sesame", Verdict.WRONG, [ActionResult("GET /open-sesame", True)])
+    outcome = ExperimentOutcome(
+        "pause", "web: redis GET open-sesame", Verdict.WRONG, [ActionResult("GET /open-sesame", True)]
+    )
     result = Result("shop", error=with_output("web died", ". " * 497 + "open-sesame" + " ." * 3000))
-    result.add(replace(trial, difference=Difference(changes, ()), events=[Event("web", "redis", "GET open-sesame")]))
+    result.add(replace(outcome, difference=Difference(changes, ()), events=[Event("web", "redis", "GET open-sesame")]))
     return result
 
 
@@ -89,7 +91,7 @@ def test_every_output_is_masked_before_it_is_shortened() -> None:
     raw, stream = result_with_secrets(), io.StringIO()
     lines: list[str] = []
     terminal = TerminalReport(stream, lines.append)
-    terminal.handle(masked(Suspected(raw.trials[0]), Secrets()))
+    terminal.handle(masked(Suspected(raw.outcomes[0]), Secrets()))
     terminal.handle(masked(Confirmed(raw.findings[0]), Secrets()))
     result = masked(raw, Secrets())
     terminal.finish(result)
@@ -109,4 +111,4 @@ def test_every_output_is_masked_before_it_is_shortened() -> None:
 def test_a_masked_accept_line_matches_the_real_difference() -> None:
     raw = result_with_secrets()
     (pattern,) = tomllib.loads(text.acceptance(masked(raw.findings[0], Secrets()))[0])["accept"]
-    assert fnmatchcase(raw.trials[0].symptom, pattern)
+    assert fnmatchcase(raw.outcomes[0].symptom, pattern)

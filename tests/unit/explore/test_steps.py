@@ -10,7 +10,7 @@ from quorate.explore.application.request_labels import RequestLabels
 from quorate.explore.reports import statements, steps
 from quorate.explore.reports.values import Formatter
 from quorate.explore.secrets import Secrets
-from quorate.explore.verdict.findings import Event, Trial, Verdict
+from quorate.explore.verdict.findings import Event, ExperimentOutcome, Verdict
 from quorate.faults.capture import CAPTURE_MAX, Capture, Execution, Prepared
 from quorate.faults.protocols.postgres import PostgresAdapter
 from quorate.faults.protocols.postgres_wire import message
@@ -19,8 +19,8 @@ from quorate.sentinel.protocol.resp import command
 
 
 def shown(service: str, capture: Capture, fault: str = "") -> tuple[str, str]:
-    trial = Trial("pause", "", Verdict.WRONG, events=[Event("web", service, "", fault, capture=capture)])
-    (event,) = steps.explained(trial, Secrets())
+    outcome = ExperimentOutcome("pause", "", Verdict.WRONG, events=[Event("web", service, "", fault, capture=capture)])
+    (event,) = steps.explained(outcome, Secrets())
     return event.detail, event.result
 
 

@@ -14,7 +14,7 @@ from quorate.explore.data import ActionResult, Change, ChangeKind, DataEntry, Di
 from quorate.explore.footprints import Footprint
 from quorate.explore.plan import AppTraits, Experiment, Kind, Point, Step, Workload, races_between
 from quorate.explore.selection import Selection
-from quorate.explore.verdict.findings import Result, Trial, Verdict
+from quorate.explore.verdict.findings import ExperimentOutcome, Result, Verdict
 from quorate.explore.verdict.ranking import severity_of
 from quorate.explore.workload import archive, pairs, reduction
 from quorate.explore.workload.kinds import classify
@@ -122,11 +122,13 @@ def test_the_commit_of_two_writes_is_paused(operations: str, is_needed: bool) ->
     assert reduction.is_needed(race, steps, steps[-1].footprint) == is_needed
 
 
-def lost_update(column: str, *names: str) -> Trial:
+def lost_update(column: str, *names: str) -> ExperimentOutcome:
     change = Change(ChangeKind.STALE, row("accounts", id=1, **{column: 0}), row("accounts", id=1, **{column: 1}))
     actions = [ActionResult(name, True) for name in names]
-    trial = Trial("pause", "UPDATE", Verdict.WRONG, actions, race=True, difference=Difference((change,), names))
-    return replace(trial, severity=severity_of(trial))
+    outcome = ExperimentOutcome(
+        "pause", "UPDATE", Verdict.WRONG, actions, race=True, difference=Difference((change,), names)
+    )
+    return replace(outcome, severity=severity_of(outcome))
 
 
 def test_a_baseline_accepts_no_other_damage() -> None:
@@ -139,6 +141,6 @@ def test_a_finding_shows_its_worst_outcome_whatever_the_order() -> None:
     mild, worst = lost_update("views", "GET /a", "GET /a"), lost_update("views", "GET /a", "PUT /a")
     for order in (mild, worst), (worst, mild):
         result = Result("shop")
-        for trial in order:
-            result.add(trial)
-        assert [finding.trials for finding in result.findings] == [[worst, mild]]
+        for outcome in order:
+            result.add(outcome)
+        assert [finding.outcomes for finding in result.findings] == [[worst, mild]]

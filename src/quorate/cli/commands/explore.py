@@ -130,7 +130,7 @@ def run(arguments: argparse.Namespace) -> int:
         return interrupts.INTERRUPTED
     if arguments.update_baseline:
         wrong = search.result.having(Verdict.WRONG)
-        lines = {search.secrets.mask(line) for trial in wrong for line in known_findings.lines_of(trial)}
+        lines = {search.secrets.mask(line) for outcome in wrong for line in known_findings.lines_of(outcome)}
         known_findings.add(Path(arguments.baseline), lines - options.known)
         report(f"added {len(lines - options.known)} lines to {arguments.baseline}")
         result = replace(result, findings=[])

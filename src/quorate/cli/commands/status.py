@@ -193,7 +193,7 @@ class _Member:
         self.responses = {service.name: [b""] * len(service.probes) for service in self.kinds}
         self.reason = ""
         self.denial = ""
-        """The reason why the member did not permit a request of the client trial."""
+        """The reason why the member did not permit a request of the client probe."""
         self.found: tuple[str, ...] = ()
         self.awaited: set[tuple[str, int]] = set()
         """The service name and the index of each probe that has not ended."""

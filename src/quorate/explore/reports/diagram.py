@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from quorate.explore.data import ChangeKind, DataEntry, EntryKind
 from quorate.explore.reports import text
-from quorate.explore.verdict.findings import Event, Trial
+from quorate.explore.verdict.findings import Event, ExperimentOutcome
 
 _STEPS_AROUND_FAULT: Final = 12
 _MISSING_MAX: Final = 5
@@ -44,18 +44,18 @@ class Row(NamedTuple):
 
 
 class Diagram(NamedTuple):
-    """The steps of a trial, and the data that has never reached its service."""
+    """The steps of an outcome, and the data that has never reached its service."""
 
     lanes: Sequence[Lane]
     rows: Sequence[Row]
     missing: Sequence[tuple[Lane, str]]
 
 
-def diagram_of(trial: Trial) -> Diagram:
-    events = text.excerpt(trial.events, _STEPS_AROUND_FAULT)
-    changes = trial.difference.changes if trial.difference else ()
+def diagram_of(outcome: ExperimentOutcome) -> Diagram:
+    events = text.excerpt(outcome.events, _STEPS_AROUND_FAULT)
+    changes = outcome.difference.changes if outcome.difference else ()
     missing = [
-        (_service(change.entry, trial.events), text.describe(change))
+        (_service(change.entry, outcome.events), text.describe(change))
         for change in changes
         if change.kind is ChangeKind.MISSING and change.entry.kind in _SERVICES
     ][:_MISSING_MAX]

@@ -6,7 +6,7 @@ from typing import Final
 from quorate.explore.data import Change, ChangeKind
 from quorate.explore.reports import text
 from quorate.explore.verdict.advice import diagnose
-from quorate.explore.verdict.findings import Event, Finding, Result, Trial, Verdict
+from quorate.explore.verdict.findings import Event, ExperimentOutcome, Finding, Result, Verdict
 
 _VERSION: Final = 1
 
@@ -23,7 +23,7 @@ def render(result: Result) -> str:
         "counts": {verdict.name.lower(): len(result.having(verdict)) for verdict in Verdict},
         "untried": result.untried,
         "findings": [_finding(finding) for finding in result.findings],
-        "trials": [_trial(trial) for trial in result.trials],
+        "outcomes": [_outcome(outcome) for outcome in result.outcomes],
         "gaps": result.gaps,
         "limits": result.limits,
         "not_compared": result.not_compared,
@@ -32,37 +32,37 @@ def render(result: Result) -> str:
 
 
 def _finding(finding: Finding) -> dict[str, object]:
-    trial = finding.trial
+    outcome = finding.outcome
     return {
         "number": finding.number,
-        "rank": trial.severity.value,
-        "severity": trial.severity.name.lower(),
+        "rank": outcome.severity.value,
+        "severity": outcome.severity.name.lower(),
         "title": text.title(finding),
-        "fix": diagnose(trial).fix,
-        "recovery": trial.recovery,
+        "fix": diagnose(outcome).fix,
+        "recovery": outcome.recovery,
         "accept": text.accept_patterns(finding),
         "routes": text.damage_by_route(finding),
-        "changes": [_change(change) for change in trial.difference.changes] if trial.difference else [],
-        "steps": [_step(event) for event in trial.events],
-        "trial": _trial(trial),
-        "others": [_trial(other) for other in finding.others],
+        "changes": [_change(change) for change in outcome.difference.changes] if outcome.difference else [],
+        "steps": [_step(event) for event in outcome.events],
+        "outcome": _outcome(outcome),
+        "others": [_outcome(other) for other in finding.others],
     }
 
 
-def _trial(trial: Trial) -> dict[str, object]:
+def _outcome(outcome: ExperimentOutcome) -> dict[str, object]:
     return {
-        "verdict": trial.verdict.name.lower(),
-        "fault": trial.fault,
-        "point": trial.point,
-        "occurrence": trial.occurrence,
-        "race": trial.race,
+        "verdict": outcome.verdict.name.lower(),
+        "fault": outcome.fault,
+        "point": outcome.point,
+        "occurrence": outcome.occurrence,
+        "race": outcome.race,
         "actions": [
             {"name": action.name, "succeeded": action.succeeded, "status": action.status or None}
-            for action in trial.actions
+            for action in outcome.actions
         ],
-        "signature": trial.difference.signature if trial.difference else None,
-        "failure": trial.failure or None,
-        "replay": trial.replay,
+        "signature": outcome.difference.signature if outcome.difference else None,
+        "failure": outcome.failure or None,
+        "replay": outcome.replay,
     }
 
 

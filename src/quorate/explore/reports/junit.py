@@ -1,4 +1,4 @@
-"""The report for CI servers: JUnit XML, with one failure for each finding and one case for each other trial."""
+"""The report for CI servers: JUnit XML, with one failure for each finding and one case for each other outcome."""
 
 import re
 from collections.abc import Sequence
@@ -30,16 +30,16 @@ def _suite(result: Result) -> Element:
     elif not result.is_complete:
         SubElement(search, "skipped", message=text.summary(result))
     for found in result.findings:
-        case = add_case(str(found.trial), sum(trial.duration for trial in found.trials))
+        case = add_case(str(found.outcome), sum(outcome.duration for outcome in found.outcomes))
         SubElement(case, "failure", message=text.title(found)).text = text.finding(found)
-    for trial in result.trials:
-        if trial.verdict is Verdict.WRONG:
+    for outcome in result.outcomes:
+        if outcome.verdict is Verdict.WRONG:
             continue
-        case = add_case(str(trial), trial.duration)
-        if trial.verdict is Verdict.UNDECIDED:
-            SubElement(case, "error", message=trial.verdict.value).text = trial.failure
-        elif trial.verdict in (Verdict.NOT_TESTED, Verdict.UNCONFIRMED):
-            SubElement(case, "skipped", message=trial.verdict.value).text = trial.failure
+        case = add_case(str(outcome), outcome.duration)
+        if outcome.verdict is Verdict.UNDECIDED:
+            SubElement(case, "error", message=outcome.verdict.value).text = outcome.failure
+        elif outcome.verdict in (Verdict.NOT_TESTED, Verdict.UNCONFIRMED):
+            SubElement(case, "skipped", message=outcome.verdict.value).text = outcome.failure
 
     suite.set("tests", str(len(suite)))
     for attribute, tag in (("failures", "failure"), ("errors", "error"), ("skipped", "skipped")):

@@ -13,7 +13,7 @@ from quorate.explore.data import ActionResult, Change, DataEntry, Difference
 from quorate.explore.events import Suspected
 from quorate.explore.reports import steps
 from quorate.explore.secrets import Secrets, mask_credentials
-from quorate.explore.verdict.findings import Finding, Result, Trial
+from quorate.explore.verdict.findings import ExperimentOutcome, Finding, Result
 
 T = TypeVar("T")
 _LONG_OUTPUT_LINE: Final = re.compile(r"(\n    .{1000}).+")
@@ -54,15 +54,15 @@ class _Masker:
                 parts = (value.changes, value.serial, value.impossible, value.signature)
                 return _MaskedDifference(*map(self.copy, parts))
             case ActionResult(response=DataEntry() as response):
-                # The steps show the bodies. Masking those of all trials would take long.
+                # The steps show the bodies. Masking those of all outcomes would take long.
                 status = replace(response, fields={"status": str(value.status)})
                 return self._container(value._replace(response=status))
-            case Trial():
+            case ExperimentOutcome():
                 return self._dataclass(value, events=(), replay=mask_credentials(value.replay))
             case Suspected():
-                return Suspected(self._with_steps(value.trial))
+                return Suspected(self._with_steps(value.outcome))
             case Finding():
-                return self._dataclass(value, trial=self._with_steps(value.trial))
+                return self._dataclass(value, outcome=self._with_steps(value.outcome))
             case Result():
                 return self._dataclass(value, name=value.name)
         return self._dataclass(value) if is_dataclass(value) else self._container(value)
@@ -79,9 +79,9 @@ class _Masker:
         names = [field.name for field in fields(value) if field.init and field.name not in overrides]
         return replace(value, **{name: self.copy(getattr(value, name)) for name in names}, **overrides)
 
-    def _with_steps(self, trial: Trial) -> Trial:
-        copy: Trial = self.copy(trial)
-        return replace(copy, events=steps.explained(trial, self._secrets))
+    def _with_steps(self, outcome: ExperimentOutcome) -> ExperimentOutcome:
+        copy: ExperimentOutcome = self.copy(outcome)
+        return replace(copy, events=steps.explained(outcome, self._secrets))
 
     def _text(self, text: str) -> str:
         if text not in self._texts:

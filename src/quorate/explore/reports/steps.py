@@ -11,7 +11,7 @@ from quorate.explore.reports import statements
 from quorate.explore.reports.values import Formatter, shortened
 from quorate.explore.secrets import Secrets
 from quorate.explore.stores import messages
-from quorate.explore.verdict.findings import Event, Trial
+from quorate.explore.verdict.findings import Event, ExperimentOutcome
 from quorate.faults.adapter import MALFORMED
 from quorate.faults.capture import CAPTURE_MAX, Capture
 from quorate.kafka.protocol import batches, decode_request, read_header
@@ -23,14 +23,14 @@ _SCRIPT_KEYS_MAX: Final = 2
 _DECOMPRESSED_MAX: Final = 1 << 20
 
 
-def explained(trial: Trial, secrets: Secrets) -> list[Event]:
-    """Return a trial's events with their masked values, and without the captured bytes."""
-    changes = trial.difference.changes if trial.difference else ()
+def explained(outcome: ExperimentOutcome, secrets: Secrets) -> list[Event]:
+    """Return an outcome's events with their masked values, and without the captured bytes."""
+    changes = outcome.difference.changes if outcome.difference else ()
     columns = {part for change in changes for column in change.columns for part in column.split(".")}
     resources = {change.entry.resource.partition("<")[0] for change in changes}
     formatter = Formatter(secrets, columns)
     events = []
-    for event in trial.events:
+    for event in outcome.events:
         text = secrets.mask(lua_scripts.with_names(event.text))
         detail, result = _values(event, formatter)
         if event.fault in ("paused", "refused"):

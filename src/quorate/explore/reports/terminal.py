@@ -50,10 +50,10 @@ class TerminalReport:
                 self._log(description)
             case Progressed(finished, total):
                 self._show_progress(finished, total)
-            case Suspected(trial):
-                self._log(f"suspected, and now being confirmed: {trial.symptom}, after {trial}")
-            case Cleared(trial):
-                self._log(f"no bug ({trial.verdict.value}): {trial}")
+            case Suspected(outcome):
+                self._log(f"suspected, and now being confirmed: {outcome.symptom}, after {outcome}")
+            case Cleared(outcome):
+                self._log(f"no bug ({outcome.verdict.value}): {outcome}")
             case Confirmed(finding):
                 self._printed_findings += 1
                 self._write(text.finding(finding) + "\n\n")
@@ -65,7 +65,7 @@ class TerminalReport:
         self._close_bar()
         has_many = len(result.findings) > _FULL_FINDINGS_MAX
         for finding in result.findings[self._printed_findings :]:
-            is_short = has_many and finding.trial.severity >= Severity.WRONG_RESPONSE
+            is_short = has_many and finding.outcome.severity >= Severity.WRONG_RESPONSE
             self._write(text.finding(finding, is_short=is_short) + "\n\n")
         tone = _GREEN if result.is_complete else _YELLOW
         summary = (rf"^{re.escape(result.name)}: .*", _RED if result.findings else tone)

@@ -11,7 +11,7 @@ from quorate.explore.data import Change, Difference
 from quorate.explore.reports.values import VALUE_LENGTH, job_name, shortened
 from quorate.explore.secrets import MASK
 from quorate.explore.verdict.advice import diagnose
-from quorate.explore.verdict.findings import Event, Finding, Result, Severity, Trial, Verdict
+from quorate.explore.verdict.findings import Event, ExperimentOutcome, Finding, Result, Severity, Verdict
 
 _LISTED: Final = 8
 _CLOSING_LINES: Final = 20
@@ -23,19 +23,19 @@ _SHORT_FORM: Final = ("Rank", "Routes", "Fault", "Data", "Replay")
 
 def finding(found: Finding, *, is_short: bool = False) -> str:
     """Return a finding, as it is printed when it is confirmed."""
-    trial = found.trial
+    outcome = found.outcome
     routes = [f"{route}: {', '.join(resources)}" for route, resources in damage_by_route(found).items()]
     sections = {
         "Rank": rank(found),
         "Routes": "\n".join(routes) if is_summary(found) else "",
-        "Fault": str(trial),
-        "Actions": outcomes(trial),
-        "Data": "\n".join(difference_lines(trial.difference)) if trial.difference else "",
-        "Check": trial.failure.strip(),
-        "Steps": _steps(excerpt(trial.events, _STEPS_AROUND_FAULT)),
-        "Recovery": _wrapped(trial.recovery),
-        "Fix": fill(diagnose(trial).fix, _PROSE_WIDTH),
-        "Replay": trial.replay,
+        "Fault": str(outcome),
+        "Actions": action_results(outcome),
+        "Data": "\n".join(difference_lines(outcome.difference)) if outcome.difference else "",
+        "Check": outcome.failure.strip(),
+        "Steps": _steps(excerpt(outcome.events, _STEPS_AROUND_FAULT)),
+        "Recovery": _wrapped(outcome.recovery),
+        "Fix": fill(diagnose(outcome).fix, _PROSE_WIDTH),
+        "Replay": outcome.replay,
         "Harmless?": "\n".join(acceptance(found)),
     }
     lines = [f"FINDING {found.number}: {title(found)}"]
@@ -56,37 +56,39 @@ def _for_terminal(text: str) -> str:
 
 
 def rank(found: Finding) -> str:
-    return f"{found.trial.severity.value} of {len(Severity)}: {found.trial.severity.label}"
+    return f"{found.outcome.severity.value} of {len(Severity)}: {found.outcome.severity.label}"
 
 
 def is_summary(found: Finding) -> bool:
-    """Return whether a finding stands for all requests that are not atomic, with its trial as one example."""
-    return found.trial.severity is Severity.NOT_ATOMIC
+    """Return whether a finding stands for all requests that are not atomic, with its outcome as one example."""
+    return found.outcome.severity is Severity.NOT_ATOMIC
 
 
 def damage_by_route(found: Finding) -> dict[str, list[str]]:
     """Return the damaged tables, keys and topics for each route or action that has met a fault."""
     damage: defaultdict[str, set[str]] = defaultdict(set)
-    for trial in found.trials:
-        if trial.actions and trial.difference:
-            failed = [route for route, action in zip(trial.routes, trial.actions, strict=True) if not action.succeeded]
-            route = failed[0] if failed and is_summary(found) else trial.routes[0]
-            damage[route].update(change.entry.resource for change in trial.difference.changes)
+    for outcome in found.outcomes:
+        if outcome.actions and outcome.difference:
+            failed = [
+                route for route, action in zip(outcome.routes, outcome.actions, strict=True) if not action.succeeded
+            ]
+            route = failed[0] if failed and is_summary(found) else outcome.routes[0]
+            damage[route].update(change.entry.resource for change in outcome.difference.changes)
     return {route: sorted(damage[route]) for route in sorted(damage)}
 
 
 def title(found: Finding) -> str:
     routes = damage_by_route(found)
     if is_summary(found) and len(routes) > 1:
-        return f"{found.trial.severity.label} ({len(routes)} routes)"
-    changes = found.trial.difference.changes if found.trial.difference else ()
+        return f"{found.outcome.severity.label} ({len(routes)} routes)"
+    changes = found.outcome.difference.changes if found.outcome.difference else ()
     resources = _abridged(sorted({change.entry.resource for change in changes}), 3)
-    return diagnose(found.trial).title + (f" ({', '.join(resources)})" if resources else "")
+    return diagnose(found.outcome).title + (f" ({', '.join(resources)})" if resources else "")
 
 
-def outcomes(trial: Trial) -> str:
+def action_results(outcome: ExperimentOutcome) -> str:
     return ", ".join(
-        f"{action.name} {'reported success' if action.succeeded else 'failed'}" for action in trial.actions
+        f"{action.name} {'reported success' if action.succeeded else 'failed'}" for action in outcome.actions
     )
 
 
@@ -158,7 +160,7 @@ def accept_patterns(found: Finding) -> list[str]:
 
 
 def _acceptable(found: Finding) -> list[Difference]:
-    return [trial.difference for trial in found.trials if trial.difference and not trial.failure]
+    return [outcome.difference for outcome in found.outcomes if outcome.difference and not outcome.failure]
 
 
 def _pattern(name: str) -> str:
@@ -207,7 +209,7 @@ def closing(result: Result) -> str:
         if len(lines) > _CLOSING_LINES:
             shown = [*lines[:_LISTED], f"and {len(lines) - _LISTED} more, which --html and --json list"]
         blocks.append(f"{heading}:\n" + indent("\n".join(shown), "  "))
-    ranks = Counter(found.trial.severity.label for found in result.findings)
+    ranks = Counter(found.outcome.severity.label for found in result.findings)
     if len(ranks) > 1:
         blocks.append("Findings by rank:" + "".join(f"\n{count:4}  {label}" for label, count in ranks.items()))
     return _for_terminal("\n\n".join([*blocks, summary(result)]))
@@ -220,17 +222,17 @@ def _other_faults(result: Result) -> dict[str, list[str]]:
         return {"Not confirmed one by one": [f"{count} more faults with the same causes, which --html and --json list"]}
     sections = {}
     for found in findings:
-        lines = _abridged([str(trial) for trial in found.others])
-        if acceptance(found) != acceptance(Finding(found.number, found.trial)):
+        lines = _abridged([str(outcome) for outcome in found.others])
+        if acceptance(found) != acceptance(Finding(found.number, found.outcome)):
             lines.append(f"If all of these are harmless: {acceptance(found)[0]}")
         sections[f"Finding {found.number} also follows from these faults, which were not confirmed one by one"] = lines
     return sections
 
 
 def remarks(result: Result, limit: int | None = None) -> dict[str, list[str]]:
-    """Return the lines about everything but the findings, by heading. ``limit`` abridges the lists of trials."""
+    """Return the lines about everything but the findings, by heading. ``limit`` abridges the lists of outcomes."""
     sections = {
-        "Tried": _coverage(result.trials),
+        "Tried": _coverage(result.outcomes),
         "Wrong once, but not confirmed by a replay": _abridged(_explained(result.having(Verdict.UNCONFIRMED)), limit),
         "Undecided": _abridged(_explained(result.having(Verdict.UNDECIDED)), limit),
         "Not tested, so the search is incomplete": _untested(result, limit),
@@ -246,21 +248,21 @@ def _short_list(line: str, limit: int | None) -> str:
 
 def _untested(result: Result, limit: int | None) -> list[str]:
     by_reason = defaultdict(list)
-    for trial in result.having(Verdict.NOT_TESTED):
-        by_reason[trial.failure.partition("\n")[0]].append(trial)
+    for outcome in result.having(Verdict.NOT_TESTED):
+        by_reason[outcome.failure.partition("\n")[0]].append(outcome)
     lines = [_wrapped(gap, "  ") for gap in dict.fromkeys(result.gaps)]
-    for trials in by_reason.values():
-        reason = indent(_wrapped(f"Reason: {trials[0].failure}"), "  ")
-        lines.append("\n".join([*_abridged([str(trial) for trial in trials], limit), reason]))
+    for outcomes in by_reason.values():
+        reason = indent(_wrapped(f"Reason: {outcomes[0].failure}"), "  ")
+        lines.append("\n".join([*_abridged([str(outcome) for outcome in outcomes], limit), reason]))
     if result.untried:
         lines.append(f"The search ended before {_count(result.untried, 'experiment')} had run.")
     return lines
 
 
-def _coverage(trials: Sequence[Trial]) -> list[str]:
+def _coverage(outcomes: Sequence[ExperimentOutcome]) -> list[str]:
     verdicts: defaultdict[str, Counter[Verdict]] = defaultdict(Counter)
-    for trial in trials:
-        verdicts[trial.point][trial.verdict] += 1
+    for outcome in outcomes:
+        verdicts[outcome.point][outcome.verdict] += 1
     width = min(max(map(len, verdicts), default=0), VALUE_LENGTH)
     return [
         f"{point:{width}}  " + ", ".join(f"{counts[verdict]} {verdict.value}" for verdict in Verdict if counts[verdict])
@@ -268,31 +270,31 @@ def _coverage(trials: Sequence[Trial]) -> list[str]:
     ]
 
 
-def _explained(trials: Sequence[Trial]) -> list[str]:
+def _explained(outcomes: Sequence[ExperimentOutcome]) -> list[str]:
     items = []
-    for trial in trials:
-        details = [trial.failure.strip(), trial.difference.signature if trial.difference else "", trial.replay]
-        items.append("\n".join([str(trial), *(indent(detail, "  ") for detail in details if detail)]))
+    for outcome in outcomes:
+        details = [outcome.failure.strip(), outcome.difference.signature if outcome.difference else "", outcome.replay]
+        items.append("\n".join([str(outcome), *(indent(detail, "  ") for detail in details if detail)]))
     return items
 
 
 def summary(result: Result) -> str:
     """Return the last line. Only a complete search reads as a clean result."""
     untested = (Verdict.NOT_TESTED, Verdict.UNDECIDED, Verdict.IRREGULAR, Verdict.EQUIVALENT)
-    tested = [trial for trial in result.trials if trial.verdict not in untested]
-    races = sum(trial.race for trial in tested)
+    tested = [outcome for outcome in result.outcomes if outcome.verdict not in untested]
+    races = sum(outcome.race for outcome in tested)
     experiments = f"{_count(races, 'race')} and {_count(len(tested) - races, 'fault')}"
     totals = f"{_count(len(result.findings), 'finding')} from {experiments} in {result.duration:.0f} s"
     for verdict in (Verdict.KNOWN, Verdict.UNDECIDED, Verdict.UNCONFIRMED, Verdict.NOT_TESTED):
-        if trials := result.having(verdict):
-            totals += f", {len(trials)} {verdict.value}"
+        if outcomes := result.having(verdict):
+            totals += f", {len(outcomes)} {verdict.value}"
     if result.untried:
         totals += f", {result.untried} not tried"
     if result.is_complete:
         return f"{result.name}: {totals}"
     if not result.error:
         return f"{result.name}: incomplete: {totals}"
-    progress = f"the search stopped after {totals}" if result.trials else "not searched"
+    progress = f"the search stopped after {totals}" if result.outcomes else "not searched"
     return f"{result.name}: {progress}: {result.error}"
 
 

@@ -4,7 +4,7 @@ from enum import Enum
 
 from quorate.explore.data import NEW_ID, TIME, ChangeKind, Difference
 from quorate.explore.scenario import SQL_SERVICES
-from quorate.explore.verdict.findings import Trial
+from quorate.explore.verdict.findings import ExperimentOutcome
 from quorate.explore.verdict.noise import NAME
 
 
@@ -95,14 +95,14 @@ class Diagnosis(Enum):
         self.fix = fix
 
 
-def diagnose(trial: Trial) -> Diagnosis:
+def diagnose(outcome: ExperimentOutcome) -> Diagnosis:
     """Return the mistake that best explains a wrong outcome."""
-    difference = trial.difference
+    difference = outcome.difference
     if difference is None:
         return Diagnosis.FAILED_CHECK
-    has_failed = not all(action.succeeded for action in trial.actions)
-    if trial.race:
-        return _diagnose_race(trial, difference)
+    has_failed = not all(action.succeeded for action in outcome.actions)
+    if outcome.race:
+        return _diagnose_race(outcome, difference)
 
     kinds = {change.kind for change in difference.changes}
     # Rows that have only ids and times all look alike. Beside other new data, one more of them is no sign of a copy.
@@ -113,24 +113,24 @@ def diagnose(trial: Trial) -> Diagnosis:
     if all(change.kind is ChangeKind.MISSING and change.entry.kind.is_message for change in difference.changes):
         return Diagnosis.LOST_MESSAGE
     is_incomplete = bool(kinds & {ChangeKind.MISSING, ChangeKind.STALE})
-    if has_failed and (is_incomplete or len(difference.serial) < len(trial.actions)):
+    if has_failed and (is_incomplete or len(difference.serial) < len(outcome.actions)):
         return Diagnosis.PARTIAL
     if is_incomplete:
         return Diagnosis.LOST_WORK
     return Diagnosis.WRONG_VALUE if ChangeKind.CHANGED in kinds else Diagnosis.LEFTOVER
 
 
-def _diagnose_race(trial: Trial, difference: Difference) -> Diagnosis:
-    has_failed = not all(action.succeeded for action in trial.actions)
+def _diagnose_race(outcome: ExperimentOutcome, difference: Difference) -> Diagnosis:
+    has_failed = not all(action.succeeded for action in outcome.actions)
     if not difference.has_wrong_data and not difference.impossible:
-        has_server_error = any(action.status >= 500 for action in trial.actions)
+        has_server_error = any(action.status >= 500 for action in outcome.actions)
         return Diagnosis.SERVER_ERROR if has_server_error else Diagnosis.WRONG_RESPONSE
-    if trial.with_own_job:
+    if outcome.with_own_job:
         return Diagnosis.EARLY_JOB
-    deletions = " ".join(event.text for event in trial.events if event.text.startswith(("DEL ", "UNLINK ")))
+    deletions = " ".join(event.text for event in outcome.events if event.text.startswith(("DEL ", "UNLINK ")))
     names = [change.entry.fields.get(NAME, change.entry.resource).rpartition("/")[2] for change in difference.changes]
     are_cleared_keys = names and all(name in deletions for name in names)
-    if are_cleared_keys and any(event.receiver in SQL_SERVICES for event in trial.events):
+    if are_cleared_keys and any(event.receiver in SQL_SERVICES for event in outcome.events):
         return Diagnosis.STALE_CACHE
     kinds = {change.kind for change in difference.changes}
     if kinds & {ChangeKind.DOUBLED, ChangeKind.EXTRA} or difference.impossible:

@@ -39,7 +39,7 @@ class Event:
 
 
 class Verdict(Enum):
-    """The result of a trial."""
+    """How the search judges an experiment."""
 
     PASSED = "passed"
     RECOVERED = "passed after recovery"
@@ -55,9 +55,9 @@ class Verdict(Enum):
     """The outcome was wrong, and a replay has confirmed it, or another outcome with the same cause."""
     UNCONFIRMED = "not repeated"
     NOT_TESTED = "not tested"
-    """The fault was not injected, or the requests of a race did not overlap. ``Trial.failure`` says why."""
+    """The fault was not injected, or the requests of a race did not overlap. ``ExperimentOutcome.failure`` says why."""
     UNDECIDED = "undecided"
-    """The run could not be judged, for example because it never became idle. ``Trial.failure`` says why."""
+    """The run could not be judged, for example because it never became idle. ``ExperimentOutcome.failure`` says why."""
 
 
 class Severity(IntEnum):
@@ -76,7 +76,7 @@ class Severity(IntEnum):
 
 
 @dataclass(frozen=True)
-class Trial:
+class ExperimentOutcome:
     """One run with one fault."""
 
     fault: str
@@ -100,10 +100,10 @@ class Trial:
     severity: Severity = Severity.DATA_LOSS
     difference: Difference | None = None
     failure: str = ""
-    """The output of a failed ``check``, or the reason why the trial is undecided or not tested."""
+    """The output of a failed ``check``, or the reason why the experiment is undecided or not tested."""
     events: Sequence[Event] = ()
     replay: str = ""
-    """The command that repeats this trial."""
+    """The command that repeats this experiment."""
     recovery: str = ""
     """The chances that the application had to recover, and any clock that could not be moved, as sentences."""
     tolerated: frozenset[Tolerated] = frozenset()
@@ -130,21 +130,21 @@ class Finding:
     """The wrong outcomes that seem to have one cause."""
 
     number: int
-    trial: Trial
+    outcome: ExperimentOutcome
     """The worst of them, which the report shows in full."""
-    others: list[Trial] = field(default_factory=list)
+    others: list[ExperimentOutcome] = field(default_factory=list)
 
     @property
-    def trials(self) -> list[Trial]:
-        return [self.trial, *self.others]
+    def outcomes(self) -> list[ExperimentOutcome]:
+        return [self.outcome, *self.others]
 
-    def explains(self, trial: Trial) -> bool:
+    def explains(self, outcome: ExperimentOutcome) -> bool:
         """Return whether an outcome has the same cause, and is no worse."""
-        if Severity.NOT_ATOMIC is trial.severity is self.trial.severity:
+        if Severity.NOT_ATOMIC is outcome.severity is self.outcome.severity:
             return True
         # A milder outcome shares too little with this cause to draw further ones into it.
-        worst = [known for known in self.trials if known.severity <= self.trial.severity]
-        return trial.severity >= self.trial.severity and any(same_cause(trial, known) for known in worst)
+        worst = [known for known in self.outcomes if known.severity <= self.outcome.severity]
+        return outcome.severity >= self.outcome.severity and any(same_cause(outcome, known) for known in worst)
 
 
 @dataclass
@@ -152,7 +152,7 @@ class Result:
     """Everything that the search of one scenario has learned so far."""
 
     name: str
-    trials: list[Trial] = field(default_factory=list)
+    outcomes: list[ExperimentOutcome] = field(default_factory=list)
     findings: list[Finding] = field(default_factory=list)
     """The worst come first. Only those of the first rank keep their numbers while the search goes on."""
     gaps: list[str] = field(default_factory=list)
@@ -166,36 +166,36 @@ class Result:
     """The reason why the search could not start or finish."""
     duration: float = 0.0
 
-    def add(self, trial: Trial, like: Trial | None = None) -> None:
-        """Record a trial. A wrong one joins the finding that explains it, or that of the trial that it is ``like``."""
-        self.trials.append(trial)
-        if trial.verdict is not Verdict.WRONG:
+    def add(self, outcome: ExperimentOutcome, like: ExperimentOutcome | None = None) -> None:
+        """Record an outcome. A wrong one joins the finding that explains it, or the finding of ``like``."""
+        self.outcomes.append(outcome)
+        if outcome.verdict is not Verdict.WRONG:
             return
-        known = self.finding_for(like or trial)
+        known = self.finding_for(like or outcome)
         if known:
-            known.others.append(trial)
+            known.others.append(outcome)
         else:
-            self._add_finding(Finding(0, trial))
+            self._add_finding(Finding(0, outcome))
 
     def _add_finding(self, new: Finding) -> None:
         """Insert a finding at its rank. It absorbs the milder findings of the same cause."""
         for milder in list(self.findings):
-            if new.trial.severity < milder.trial.severity:
-                explained = [trial for trial in milder.trials if new.explains(trial)]
-                remaining = [trial for trial in milder.trials if trial not in explained]
+            if new.outcome.severity < milder.outcome.severity:
+                explained = [outcome for outcome in milder.outcomes if new.explains(outcome)]
+                remaining = [outcome for outcome in milder.outcomes if outcome not in explained]
                 new.others += explained
                 if remaining:
-                    milder.trial, *milder.others = remaining
+                    milder.outcome, *milder.others = remaining
                 else:
                     self.findings.remove(milder)
-        self.findings = sorted([*self.findings, new], key=lambda finding: finding.trial.severity)
+        self.findings = sorted([*self.findings, new], key=lambda finding: finding.outcome.severity)
         for number, finding in enumerate(self.findings, 1):
             finding.number = number
 
-    def finding_for(self, trial: Trial) -> Finding | None:
+    def finding_for(self, outcome: ExperimentOutcome) -> Finding | None:
         """Return the finding that already explains a wrong outcome."""
         for finding in self.findings:
-            if any(trial is known for known in finding.trials) or finding.explains(trial):
+            if any(outcome is known for known in finding.outcomes) or finding.explains(outcome):
                 return finding
         return None
 
@@ -205,8 +205,8 @@ class Result:
         unsettled = (Verdict.NOT_TESTED, Verdict.UNCONFIRMED, Verdict.UNDECIDED)
         return not (self.error or self.untried or self.gaps or any(map(self.having, unsettled)))
 
-    def having(self, verdict: Verdict) -> list[Trial]:
-        return [trial for trial in self.trials if trial.verdict is verdict]
+    def having(self, verdict: Verdict) -> list[ExperimentOutcome]:
+        return [outcome for outcome in self.outcomes if outcome.verdict is verdict]
 
 
 def route_of(name: str) -> str:
@@ -214,53 +214,53 @@ def route_of(name: str) -> str:
     return re.sub(r" #\d+[b-z]?", "", name)
 
 
-def same_cause(trial: Trial, other: Trial) -> bool:
-    """Return whether one change of the application would probably fix both ``trial`` and the earlier ``other``.
+def same_cause(outcome: ExperimentOutcome, other: ExperimentOutcome) -> bool:
+    """Return whether one change of the application would probably fix both ``outcome`` and the earlier ``other``.
 
     A cause is a gap in one piece of code. Different faults in that gap damage the same data, and an earlier fault
     damages more of it than a later one. A race and a failure need different fixes, even in the same place.
     """
-    if trial.race != other.race:
+    if outcome.race != other.race:
         return False
-    if trial.difference is None or other.difference is None:
-        same_message = trial.failure.partition("\n")[0] == other.failure.partition("\n")[0]
-        return trial.difference is other.difference and (same_message or trial.point == other.point)
+    if outcome.difference is None or other.difference is None:
+        same_message = outcome.failure.partition("\n")[0] == other.failure.partition("\n")[0]
+        return outcome.difference is other.difference and (same_message or outcome.point == other.point)
 
-    names, other_names = trial.routes, other.routes
+    names, other_names = outcome.routes, other.routes
     same_action = names[:1] == other_names[:1]
-    same_app = trial.app == other.app or ANY_APP in (trial.app, other.app)
-    same_symptom = trial.difference.signature == other.difference.signature
-    resources, other_resources = _resources(trial.difference), _resources(other.difference)
+    same_app = outcome.app == other.app or ANY_APP in (outcome.app, other.app)
+    same_symptom = outcome.difference.signature == other.difference.signature
+    resources, other_resources = _resources(outcome.difference), _resources(other.difference)
     # Columns count, so that a finding about a number of attempts does not hide real damage to the same table.
-    share_damage = bool(_damage(trial.difference) & _damage(other.difference))
-    if trial.race:
-        if _doubled_rows(trial.difference) & _doubled_rows(other.difference):
+    share_damage = bool(_damage(outcome.difference) & _damage(other.difference))
+    if outcome.race:
+        if _doubled_rows(outcome.difference) & _doubled_rows(other.difference):
             return True  # One unique key fixes them all.
-        if not trial.difference.has_wrong_data and (trial.point == other.point or same_action):
+        if not outcome.difference.has_wrong_data and (outcome.point == other.point or same_action):
             return True  # A wrong response is the mildest outcome of that gap. It never explains wrong data.
         # Either side of a race can be the one that is paused, and a stale write undoes what the other wrote.
-        both_undo = bool(_stale(trial.difference) & _stale(other.difference))
-        same_write = trial.point == other.point and (both_undo or share_damage)
+        both_undo = bool(_stale(outcome.difference) & _stale(other.difference))
+        same_write = outcome.point == other.point and (both_undo or share_damage)
         same_pair = sorted(names) == sorted(other_names)
         is_mirrored = not same_action and resources == other_resources
-        if same_pair and same_app and (both_undo or is_mirrored or not trial.difference.has_wrong_data):
+        if same_pair and same_app and (both_undo or is_mirrored or not outcome.difference.has_wrong_data):
             return True
         same_code = same_app and (same_action or same_pair)
         share_action = same_pair or not set(names).isdisjoint(other_names)
         return share_action and (same_symptom or same_write or (same_code and share_damage))
 
-    if _doubles(trial.difference) != _doubles(other.difference):
+    if _doubles(outcome.difference) != _doubles(other.difference):
         return False  # Work that is lost and work that is repeated have opposite fixes.
-    if _only_adds(trial.difference) != _only_adds(other.difference):
+    if _only_adds(outcome.difference) != _only_adds(other.difference):
         return False  # A logged error comes with every failure, and explains none.
-    if same_action and not any(action.succeeded for action in [*trial.actions, *other.actions]):
+    if same_action and not any(action.succeeded for action in [*outcome.actions, *other.actions]):
         return True  # The action is not atomic, in whichever step and service it stops.
     if not same_app or not share_damage:
         return False
     if same_action:
         return resources <= other_resources or other_resources <= resources
     # Several actions can share the code, such as the loop of a worker or an error handler.
-    return trial.point == other.point or (same_symptom and _only_adds(trial.difference))
+    return outcome.point == other.point or (same_symptom and _only_adds(outcome.difference))
 
 
 def _resources(difference: Difference) -> set[str]:

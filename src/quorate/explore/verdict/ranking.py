@@ -7,19 +7,19 @@ ignores, or a row that outlives a concurrent deletion.
 
 from quorate.explore.data import NEW_ID, TIME, Change, ChangeKind, Difference
 from quorate.explore.verdict.advice import Diagnosis, diagnose
-from quorate.explore.verdict.findings import Severity, Trial
+from quorate.explore.verdict.findings import ExperimentOutcome, Severity
 from quorate.explore.verdict.noise import without_times
 
 
-def severity_of(trial: Trial) -> Severity:
-    difference = trial.difference
-    if difference is None or trial.failure:
+def severity_of(outcome: ExperimentOutcome) -> Severity:
+    difference = outcome.difference
+    if difference is None or outcome.failure:
         return Severity.DATA_LOSS  # The user's own check has failed.
-    return _of_race(trial, difference) if trial.race else _of_failure(trial, difference)
+    return _of_race(outcome, difference) if outcome.race else _of_failure(outcome, difference)
 
 
-def _of_race(trial: Trial, difference: Difference) -> Severity:
-    has_deletion = any(action.name.startswith("DELETE ") for action in trial.actions)
+def _of_race(outcome: ExperimentOutcome, difference: Difference) -> Severity:
+    has_deletion = any(action.name.startswith("DELETE ") for action in outcome.actions)
     if not difference.has_wrong_data:
         if has_deletion or not difference.impossible:
             return Severity.WRONG_RESPONSE
@@ -29,26 +29,26 @@ def _of_race(trial: Trial, difference: Difference) -> Severity:
     kinds = {change.kind for change in difference.changes if not is_only_a_time(change)}
     if ChangeKind.DOUBLED in kinds:
         return Severity.DATA_LOSS
-    if trial.actions and all(action.name.startswith("GET ") for action in trial.actions):
+    if outcome.actions and all(action.name.startswith("GET ") for action in outcome.actions):
         return Severity.WRONG_DATA  # Such requests write caches and statistics.
     if has_deletion:
         # A new row, such as one of a history, may still describe what was deleted meanwhile.
         kinds &= {change.kind for change in difference.changes if _is_in_old_entry(change)}
-    have_all_succeeded = all(action.succeeded for action in trial.actions)
+    have_all_succeeded = all(action.succeeded for action in outcome.actions)
     return Severity.DATA_LOSS if kinds and have_all_succeeded else Severity.WRONG_DATA
 
 
-def _of_failure(trial: Trial, difference: Difference) -> Severity:
-    diagnosis = diagnose(trial)
+def _of_failure(outcome: ExperimentOutcome, difference: Difference) -> Severity:
+    diagnosis = diagnose(outcome)
     if diagnosis in (Diagnosis.DUPLICATE, Diagnosis.LOST_MESSAGE):
         return Severity.DATA_LOSS
     if diagnosis is Diagnosis.PARTIAL:
         return Severity.NOT_ATOMIC
-    has_succeeded = all(action.succeeded for action in trial.actions)
+    has_succeeded = all(action.succeeded for action in outcome.actions)
     if not has_succeeded or diagnosis is Diagnosis.LEFTOVER or all(map(is_only_a_time, difference.changes)):
         return Severity.WRONG_DATA
     has_lost_message = any(change.entry.kind.is_message for change in difference.changes)
-    is_best_effort = diagnosis is Diagnosis.LOST_WORK and trial.may_be_optional and not has_lost_message
+    is_best_effort = diagnosis is Diagnosis.LOST_WORK and outcome.may_be_optional and not has_lost_message
     return Severity.WRONG_DATA if is_best_effort else Severity.DATA_LOSS
 
 

@@ -21,13 +21,13 @@ from quorate.explore import plan, recording, timers
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.baseline import Baseline
+from quorate.explore.examination import RUN_ERRORS
 from quorate.explore.plan import AppTraits, Experiment, Workload
 from quorate.explore.recording import Survey
 from quorate.explore.runner import Case, Job, Profile, Recording, effects_of
 from quorate.explore.scheduler import Batch, Source
 from quorate.explore.selection import Selection, case_id
 from quorate.explore.tasks import together
-from quorate.explore.trials import RUN_ERRORS
 from quorate.explore.verdict.comparison import changes_between
 from quorate.explore.verdict.findings import Result, route_of
 from quorate.explore.verdict.noise import Noise, Writes

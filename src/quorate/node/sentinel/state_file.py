@@ -65,8 +65,8 @@ class StateFile:
     def _try_write(self) -> _WriteResult:
         path = os.path.realpath(self._file.path)
         try:
-            with tempfile.TemporaryFile(dir=os.path.dirname(path)) as trial:
-                trial.write(bytes(os.path.getsize(path) if os.path.exists(path) else 1))
+            with tempfile.TemporaryFile(dir=os.path.dirname(path)) as probe:
+                probe.write(bytes(os.path.getsize(path) if os.path.exists(path) else 1))
         except OSError as error:
             return StorageError(str(error)), 0.0
         return None, 0.0

@@ -1,6 +1,6 @@
 """Validation of ``quorate up --set``, before the data directory is changed.
 
-Each server's own parser reads a trial configuration in a temporary directory. As with ``--strict-config``, a setting
+Each server's own parser reads a draft configuration in a temporary directory. As with ``--strict-config``, a setting
 that is unknown or has no effect is an error.
 """
 
@@ -17,7 +17,7 @@ from quorate.common.settings import JAVA_OPTIONS, IgnoredSettings, from_properti
 from quorate.common.time_units import MINUTE, SECOND
 from quorate.errors import ConfigError, UsageError
 
-_END = "end-of-the-trial-configuration"
+_END = "end-of-the-draft-configuration"
 _REDIS_TIMEOUT = 1 * MINUTE
 
 

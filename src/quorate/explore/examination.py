@@ -18,7 +18,7 @@ from quorate.explore.data import ActionResult, ChangeKind, Observation
 from quorate.explore.plan import Experiment, Later
 from quorate.explore.runner import Case, ExperimentRun, Job
 from quorate.explore.stores.store import StoreError
-from quorate.explore.verdict.findings import Trial, Verdict
+from quorate.explore.verdict.findings import ExperimentOutcome, Verdict
 from quorate.explore.verdict.ranking import severity_of
 from quorate.runtime.process.faketime import MISSING
 
@@ -37,12 +37,12 @@ class _Snapshot(NamedTuple):
     clock_shift: int
 
 
-def untried(experiment: Experiment, case: Case, command: str) -> Trial:
+def untried(experiment: Experiment, case: Case, command: str) -> ExperimentOutcome:
     """Return the description of an experiment. ``command`` is that of the search."""
     step, task = experiment.step, experiment.schedule[-1]
     names = [name for name in (*experiment.schedule, experiment.competitor) if isinstance(name, str) and name]
     is_first_effect = step.point in list(case.profile.effects.get(str(task), ()))[:1] and step.in_request
-    return Trial(
+    return ExperimentOutcome(
         experiment.kind.value,
         str(step.point),
         Verdict.NOT_TESTED,
@@ -61,7 +61,12 @@ class Examination:
     """One experiment on one job. Call ``attempt``, and if its outcome is wrong, ``confirm`` before any other run."""
 
     def __init__(
-        self, job: Job, baseline: Baseline, experiment: Experiment, command: str, is_known: Callable[[Trial], bool]
+        self,
+        job: Job,
+        baseline: Baseline,
+        experiment: Experiment,
+        command: str,
+        is_known: Callable[[ExperimentOutcome], bool],
     ) -> None:
         self._is_known = is_known
         self.experiment = experiment
@@ -73,7 +78,7 @@ class Examination:
         self._snapshots: list[_Snapshot] = []
         """The states of the run that is being judged. It is right if any of them is."""
 
-    async def attempt(self) -> Trial:
+    async def attempt(self) -> ExperimentOutcome:
         job = self._job
         try:
             await self.baseline.load(job)
@@ -92,7 +97,7 @@ class Examination:
         self._snapshots, self.stopped_at_fault = [snapshot], snapshot.run.stopped_at_fault
         return self.verdict()
 
-    async def confirm(self, is_explained: Callable[[Trial], object]) -> Trial:
+    async def confirm(self, is_explained: Callable[[ExperimentOutcome], object]) -> ExperimentOutcome:
         """Challenge a wrong outcome. One that ``is_explained`` by a confirmed finding needs no replay."""
         try:
             # After a failure, a difference is usually work that waits for a restart. After a race, it is seldom so.
@@ -113,19 +118,19 @@ class Examination:
             return replace(self.verdict(), recovery=f"The search could not finish its confirmation: {error}")
         return replace(self.verdict(), recovery=self._chances())
 
-    def verdict(self) -> Trial:
+    def verdict(self) -> ExperimentOutcome:
         """Compare the run with the baseline as it is now."""
-        trials = [self._compare(snapshot) for snapshot in self._snapshots]
-        for trial in trials:
-            if trial.verdict is not Verdict.WRONG:
-                return trial
+        outcomes = [self._compare(snapshot) for snapshot in self._snapshots]
+        for outcome in outcomes:
+            if outcome.verdict is not Verdict.WRONG:
+                return outcome
         # A later clock also starts work that has nothing to do with the fault, so the smallest difference is shown.
-        return min(reversed(trials), key=lambda trial: len(trial.difference.changes) if trial.difference else 0)
+        return min(reversed(outcomes), key=lambda outcome: len(outcome.difference.changes) if outcome.difference else 0)
 
     def _is_wrong(self) -> bool:
         return self.verdict().verdict is Verdict.WRONG
 
-    def _compare(self, snapshot: _Snapshot) -> Trial:
+    def _compare(self, snapshot: _Snapshot) -> ExperimentOutcome:
         run = snapshot.run
         if not run.was_injected:
             return replace(self._blank, failure=run.untested_reason or "")
@@ -143,7 +148,7 @@ class Examination:
             verdict = Verdict.ACCEPTED
         else:
             verdict = Verdict.RECOVERED if snapshot.recovery else Verdict.PASSED
-        trial = replace(
+        outcome = replace(
             self._blank,
             verdict=verdict,
             actions=actions,
@@ -154,9 +159,9 @@ class Examination:
             duration=time.monotonic() - self._started_at,
         )
         if verdict is not Verdict.WRONG:
-            return trial
-        trial = replace(trial, severity=severity_of(trial))
-        return replace(trial, verdict=Verdict.KNOWN) if self._is_known(trial) else trial
+            return outcome
+        outcome = replace(outcome, severity=severity_of(outcome))
+        return replace(outcome, verdict=Verdict.KNOWN) if self._is_known(outcome) else outcome
 
     async def _run(self) -> _Snapshot:
         """Run the experiment. If its outcome is wrong, give background work a little longer."""
@@ -175,7 +180,7 @@ class Examination:
 
     # ---- The challenges
 
-    async def _repeat_fault_free_runs(self, is_explained: Callable[[Trial], object]) -> None:
+    async def _repeat_fault_free_runs(self, is_explained: Callable[[ExperimentOutcome], object]) -> None:
         job, baseline, experiment = self._job, self.baseline, self.experiment
         if self._is_wrong() and experiment.competitor and not job.profile.is_synchronous:
             await baseline.record_backlogs(job, experiment)
@@ -211,12 +216,12 @@ class Examination:
         job = self._job
         for _ in range(_REPLAYS):
             snapshot = await self._run()
-            trial = self._compare(snapshot)
-            if trial.verdict is not Verdict.WRONG:
+            outcome = self._compare(snapshot)
+            if outcome.verdict is not Verdict.WRONG:
                 continue
             if self.experiment.kind.is_race:
                 self._snapshots = [snapshot]
-            if self._may_recover(trial):
+            if self._may_recover(outcome):
                 # In a race, only an error from a server would make a synchronous application try again later.
                 is_final = self.experiment.kind.is_race and job.profile.is_synchronous
                 await job.linger(waits.START_QUIET if is_final else job.timer_wait)
@@ -226,25 +231,25 @@ class Examination:
             return True
         return False
 
-    def _may_recover(self, trial: Trial) -> bool:
+    def _may_recover(self, outcome: ExperimentOutcome) -> bool:
         """Return whether an outcome is wrong in a way that later work could repair."""
-        difference = trial.difference
-        if trial.verdict is not Verdict.WRONG or difference is None:
-            return trial.verdict is Verdict.WRONG
+        difference = outcome.difference
+        if outcome.verdict is not Verdict.WRONG or difference is None:
+            return outcome.verdict is Verdict.WRONG
         sent = [change for change in difference.changes if change.entry.kind.is_message]
         return difference.has_wrong_data and not any(change.kind is ChangeKind.DOUBLED for change in sent)
 
     async def _recover(self) -> None:
         """Restart the apps, first now and then later, until the data is right."""
-        job, trial = self._job, self.verdict()
-        if not job.profile.recovering_apps or not self._may_recover(trial):
+        job, outcome = self._job, self.verdict()
+        if not job.profile.recovering_apps or not self._may_recover(outcome):
             return
         await job.let_consumers_commit()
         await self._restart(Later())
         # The expiry of a wrong key would hide it, and not repair it. A check may have failed for such a key.
-        changes = trial.difference.changes if trial.difference else ()
+        changes = outcome.difference.changes if outcome.difference else ()
         expiring = [change.entry.ttl is not None and change.kind is not ChangeKind.MISSING for change in changes]
-        time_may_hide = all(expiring) if changes else trial.race
+        time_may_hide = all(expiring) if changes else outcome.race
         if job.can_pass_time and not time_may_hide:
             # A job queue may mark a job as lost in one pass, and act on that only in the next.
             if await self._restart(Later(waits.LEASE)):
