@@ -13,7 +13,8 @@ A package imports only the packages listed below it (see docs/internals/architec
     demos, fixtures         ``quorate demo``; pytest fixtures
     explore                 ``quorate explore``: the search for consistency bugs in applications
     testing                 real clusters for the tests of applications
-    ensembles, compose      the members of a cluster, from sizes or from a compose file
+    uniform_cluster         the members of a cluster, from the sizes of its services
+    compose                 the members of a cluster, from a compose file
     node                    one package for each kind of server process
     console                 the web console
     inspection              clients that read and change the data of each service

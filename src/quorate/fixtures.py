@@ -245,13 +245,13 @@ def mariadb(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
 def http_service(request: pytest.FixtureRequest) -> Iterator["RecordedHttpService"]:
     """Return an HTTP service at ``http_service.url``, which records its calls and has fault rules."""
     _require_servers(request)
-    from quorate.ensembles.producer import Ensembles
     from quorate.faults.http_recorder import HttpRecorder
     from quorate.testing import Cluster
     from quorate.testing.http import RecordedHttpService, serving
+    from quorate.uniform_cluster.producer import UniformCluster
 
     recorder = HttpRecorder()
-    with serving(recorder) as address, Cluster._of(Ensembles(upstream={"http": [address]})) as cluster:
+    with serving(recorder) as address, Cluster._of(UniformCluster(upstream={"http": [address]})) as cluster:
         yield RecordedHttpService(cluster._running(), recorder)
 
 

@@ -11,9 +11,9 @@ from tests.support.ensembles import THEIRS
 
 from quorate.cluster.description import ClusterDescription
 from quorate.common.address import join_host_port
-from quorate.ensembles.producer import Ensembles
 from quorate.testing import KafkaService
 from quorate.testing.supervisor_process import SupervisorProcess
+from quorate.uniform_cluster.producer import UniformCluster
 
 
 @contextmanager
@@ -43,7 +43,7 @@ def original(service: str, folder: Path, brokers: int = 2) -> Iterator[str]:
 def start_proxies(*values: str) -> SupervisorProcess:
     """Start a proxy for each value of ``--upstream``."""
     upstream = {name: addresses.split(",") for name, addresses in (value.split("=") for value in values)}
-    return SupervisorProcess(ClusterDescription([Ensembles(upstream=upstream)]))
+    return SupervisorProcess(ClusterDescription([UniformCluster(upstream=upstream)]))
 
 
 @contextmanager

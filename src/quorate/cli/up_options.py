@@ -16,10 +16,10 @@ from quorate.cluster.services.database import DATABASES
 from quorate.cluster.services.table import ANY_HOST
 from quorate.common.address import is_host_port
 from quorate.common.text_table import printable
-from quorate.ensembles.producer import Ensembles
-from quorate.ensembles.settings import KEY, SECRET, VALUE, canonical, checked
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import hide_arguments
+from quorate.uniform_cluster.producer import UniformCluster
+from quorate.uniform_cluster.settings import KEY, SECRET, VALUE, canonical, checked
 
 _PARTS = {
     "registry": ("consul", "zookeeper"),
@@ -163,10 +163,10 @@ def producers(arguments: argparse.Namespace) -> list[Producer]:
     if not arguments.compose:
         if arguments.compose_skip or arguments.compose_allow:
             raise UsageError("--compose-skip and --compose-allow have no effect without --compose FILE")
-        return [_ensembles(arguments)]
+        return [_uniform_cluster(arguments)]
     if arguments.services or arguments.upstream:
-        ensembles = _ensembles(arguments)
-        return [ensembles, containers(arguments.compose, arguments, services(arguments))]
+        uniform_cluster = _uniform_cluster(arguments)
+        return [uniform_cluster, containers(arguments.compose, arguments, services(arguments))]
     for name in ("nodes", "set", "unset", "security", "port", "port_base", "standard_ports", "bind", "advertise"):
         if getattr(arguments, name) not in (None, False, [], HOST):
             option = f"--{name.replace('_', '-')}"
@@ -193,14 +193,14 @@ def containers(
     return composition
 
 
-def _ensembles(arguments: argparse.Namespace) -> Ensembles:
+def _uniform_cluster(arguments: argparse.Namespace) -> UniformCluster:
     sizes, proxied = services(arguments), upstream(arguments)
     started = [name for name in SERVICES if name in sizes and name not in proxied]
     own_settings = settings(arguments, started)
     bind, host, host_ip = hosts(arguments)
     if arguments.port_base is not None and not 1 <= arguments.port_base <= 65536 - PORTS_SPANNED:
         raise UsageError(f"--port-base must be from 1 to {65536 - PORTS_SPANNED}, as {PORTS_SPANNED} ports follow it")
-    return Ensembles(
+    return UniformCluster(
         sizes,
         nodes=arguments.nodes,
         upstream=proxied,

@@ -3,7 +3,7 @@
 Layout, version 4::
 
     quorate.json     the marker: the layout version, the ensembles' ports, and the members of the last start
-    settings.json    the values of ``--set`` and ``--security`` (``ensembles.kept_options``)
+    settings.json    the values of ``--set`` and ``--security`` (``uniform_cluster.kept_options``)
     cluster.key      the key with which members authenticate each other
     .quorate.lock    locked while ``quorate up`` or one of its members runs; contains the supervisor's PID
     .quorate.seal/   the proof that the folder is the user's own (``cluster.ownership``)

@@ -4,8 +4,8 @@ The one entry point is ``cluster.start.run(description, ready)``. ``quorate up``
 ``testing.supervisor_process.SupervisorProcess(description)`` calls it in a child, for ``run``, ``explore`` and tests.
 
 Folders and free ports are known only once the supervisor has locked the data folder. A description therefore holds
-producers, which the supervisor asks for their members. There are two: ``quorate.ensembles`` for the options of ``up``
-and the fixtures, and ``quorate.compose`` for containers.
+producers, which the supervisor asks for their members. There are two: ``quorate.uniform_cluster`` for the options of
+``up`` and the fixtures, and ``quorate.compose`` for containers.
 """
 
 import math

@@ -190,7 +190,7 @@ class _Server:
                 for module in (
                     "runtime.net.faults",
                     "faults.injector",
-                    "ensembles.validate_settings",
+                    "uniform_cluster.validate_settings",
                     *_MODULES.get(name, ()),
                 ):
                     import_module(f"quorate.{module}")

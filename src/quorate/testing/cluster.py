@@ -12,7 +12,6 @@ from typing import Literal
 from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError
 from quorate.cluster.description import ClusterDescription, Producer
-from quorate.ensembles.producer import Ensembles
 from quorate.errors import UsageError
 from quorate.testing.consul import RegistryService
 from quorate.testing.frameworks import framework_variables
@@ -40,6 +39,7 @@ from quorate.testing.store import KvService
 from quorate.testing.supervisor_process import SupervisorProcess
 from quorate.testing.variables import cluster_variables
 from quorate.testing.zookeeper import ZooKeeperService
+from quorate.uniform_cluster.producer import UniformCluster
 
 _RUNNING: "weakref.WeakSet[Cluster]" = weakref.WeakSet()
 
@@ -109,7 +109,7 @@ class Cluster:
             )
         by_service = {name: part for spec in specs for name, part in spec.services.items()}
         kept_dir = os.fspath(data_dir or "")
-        description = ClusterDescription([_ensembles(by_service)], kept_dir, fsync=fsync, log_level=log_level)
+        description = ClusterDescription([_uniform_cluster(by_service)], kept_dir, fsync=fsync, log_level=log_level)
         self._initialize(description, by_service)
 
     @classmethod
@@ -270,7 +270,7 @@ def owners(values: Iterable[object]) -> list[Cluster]:
     return [cluster for cluster in _RUNNING if cluster._parts in found]
 
 
-def _ensembles(specs: Mapping[str, Spec]) -> Ensembles:
+def _uniform_cluster(specs: Mapping[str, Spec]) -> UniformCluster:
     """Return the producer for the specifications of the services. Raises UsageError."""
     settings: dict[str, dict[str, str]] = {name: {} for name in specs}
     security = {}
@@ -283,4 +283,4 @@ def _ensembles(specs: Mapping[str, Spec]) -> Ensembles:
     sizes = {name: spec.nodes for name, spec in specs.items()}
     ports = {name: spec.port for name, spec in specs.items() if spec.port}
     mariadb = isinstance(specs.get("mysql"), MariaDb)
-    return Ensembles(sizes, ports=ports, settings=settings, security=security, mariadb=mariadb)
+    return UniformCluster(sizes, ports=ports, settings=settings, security=security, mariadb=mariadb)

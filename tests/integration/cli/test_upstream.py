@@ -28,8 +28,6 @@ from tests.support.upstream import original, start_proxies
 
 from quorate.cli.main import main
 from quorate.common.address import split_host_port
-from quorate.ensembles.producer import Ensembles
-from quorate.ensembles.upstream import Upstream
 from quorate.errors import QuorateError, UsageError
 from quorate.testing import Cluster, Kafka, Sentinel
 from quorate.testing.consul import RegistryService
@@ -38,6 +36,8 @@ from quorate.testing.kafka_admin import add_scram_users
 from quorate.testing.parts import ServiceSet
 from quorate.testing.redis import RedisService, SentinelService
 from quorate.testing.zookeeper import ZooKeeperService
+from quorate.uniform_cluster.producer import UniformCluster
+from quorate.uniform_cluster.upstream import Upstream
 
 pytestmark = pytest.mark.slow
 
@@ -153,7 +153,7 @@ def test_run_resets_only_the_services_that_it_has_started(parts: ServiceSet) -> 
 
 
 def test_a_console_for_upstream_servers_requires_a_token(parts: ServiceSet) -> None:
-    proxy = Ensembles(upstream={"zookeeper": parts.upstream["zookeeper"]})
+    proxy = UniformCluster(upstream={"zookeeper": parts.upstream["zookeeper"]})
     with Cluster._of(proxy) as cluster, Ui("--data-dir", cluster.data_dir) as ui:
         assert get(ui.url).status == 403
 

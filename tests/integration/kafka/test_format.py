@@ -22,12 +22,12 @@ from quorate.cluster.data_dir import DataFolder
 from quorate.cluster.services.table import ClusterOptions
 from quorate.common.settings import IgnoredSettings
 from quorate.consensus.paxos.host import JOINING
-from quorate.ensembles import formatting
 from quorate.errors import UsageError
 from quorate.kafka.quorum.member import FOLDER
 from quorate.node.kafka import directories
 from quorate.node.maintenance import rejoin
 from quorate.node.maintenance.format_kafka import format_kafka, load
+from quorate.uniform_cluster import formatting
 
 pytestmark = pytest.mark.slow
 

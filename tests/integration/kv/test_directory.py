@@ -9,11 +9,11 @@ import pytest
 
 from quorate.cluster.data_dir import DataFolder
 from quorate.consensus.paxos.members import PaxosMember
-from quorate.ensembles import formatting
 from quorate.errors import CorruptionError, UsageError
 from quorate.node.store import config as nodeconfig
 from quorate.node.store import directory
 from quorate.node.store.config import KvConfig
+from quorate.uniform_cluster import formatting
 
 
 def members(*sids: int, host: str = "old") -> tuple[PaxosMember, ...]:

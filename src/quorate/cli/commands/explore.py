@@ -19,7 +19,6 @@ from quorate.cli import duration, interrupts, output, up_options
 from quorate.cli.commands.run import report
 from quorate.cluster.description import ClusterDescription, Producer
 from quorate.cluster.services import mysql
-from quorate.ensembles.producer import Ensembles
 from quorate.errors import QuorateError, UsageError
 from quorate.explore import known_findings
 from quorate.explore.reports import html, json_report, junit
@@ -32,6 +31,7 @@ from quorate.explore.verdict.findings import Result, Verdict
 from quorate.explore.workload import archive
 from quorate.explore.workload.kinds import RecordedTraffic
 from quorate.runtime.process import syscalls
+from quorate.uniform_cluster.producer import UniformCluster
 
 _INCOMPLETE: Final = 3
 _NOISY_LOGGERS: Final = ("mail.log", "quorate.faults.forwarder")
@@ -216,7 +216,7 @@ def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescri
     else:
         sizes = {name: None if name in upstream else 1 for name in scenario.services}
         settings = {"kafka": _KAFKA_SETTINGS} if sizes.get("kafka") else {}
-        producer = Ensembles(sizes, upstream=upstream, settings=settings, mariadb=scenario.wants_mariadb)
+        producer = UniformCluster(sizes, upstream=upstream, settings=settings, mariadb=scenario.wants_mariadb)
         if sizes.get("mysql"):
             program = mysql.find(mariadb=scenario.wants_mariadb)
             if notice := mysql.fallback_notice(program, scenario.wants_mariadb):

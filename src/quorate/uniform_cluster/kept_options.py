@@ -10,9 +10,9 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from quorate.cluster.data_dir import MARKER
-from quorate.ensembles.settings import canonical, checked, shown
 from quorate.errors import UsageError
 from quorate.runtime.disk.atomic_write import replace
+from quorate.uniform_cluster.settings import canonical, checked, shown
 
 FILE = "settings.json"
 _SECURITY = "security."

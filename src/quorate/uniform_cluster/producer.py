@@ -13,15 +13,15 @@ from quorate.cluster.member import MemberSpec
 from quorate.cluster.security import secured_options, table_of
 from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayout, Service, mysql, postgres, sentinel
 from quorate.cluster.services.table import Security
-from quorate.ensembles import formatting, settings
-from quorate.ensembles.kept_options import KeptOptions
 from quorate.errors import UsageError
+from quorate.uniform_cluster import formatting, settings
+from quorate.uniform_cluster.kept_options import KeptOptions
 
 _HTTP_HOSTS: Final = "QUORATE_HTTP_HOSTS"
 
 
-class Ensembles(NamedTuple):
-    """The ``Producer`` of uniform ensembles. The data folder keeps their sizes, ports and settings for later starts."""
+class UniformCluster(NamedTuple):
+    """The ``Producer`` of a uniform cluster. The data folder keeps its sizes, ports and settings for later starts."""
 
     sizes: Mapping[str, int | None] = {}
     """The services to start, each with its number of members, or None for ``nodes``."""
@@ -60,7 +60,7 @@ class Ensembles(NamedTuple):
         options = self._options(description, kept, started)
         upstream = None
         if self.upstream:
-            from quorate.ensembles.upstream import Upstream
+            from quorate.uniform_cluster.upstream import Upstream
 
             upstream = Upstream(self.upstream)
 
@@ -70,7 +70,7 @@ class Ensembles(NamedTuple):
         sizes = {name: self.sizes.get(name) for name in self.services}
         changes = folder.choose_ports(self.nodes, self.port_base, preferred_base, sizes=sizes, fixed=self.ports)
         for name in filter(options.settings.get, started):
-            from quorate.ensembles import validate_settings
+            from quorate.uniform_cluster import validate_settings
 
             validate_settings.check(SERVICES[name], folder.layout(name, 1, started))
         sys.stderr.writelines(f"{change}\n" for change in changes)
