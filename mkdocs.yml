@@ -74,8 +74,11 @@ nav:
       - Keeping data consistent:
           - guides/choosing.md
           - guides/outbox.md
+          - guides/outbox.zh-CN.md
           - guides/consumer.md
+          - guides/debezium.md
           - guides/optimistic.md
+          - guides/optimistic.zh-CN.md
           - guides/orms-and-queues.md
           - guides/locks.md
           - guides/sentinel-writes.md

@@ -1,4 +1,4 @@
-"""A Kafka Connect worker with Debezium, and the connector's configuration from docs/guides/outbox.md."""
+"""A Kafka Connect worker with Debezium, and the connector's configuration from docs/guides/debezium.md."""
 
 import json
 import subprocess
@@ -19,14 +19,14 @@ class Connect:
 
     def __init__(self, folder: Path, bootstrap: str, database: Server, options: Sequence[str] = SMALL_JAVA) -> None:
         folder.mkdir()
-        documented = snippet("guides/outbox.md", "PostgresConnector", "json")
+        documented = snippet("guides/debezium.md", "PostgresConnector", "json")
         if isinstance(database, Postgres):
             connector, self._config = "postgres", json.loads(documented)
         else:
             connector, self._config = "mysql", json.loads(documented.replace("public.", "test."))
             for name in "database.dbname", "heartbeat.interval.ms", "heartbeat.action.query":
                 del self._config[name]
-            self._config |= json.loads(snippet("guides/outbox.md", "MySqlConnector", "json"))
+            self._config |= json.loads(snippet("guides/debezium.md", "MySqlConnector", "json"))
             self._config |= {"database.user": "tester", "schema.history.internal.kafka.bootstrap.servers": bootstrap}
         self._config["database.port"] = str(database.port)
         plugins = subprocess.check_output([ROOT / "scripts/deps/debezium", connector], text=True).strip()

@@ -1,4 +1,4 @@
-"""The switch from our relay to the real Debezium, by the steps in outbox.md, while the application writes."""
+"""The switch from our relay to the real Debezium, by the steps in debezium.md, while the application writes."""
 
 import itertools
 import sys
