@@ -1,7 +1,6 @@
 """A notes service on Redis, with logins and forms, and its API tests. Saving a note loses a concurrent update.
 
 Arguments: ``serve PORT``, ``work`` or ``test [PATH …]``. Without $SECRET, each process generates its own.
-With $LISTENER, the server subscribes to the messages of ``/news``, and will either ``print`` or ``count`` them.
 """
 
 import hmac
@@ -9,7 +8,6 @@ import json
 import os
 import secrets
 import sys
-import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.request import Request, urlopen
@@ -56,11 +54,6 @@ class Handler(BaseHTTPRequestHandler):
             case ["itself"]:
                 post("/users")
                 self.respond(200)
-            case ["news"]:
-                self.database.incr("articles")
-                self.database.publish("news", "article")
-                time.sleep(0.1)  # The subscriber's work then falls within this request.
-                self.respond(200)
             case ["visits"]:
                 self.database.lpush("jobs", "visit")
                 self.respond(202)
@@ -88,10 +81,6 @@ def test(*paths: str) -> None:
 
 def serve(port: str) -> None:
     Handler.database = connect()
-    if listener := os.environ.get("LISTENER"):
-        subscription = Handler.database.pubsub()
-        subscription.subscribe(news=print if listener == "print" else lambda _: Handler.database.incr("heard"))
-        subscription.run_in_thread(sleep_time=60, daemon=True)
     ThreadingHTTPServer(("127.0.0.1", int(port)), Handler).serve_forever()
 
 

@@ -155,11 +155,11 @@ class Job:
     def profile(self) -> Profile:
         return self.case.profile
 
-    async def load(self, case: Case, second_copies: Collection[str] = ()) -> None:
-        """Make the following runs those of a case. The second copies of these apps are started, or keep running."""
+    async def load(self, case: Case) -> None:
+        """Make the following runs those of a case."""
         self.case, self._traffic.ambient = case, case.profile.ambient
         self._snapshot = self.servers.relocated(case.snapshot) if case.snapshot else self._own_snapshot
-        await self._begin(second_copies)
+        await self._begin()
         self.seed = await self.servers.read()
 
     async def _start(self) -> None:
@@ -428,16 +428,6 @@ class Job:
             if failure and length == 1:
                 break  # Each action must succeed alone, so the rest of this run would have no use.
         return recordings
-
-    async def wakes_second_copies(self, action: str, apps: Collection[str]) -> bool:
-        """Run an action on the first copies. Return whether the second copy of any of these apps has sent a request."""
-        await self._begin(apps)
-        taps = [self.deployment.second_copies[app].tap for app in apps]
-        for tap in taps:
-            tap.sent.clear()
-        await self._act(action)
-        await self.deployment.wait_until_idle(self.profile.longest_sleep)
-        return any(tap.sent for tap in taps)
 
     async def record_with_fast_clock(self, action: str) -> Observation:
         """Run an action on processes with a fast clock, and wait for their slow timers."""

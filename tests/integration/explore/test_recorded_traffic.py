@@ -36,17 +36,6 @@ def test_traffic_that_never_arrives_is_not_a_pass(tmp_path: Path) -> None:
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize(("listener", "is_worker"), [("print", False), ("count", True)])
-def test_a_subscriber_is_a_worker_only_if_it_touches_data(tmp_path: Path, listener: str, is_worker: bool) -> None:
-    scenario = with_traffic(tmp_path, "traffic = '@ test /news'")
-    scenario.write_text(scenario.read_text().replace("web = '", "web = 'echo $PORT >> starts; exec "))
-    explore(scenario, 1, "--jobs=1", LISTENER=listener)
-    ports = (tmp_path / "starts").read_text().split()
-    starts_of_second_copy = len(ports) - ports.count(ports[0])
-    assert (starts_of_second_copy > 1) == is_worker
-
-
-@pytest.mark.soak
 def test_the_job_of_a_recorded_request_gets_faults(tmp_path: Path) -> None:
     scenario = with_traffic(tmp_path, "traffic = '@ test /visits /visits'", "worker = '@ work'")
     assert "accepted work is not done (visits)" in explore(scenario, 1, "--jobs=2")

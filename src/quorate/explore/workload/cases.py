@@ -208,10 +208,6 @@ class TrafficCases:
         self._start = await recording.record_restarts(self._jobs[0], restarts)
         for restart in restarts:
             self._idle_noise.learn_restart(*restart, writes)
-        if await self._only_listens(self._jobs[0]):
-            self._profile.background_apps.clear()
-            self.apps = recording.traits(self._jobs[0])
-        await replays[0].baseline.load(self._jobs[0])
         await timers.learn_housekeeping(self._jobs, self._idle_noise, Survey((), self.apps, writes, self._start))
         for replayed in self._replayed.values():
             replayed.baseline.noise.adopt(self._idle_noise)
@@ -219,34 +215,6 @@ class TrafficCases:
             profile.spared_tables = self._idle_noise.process_resources
             if profile.is_synchronous and not replayed.workload.footprint.conflicts_with(self._start.footprint):
                 profile.recovering_apps = set()
-
-    async def _only_listens(self, job: Job) -> bool:
-        """Return whether all supposed workers are servers that subscribe to messages, but touch no data for them.
-
-        The second copies of such servers can keep running, which saves a start for most races. Only a second copy shows
-        this, because the first one's work for a message looks like a part of the request that has published it.
-        """
-        apps, scenario = self._profile.background_apps, self._scenario
-        if not apps or self._profile.polled or scenario.actions or not scenario.races:
-            return False
-        for name in apps:
-            copy = job.deployment.first_copies[name]
-            takes_jobs = copy.tap.is_consumer or copy.tap.long_polls
-            if takes_jobs or copy.process.app.one_copy or not copy.process.app.is_server:
-                return False
-        for replayed in self._replayed.values():
-            is_read_at_start = replayed.workload.footprint.conflicts_with(self._start.footprint)
-            if is_read_at_start or not replayed.baseline.case.profile.is_synchronous:
-                return False
-        try:
-            for name, replayed in self._replayed.items():
-                await job.load(replayed.baseline.case, apps)
-                if await job.wakes_second_copies(name, apps):
-                    return False
-        except RUN_ERRORS:  # The races will report a second copy that does not work.
-            job.replace_processes()
-            return False
-        return True
 
     # ---- The sources of experiments
 
