@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl, quote
 
 from quorate.common.time_units import SECOND
+from quorate.console.assets import CONTENT_TYPES
 from quorate.console.language import LANGUAGE, _, language_of, translatable
 from quorate.console.query import ROOT, Query
 from quorate.console.sources import Sources
@@ -35,7 +36,7 @@ _SECURITY: Final = (
     ("Referrer-Policy", "same-origin"),
 )
 _PRIVATE: Final = (*_SECURITY, ("Cache-Control", "no-store"))
-_CONTENT_TYPES: Final = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml", "woff2": "font/woff2"}
+_DEMO_API: Final = "learn/run"
 _FAULTS_API: Final = ("faults/rules", "faults/wait", "faults/requests")
 _FAULT_METHODS: Final = {"faults": ("POST",), "faults/rules": ("POST", "DELETE")}
 _TOKEN_REQUIRED: Final = translatable("this console requires a token: open the URL that was printed when it started")
@@ -71,6 +72,7 @@ def _editor(folder: str) -> tuple[str, ...]:
 
 _SECTIONS: Final = (
     Section("", "Overview", "", "overview", ("env",), {"": "overview.overview"}),
+    Section("", "Learn", "learn", "learn", ("lessons",), {"learn": "learn.lessons", "learn/demo": "learn.lesson"}),
     Section("", "Faults", "faults", "faults", ("faults",), {"faults": "faults.faults"}),
     Section(
         "Kafka", "Topics", "kafka/topics", "topics", ("kafka",),
@@ -133,6 +135,8 @@ class Console:
         """Handle a request for ``/``, ``/ui`` or a path below it."""
         path = "" if request.path in ("/", "/ui") else request.path.removeprefix(ROOT)
         methods = ("POST",) if path in _FORMS else _FAULT_METHODS.get(path, ()) if self.sources.faults else ()
+        if path == _DEMO_API and (self.sources.faults or self.sources.writers):
+            methods = ("POST",)
         if request.method not in ("GET", *methods):
             return method_not_allowed("GET, HEAD")
         if (file := _static_files().get(path)) is not None:
@@ -158,6 +162,12 @@ class Console:
             from quorate.console.views.faults import api
 
             response = await api(self.sources, request, query)
+            response.headers = _PRIVATE
+            return response
+        if query.path == _DEMO_API and self.sources.lessons:
+            from quorate.console.views import learn
+
+            response = learn.api(self.sources, request, query)
             response.headers = _PRIVATE
             return response
         section = next((one for one in self._navigation if query.path in (*one.views, *one.forms)), None)
@@ -262,7 +272,7 @@ def _static_files() -> dict[str, Response]:
         for entry in folder.iterdir():
             if entry.is_dir():
                 yield from walk(entry, f"{path}/{entry.name}")
-            elif kind := _CONTENT_TYPES.get(entry.name.rpartition(".")[2]):
+            elif kind := CONTENT_TYPES.get(entry.name.rpartition(".")[2]):
                 headers = (*_SECURITY, ("Cache-Control", "private, max-age=600"))
                 yield f"{path}/{entry.name}", Response(200, entry.read_bytes(), kind, headers)
 

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from quorate.cluster.services.table import Address
 from quorate.common.environment import Environment
@@ -54,7 +54,9 @@ class Sources:
         writers: The clients of the forms, or None if the console is read-only. They wait out an election, while a view
             should report it at once.
         connect: Returns new clients of the same services.
-        jobs: The latest writer of the Faults view, by the attribute that has its service's client.
+        jobs: The latest writer of the Faults view, by the attribute that has its service's client, and the latest
+            run of each demo.
+        lessons: Returns the description of each demo, by its name.
     """
 
     env: Environment
@@ -75,6 +77,7 @@ class Sources:
     recent: Recent = field(default_factory=Recent)
     connect: "Callable[[], Sources] | None" = None
     jobs: dict[str, Job] = field(default_factory=dict)
+    lessons: Callable[[], Mapping[str, Mapping[str, Any]]] | None = None
 
     async def close(self) -> None:
         """End the jobs, and close all connections."""

@@ -3,8 +3,8 @@
 A demo shows what goes wrong without the mechanism, the mechanism at work, and a fault. It starts real processes with
 ``quorate.testing``, uses ordinary clients, and checks every claim that it prints.
 
-Each module has a function ``run(demo)``. ``narration`` writes its output, ``pager`` shows that, and ``zh.toml`` has the
-Chinese texts.
+Each module has a function ``run(demo)``. ``narration`` writes its ``events``, ``terminal`` and ``page`` are the two
+views of them, and ``zh.toml`` has the Chinese texts.
 """
 
 from typing import Final, NamedTuple
@@ -16,9 +16,10 @@ TABLE_MARKER: Final = "postgres"
 
 
 class Mechanism(NamedTuple):
-    """A mechanism's name, the module of its demo in this package, and the module that implements it."""
+    """A mechanism's name, the problem that it solves, the module of its demo, and the module that implements it."""
 
     title: str
+    problem: str
     demo: str
     source: str
     client: str = ""
@@ -26,13 +27,33 @@ class Mechanism(NamedTuple):
 
 
 MECHANISMS: Final = {
-    "2pc": Mechanism("Two-phase commit", "two_phase_commit", "transactions.protocol.commit"),
-    "optimistic": Mechanism("Optimistic locking", "optimistic_locking", "optimistic.core"),
-    "paxos": Mechanism("Multi-Paxos", "paxos", "consensus.paxos.peer"),
-    "zab": Mechanism("Zab", "zab", "consensus.zab.leader", "kazoo"),
-    "kafka": Mechanism("Kafka's replication", "kafka_replication", "kafka.replication.isr", "kafka"),
-    "sentinel": Mechanism("Redis Sentinel", "redis_sentinel", "sentinel.monitor.state_machine", "redis"),
-    "registry": Mechanism("Service registry", "service_registry", "registry.curator.bridge", "kazoo"),
-    "outbox": Mechanism("Outbox and inbox", "outbox", "outbox.relay"),
+    "2pc": Mechanism(
+        "Two-phase commit", "One change spans several systems", "two_phase_commit", "transactions.protocol.commit"
+    ),
+    "optimistic": Mechanism(
+        "Optimistic locking", "Several clients change the same value", "optimistic_locking", "optimistic.core"
+    ),
+    "paxos": Mechanism("Multi-Paxos", "Replicas must agree on each write", "paxos", "consensus.paxos.peer"),
+    "zab": Mechanism("Zab", "Replicas must apply writes in one order", "zab", "consensus.zab.leader", "kazoo"),
+    "kafka": Mechanism(
+        "Kafka's replication", "A log must outlive its server", "kafka_replication", "kafka.replication.isr", "kafka"
+    ),
+    "sentinel": Mechanism(
+        "Redis Sentinel",
+        "A failed Redis master must be replaced",
+        "redis_sentinel",
+        "sentinel.monitor.state_machine",
+        "redis",
+    ),
+    "registry": Mechanism(
+        "Service registry",
+        "Callers must know which instances are alive",
+        "service_registry",
+        "registry.curator.bridge",
+        "kazoo",
+    ),
+    "outbox": Mechanism(
+        "Outbox and inbox", "A change and its event must both take effect, once", "outbox", "outbox.relay"
+    ),
 }
 """The mechanisms by the name that ``quorate demo`` takes."""

@@ -14,20 +14,20 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-import quorate
 from quorate.cluster.data_dir import wait_until_unlocked
 from quorate.cluster.services.postgres import find as find_postgres
 from quorate.common.extras import importing, install_command
 from quorate.common.text_table import table
 from quorate.common.time_units import MINUTE, SECOND
-from quorate.demos import MECHANISMS, TABLE_MARKER, Mechanism
-from quorate.demos.events import LANGUAGES, Event, Step, decode, term, translate
+from quorate.demos import MECHANISMS, TABLE_MARKER, Mechanism, page
+from quorate.demos.events import LANGUAGES, Event, Step, decode, encode, phrase, translate
 from quorate.demos.narration import TIMEOUT
 from quorate.demos.pager import Pager
 from quorate.demos.terminal import BOLD, DIM, EXPLANATION, lines, styled
@@ -53,7 +53,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help=f"one of {', '.join(MECHANISMS)}, or {_ALL} (the default)",
     )
     parser.add_argument("--lang", choices=LANGUAGES, help="the language of the output (default: that of the locale)")
-    parser.add_argument("--step", action="store_true", help="wait for Enter before each step; needs a terminal")
+    parser.add_argument(
+        "--html",
+        metavar="FILE",
+        type=Path,
+        help="also write the run of one demo as a web page that needs no other file",
+    )
+    view = parser.add_mutually_exclusive_group()
+    view.add_argument("--json", action="store_true", help="print the events of one demo, as one line of JSON each")
+    view.add_argument("--step", action="store_true", help="wait for Enter before each step; needs a terminal")
     parser.add_argument(
         "--postgres",
         metavar="ADDRESS",
@@ -69,6 +77,10 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError(
             f"--postgres has no effect on the demo {arguments.name}, expected 2pc, optimistic, outbox or all"
         )
+    if arguments.name == _ALL and (arguments.html or arguments.json):
+        raise UsageError(f"--html and --json need the name of one demo, expected one of {', '.join(MECHANISMS)}")
+    if arguments.html and (arguments.html.is_dir() or not os.access(arguments.html.parent, os.W_OK)):
+        raise UsageError(f"--html {arguments.html} cannot be written, expected a file in a writable directory")
     if arguments.name == _OUTBOX and not arguments.postgres and (lacking := _lacking(_OUTBOX)):
         raise UsageError(f"the demo outbox needs PostgreSQL and its clients: {'; '.join(lacking)}")
     for name, mechanism in MECHANISMS.items():
@@ -81,6 +93,38 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError("standard output is closed, expected a terminal, a pipe or a file")
     sys.stdout.reconfigure(errors="replace")
     pager = Pager(language, arguments.step)
+    runner = _Runner(pager)
+    if arguments.json:
+        status = int(_run_one(runner, arguments, arguments.name, _print_json).kind == "failure")
+    else:
+        status = _narrate(runner, pager, arguments, language)
+    return 128 + runner.signal if runner.signal else status
+
+
+def _print_json(event: Event) -> None:
+    sys.stdout.write(encode(event))
+    sys.stdout.flush()
+
+
+def _run_one(runner: "_Runner", arguments: argparse.Namespace, name: str, show: Callable[[Event], None]) -> Step:
+    """Run a demo, write its page if one is wanted, and return its failure, or else its last check."""
+    own_postgres = name in _WITH_POSTGRES and not arguments.postgres and not _lacking(name)
+    events = runner.run(MECHANISMS[name], arguments.postgres if name in _WITH_POSTGRES else "", own_postgres, show)
+    if arguments.html and not runner.signal:
+        try:
+            arguments.html.write_text(page.render(name, events, arguments.lang or ""), encoding="utf-8")
+        except OSError as error:
+            raise UsageError(f"--html {arguments.html} cannot be written: {error.strerror}") from None
+    return [event for event in events if isinstance(event, Step) and event.kind in ("check", "failure")][-1]
+
+
+def _narrate(runner: "_Runner", pager: Pager, arguments: argparse.Namespace, language: str) -> int:
+    """Run the demos with their output as text, and return 1 if one has failed, or else 0."""
+
+    def show(event: Event) -> None:
+        if isinstance(event, Step):
+            pager.add(lines(event, language))
+
     if arguments.step and not pager.stepping:
         pager.add(
             translate(language, "--step needs a terminal for input and output, so this run does not pause.") + "\n"
@@ -94,7 +138,6 @@ def run(arguments: argparse.Namespace) -> int:
         ),
     ):
         pager.add(f"{EXPLANATION}{styled(legend, DIM)}\n")
-    runner = _Runner(language, pager)
     rows = [[translate(language, heading) for heading in ("Demo", "Time", "Check", "Result")]]
     status = 0
     epilogue = ""
@@ -109,10 +152,10 @@ def run(arguments: argparse.Namespace) -> int:
         mechanism, began = MECHANISMS[name], time.monotonic()
         title = styled(f"━━ {translate(language, mechanism.title)} ━━", BOLD)
         pager.add(f"{EXPLANATION}\n{EXPLANATION}{title}\n")
-        own_postgres = name in _WITH_POSTGRES and not arguments.postgres and not _lacking(name)
-        passed, result = runner.run(mechanism, arguments.postgres if name in _WITH_POSTGRES else "", own_postgres)
+        result = _run_one(runner, arguments, name, show)
+        passed = result.kind != "failure"
         verdict = translate(language, "passed" if passed else "FAILED")
-        rows.append([name, f"{time.monotonic() - began:.0f} s", verdict, result])
+        rows.append([name, f"{time.monotonic() - began:.0f} s", verdict, result.text[language]])
         status |= not passed
         files = {"demo": _path(f"demos.{mechanism.demo}"), "source": _path(mechanism.source)}
         reading = translate(language, "Read the demo in {demo}, and the mechanism in {source}", **files)
@@ -121,7 +164,7 @@ def run(arguments: argparse.Namespace) -> int:
             break
     if arguments.name == _ALL:
         runner.show(f"{EXPLANATION}\n{table(rows)}{epilogue}")
-    return 128 + runner.signal if runner.signal else status
+    return status
 
 
 def _lacking(name: str) -> list[str]:
@@ -143,17 +186,16 @@ def _locale_language() -> str:
 
 def _path(module: str) -> Path:
     """Return the file of one of Quorate's modules, relative to the working directory if it is below that."""
-    path = Path(quorate.__file__).parent.joinpath(*module.split(".")).with_suffix(".py")
+    path = page.source_file(module)
     return path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path
 
 
 class _Runner:
     """Runs demos until a signal arrives. ``signal`` is then its number."""
 
-    def __init__(self, language: str, pager: Pager) -> None:
+    def __init__(self, pager: Pager) -> None:
         self.signal = 0
         self._pager = pager
-        self._language = language
         self._group = 0
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
             if signal.getsignal(number) != signal.SIG_IGN:
@@ -177,8 +219,10 @@ class _Runner:
         while not self.signal and self._pager.advance():
             pass
 
-    def run(self, mechanism: Mechanism, postgres: str, own_postgres: bool) -> tuple[bool, str]:
-        """Run one demo, remove all that it has created, and return whether it passed, and its result."""
+    def run(
+        self, mechanism: Mechanism, postgres: str, own_postgres: bool, show: Callable[[Event], None]
+    ) -> list[Event]:
+        """Run one demo, ``show`` its events as they come, remove all that it has created, and return the events."""
         module, run_id = f"quorate.demos.{mechanism.demo}", secrets.token_hex(4)
         parent = syscalls.socket_folder_parent(_SOCKET_ROOM)
         with (
@@ -194,8 +238,7 @@ class _Runner:
                 *complete, unread = (unread + output.read()).split(b"\n")
                 for event in map(decode, complete):
                     events.append(event)
-                    if isinstance(event, Step):
-                        self._pager.add(lines(event, self._language))
+                    show(event)
 
             settings = {
                 "module": module,
@@ -229,7 +272,8 @@ class _Runner:
                 if postgres and (folder / TABLE_MARKER).exists():
                     import_module("quorate.demos.postgres_ledger").drop(postgres, run_id)
             read()
-        results = [
-            each.text for each in events if isinstance(each, Step) and each.kind == ("failure" if status else "check")
-        ]
-        return status == 0, (results[-1] if results else term(f"exit status {status}"))[self._language]
+        if status and not any(isinstance(event, Step) and event.kind == "failure" for event in events):
+            reason = phrase("the demo was stopped before its end, with exit status {status}", status=status)
+            events.append(Step("failure", reason))
+            show(events[-1])
+        return events

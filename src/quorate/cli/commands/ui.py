@@ -17,6 +17,7 @@ from quorate.common.address import is_host_port, is_loopback, split_host_port
 from quorate.common.time_units import SECOND
 from quorate.console.server import ConsoleServer
 from quorate.console.sources import Sources
+from quorate.demos.page import lessons
 from quorate.errors import UsageError
 from quorate.inspection.addresses import split_addresses
 from quorate.inspection.consul import ConsulInspector
@@ -117,6 +118,7 @@ def run(arguments: argparse.Namespace) -> int:
     def connect(env: AsyncioEnvironment) -> Sources:
         create = partial(_sources, env, endpoints, transactions, data_dir, arguments.faults)
         sources = create(_TIMEOUT / SECOND)
+        sources.lessons = lessons
         sources.writers = create(_WRITE_TIMEOUT / SECOND) if arguments.write else None
         return sources
 

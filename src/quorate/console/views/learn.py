@@ -1,0 +1,103 @@
+"""The Learn section. It runs ``quorate demo``, which has its own servers, and passes the events to ``player.js``."""
+
+import asyncio
+import json
+import os
+import signal
+import subprocess
+import tempfile
+import time
+from typing import Final
+
+from quorate.cluster import console_launcher, launcher
+from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.console.language import LANGUAGE
+from quorate.console.query import Query
+from quorate.console.sources import Sources, require
+from quorate.console.views import Context
+from quorate.inspection.errors import NotFoundError
+from quorate.net.http.message import Request, Response, json_response
+from quorate.runtime.process import pdeathsig
+
+_LEASE: Final = 5 * SECOND
+"""A run ends if no page has asked for its events for this long. So it survives a reload, but not a closed page."""
+_POLL_INTERVAL: Final = 100 * MILLISECOND
+
+
+class DemoRun:
+    """One run of a demo, which all pages of that demo share."""
+
+    def __init__(self, name: str) -> None:
+        self.state = "running"
+        self._output = b""
+        self._error = ""
+        self._wanted_until = time.monotonic() + _LEASE / SECOND
+        self._task = asyncio.create_task(self._run(name))
+
+    def progress(self) -> dict[str, object]:
+        """Return the events so far, whether more may follow, and the reason if the command failed. Renew the lease."""
+        self._wanted_until = time.monotonic() + _LEASE / SECOND
+        events = [json.loads(line) for line in self._output.split(b"\n")[:-1]]
+        return {"events": events, "running": self.state != "stopped", "error": self._error}
+
+    async def close(self) -> None:
+        self._wanted_until = 0
+        await self._task
+
+    async def _run(self, name: str) -> None:
+        try:
+            with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
+                process = _start(name, output.fileno(), errors.fileno())
+                while process.returncode is None:
+                    await asyncio.sleep(_POLL_INTERVAL / SECOND)
+                    if process.poll() is None and time.monotonic() > self._wanted_until:
+                        process.terminate()
+                    self._output = _contents(output.fileno())
+                if process.returncode:
+                    reason = _contents(errors.fileno()).decode(errors="replace").strip()
+                    self._error = reason or f"quorate demo has ended with status {process.returncode}"
+        except OSError as error:
+            self._error = f"quorate demo cannot run: {error}"
+        finally:
+            self.state = "stopped"
+
+
+def _start(name: str, output: int, errors: int) -> "subprocess.Popen[bytes]":
+    return subprocess.Popen(
+        launcher.quorate("demo", name, "--json"),
+        stdin=subprocess.DEVNULL,
+        stdout=output,
+        stderr=errors,
+        env={key: value for key, value in os.environ.items() if key != console_launcher.TOKEN},
+        start_new_session=True,
+        # After SIGTERM, the command removes its processes and files.
+        preexec_fn=pdeathsig.die_with_parent(signal.SIGTERM),
+    )
+
+
+def _contents(descriptor: int) -> bytes:
+    """Read a file without moving the offset, which the process that writes it shares."""
+    return os.pread(descriptor, os.fstat(descriptor).st_size, 0)
+
+
+async def lessons(sources: Sources, query: Query) -> Context:
+    return {"lessons": require(sources.lessons)(), "refreshes": False}
+
+
+async def lesson(sources: Sources, query: Query) -> Context:
+    name, known = query.required("name"), require(sources.lessons)()
+    if name not in known:
+        raise NotFoundError(f"there is no demo {name[:40]!r}, expected one of {', '.join(known)}")
+    title = known[name]["title"][LANGUAGE.get()]
+    return {"title": title, "name": name, "lesson": json.dumps(known[name]), "refreshes": False}
+
+
+def api(sources: Sources, request: Request, query: Query) -> Response:
+    """Respond with the progress of the demo ``name``. POST starts it, unless it is running."""
+    name = query.text("name")
+    run = sources.jobs.get(key := f"demo {name}")
+    if request.method == "POST" and (run is None or run.state == "stopped") and name in require(sources.lessons)():
+        run = sources.jobs[key] = DemoRun(name)
+    if not isinstance(run, DemoRun):
+        return json_response({"error": f"the console has no run of the demo {name[:40]!r}"}, 404)
+    return json_response(run.progress())
