@@ -62,7 +62,7 @@ $(TIERS) soak coverage mutants: export PYTHONDONTWRITEBYTECODE =
 .NOTPARALLEL:
 
 up: bytecode
-	@exec $(BIN)/quorate up --faults $(ARGS)
+	@PATH="$$PATH:$$PWD/.deps/databases/postgresql/bin" exec $(BIN)/quorate up --faults $(ARGS)
 
 demo: bytecode $(VENV)/demo.stamp
 	@$(if $(filter paxos zab kafka sentinel registry,$(ARGS)),,scripts/deps/install demo)

@@ -1,8 +1,9 @@
 """MkDocs hooks that let the same Markdown files work in the repository and on the site.
 
 Links in the Markdown files are relative to the repository's layout. A link target outside docs/ is added to the site:
-README.md as the home page, other Markdown files as pages, and source files and folders as listings. A missing target
-is logged as a warning, which fails ``mkdocs build --strict``. MkDocs itself checks the anchors.
+README.md as the home page, other Markdown files as pages, and source files and folders as listings. The recording of
+a demo becomes its page. A missing target is logged as a warning, which fails ``mkdocs build --strict``.
+MkDocs itself checks the anchors.
 """
 
 import logging
@@ -13,6 +14,8 @@ from pathlib import Path
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.plugins import get_plugin_logger
 from mkdocs.structure.files import File, Files, InclusionLevel
+
+from quorate.demos.page import RECORDINGS, recording, render
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
@@ -32,6 +35,8 @@ def site_path(path: Path) -> str:
     """Return the path of a repository file or folder in the site's sources."""
     if path == HOME:
         return "index.md"
+    if path.parent == RECORDINGS:
+        return f"learn/{path.stem}.html"
     if path.is_relative_to(DOCS):
         return path.relative_to(DOCS).as_posix()
     return f"repository/{path.relative_to(ROOT).as_posix().removesuffix('.md').lstrip('.')}.md"
@@ -72,7 +77,10 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     while targets:
         path = targets.pop()
         if site_path(path) not in files.src_uris:
-            text = rewrite_links(path, targets) if path.suffix == ".md" else listing(path)
+            if path.parent == RECORDINGS:
+                text = render(path.stem, recording(path.stem))
+            else:
+                text = rewrite_links(path, targets) if path.suffix == ".md" else listing(path)
             files.append(File.generated(config, site_path(path), content=text, inclusion=InclusionLevel.NOT_IN_NAV))
     return files
 

@@ -21,7 +21,7 @@ Status = Literal["up", "down", "cut off"]
 EntryState = Literal["committed", "pending", "discarded"]
 
 
-class Entry(NamedTuple):
+class LogItem(NamedTuple):
     """An entry of a node's log, or a range of entries. The label is short, such as "seat/7" or "3-102"."""
 
     label: str
@@ -47,14 +47,14 @@ class Step:
 
 @dataclass(frozen=True)
 class NodeState:
-    """What has changed in a node with the last step. None means no change. See ``Demo.node``."""
+    """The changes of a node's state with the last step. None means no change. See ``Demo.node``."""
 
     name: str
     role: Text | None = None
     leads: bool | None = None
     status: Status | None = None
     facts: Sequence[tuple[Text, Text | None]] = field(default_factory=list)
-    log: Sequence[Entry] | None = None
+    log: Sequence[LogItem] | None = None
     marker: Text | None = None
 
 
@@ -79,7 +79,7 @@ def decode(line: str | bytes) -> Event:
             return Step(**fields)
         case "NodeState":
             fields["facts"] = [tuple(fact) for fact in fields["facts"]]
-            fields["log"] = fields["log"] and [Entry(*entry) for entry in fields["log"]]
+            fields["log"] = fields["log"] and [LogItem(*entry) for entry in fields["log"]]
             return NodeState(**fields)
     return Clear()
 

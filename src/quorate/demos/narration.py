@@ -1,4 +1,4 @@
-"""What a demo calls to report its narration, its processes and its checks, as ``events`` on standard output."""
+"""Reports a demo's narration, its processes and its checks, as ``events`` on standard output."""
 
 import multiprocessing
 import os
@@ -14,7 +14,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
-from quorate.demos.events import Clear, Entry, Event, Kind, NodeState, Status, Step, Text, encode, phrase, term
+from quorate.demos.events import Clear, Event, Kind, LogItem, NodeState, Status, Step, Text, encode, phrase, term
 from quorate.errors import QuorateError
 
 if TYPE_CHECKING:
@@ -93,7 +93,7 @@ class Demo:
         leads: bool | None = None,
         status: Status | None = None,
         facts: Mapping[str, object] | None = None,
-        log: Sequence[Entry] | None = None,
+        log: Sequence[LogItem] | None = None,
         marker: str | None = None,
     ) -> None:
         """Report a node's state, which the page shows with the last step. Whatever is left out stays as it was.

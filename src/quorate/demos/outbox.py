@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from quorate import outbox
 from quorate.common.extras import importing
-from quorate.demos.events import Entry
+from quorate.demos.events import LogItem
 from quorate.demos.narration import Demo, until_killed
 from quorate.testing import Cluster
 
@@ -73,15 +73,15 @@ class Shop:
             number = int(message.key() or b"")
             text = "Fetch: the event of order {number}, at offset {offset}"
             self.demo.message("kafka", "consumer", text, number=number, offset=message.offset())
-            self.demo.node("consumer", status="up", log=[Entry(f"#{number}", "pending")])
+            self.demo.node("consumer", status="up", log=[LogItem(f"#{number}", "pending")])
             with psycopg.connect(self.database) as connection, connection.transaction():
                 if not self.safe or outbox.Inbox("shipping").record(connection, message):
                     connection.execute("insert into shipments values (%s)", (number,))
                     self.demo.message("consumer", "postgres", "INSERT: ships order {number}", number=number)
-                    self.demo.node("consumer", log=[Entry(f"#{number}")])
+                    self.demo.node("consumer", log=[LogItem(f"#{number}")])
                 else:
                     self.demo.event("consumer", "skips order {number}: its event is in the inbox", number=number)
-                    self.demo.node("consumer", log=[Entry(f"#{number}", "discarded")])
+                    self.demo.node("consumer", log=[LogItem(f"#{number}", "discarded")])
             show_tables(self.demo, self.database)
             if crash:
                 self.demo.die("consumer")
@@ -106,7 +106,7 @@ def run(demo: Demo) -> None:
             return found
 
         def show_topic(topic: str) -> None:
-            demo.node("kafka", log=[Entry(f"#{int(record.key or b'')}") for record in kafka.records(topic)])
+            demo.node("kafka", log=[LogItem(f"#{int(record.key or b'')}") for record in kafka.records(topic)])
 
         def relay() -> None:
             with outbox.Relay(database, kafka.hosts):

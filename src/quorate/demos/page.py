@@ -2,15 +2,19 @@
 
 import json
 from collections.abc import Sequence
+from functools import cache
 from html import escape
 from pathlib import Path
+from typing import Final
 
 from quorate.console import assets
 from quorate.demos import MECHANISMS
-from quorate.demos.events import Event, encode, term
+from quorate.demos.events import Event, decode, encode, term
 
-_PACKAGE = Path(__file__).parents[1]
-_POLICY = "default-src 'none'; script-src data:; style-src 'unsafe-inline'; font-src data:; img-src data:"
+RECORDINGS: Final = Path(__file__).with_name("recordings")
+"""The events of one real run of each demo, which ``scripts/record_demos.py`` has written."""
+_PACKAGE: Final = Path(__file__).parents[1]
+_POLICY: Final = "default-src 'none'; script-src data:; style-src 'unsafe-inline'; font-src data:; img-src data:"
 
 
 def source_file(module: str) -> Path:
@@ -18,26 +22,34 @@ def source_file(module: str) -> Path:
     return _PACKAGE.joinpath(*module.split(".")).with_suffix(".py")
 
 
+def recording(name: str) -> list[Event]:
+    """Return the recorded run of a demo, for readers who have not installed its clients."""
+    return [decode(line) for line in (RECORDINGS / f"{name}.jsonl").read_bytes().splitlines()]
+
+
+@cache
 def lessons() -> dict[str, dict[str, object]]:
-    """Return what the page of each demo shows besides the events, by the demo's name. It can be written as JSON."""
+    """Return the data of each demo's page, with its recorded run, by the demo's name. It can be written as JSON."""
+    return {name: _lesson(name, recording(name)) for name in MECHANISMS}
 
-    def listing(module: str) -> dict[str, str]:
-        file = source_file(module)
-        return {"path": str(file.relative_to(_PACKAGE.parent)), "code": file.read_text(encoding="utf-8")}
 
+def _lesson(name: str, events: Sequence[Event]) -> dict[str, object]:
+    mechanism = MECHANISMS[name]
+    files = {"rule": source_file(mechanism.source), "demo": source_file(f"demos.{mechanism.demo}")}
     return {
-        name: {
-            "title": term(mechanism.title),
-            "problem": term(mechanism.problem),
-            "sources": {"rule": listing(mechanism.source), "demo": listing(f"demos.{mechanism.demo}")},
-        }
-        for name, mechanism in MECHANISMS.items()
+        "title": term(mechanism.title),
+        "problem": term(mechanism.problem),
+        "sources": {
+            key: {"path": str(file.relative_to(_PACKAGE.parent)), "code": file.read_text(encoding="utf-8")}
+            for key, file in files.items()
+        },
+        "events": [json.loads(encode(event)) for event in events],
     }
 
 
 def render(name: str, events: Sequence[Event], language: str = "") -> str:
     """Return one run of a demo as a page that needs no other file. Without a ``language``, the browser chooses."""
-    lesson = lessons()[name] | {"events": [json.loads(encode(event)) for event in events]}
+    lesson = _lesson(name, events)
     return f"""<!doctype html>
 <html lang="{language}">
 <meta charset="utf-8">

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from itertools import groupby
 
-from quorate.demos.events import Entry, EntryState
+from quorate.demos.events import EntryState, LogItem
 from quorate.demos.narration import Demo, Value
 from quorate.errors import QuorateError
 
@@ -32,7 +32,7 @@ class ReplicaLog:
         self.entries |= {position: label for position, label in found.items() if last is None or position <= last}
         return gone
 
-    def ranges(self) -> list[Entry]:
+    def ranges(self) -> list[LogItem]:
         """Return the log, with one entry for each run of consecutive positions that have the same label and state."""
         rows: list[tuple[int, str, EntryState]] = [(*entry, "discarded") for entry in sorted(self._discarded)]
         for position, label in sorted(self.entries.items()):
@@ -43,7 +43,7 @@ class ReplicaLog:
         for (_, label, state), run in groupby(keyed, key=lambda each: each[1]):
             first, *others = (position for position, _ in run)
             span = "-".join(format(position, self._format) for position in (first, *others[-1:]))
-            runs.append((first, Entry(f"{span} {label}".strip(), state)))
+            runs.append((first, LogItem(f"{span} {label}".strip(), state)))
         return [entry for _, entry in sorted(runs, key=lambda run: run[0])]
 
 

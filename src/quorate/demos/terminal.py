@@ -28,6 +28,6 @@ def lines(step: Step, language: str) -> str:
         mark, style = verdicts[step.kind]
         return f"   {styled(f'{mark} {text}', style)}\n"
     service = step.source.rpartition("/")[0]
-    place = f"{step.source} → {step.target.removeprefix(f'{service}/')}" if step.target else step.source
+    nodes = f"{step.source} → {step.target.removeprefix(f'{service}/')}" if step.target else step.source
     text = styled(text, RED) if step.kind == "fault" else text
-    return f"   {styled(f'{step.at:6.3f} s', DIM)}  {styled(f'{place:22}', CYAN)} {text}\n"
+    return f"   {styled(f'{step.at:6.3f} s', DIM)}  {styled(f'{nodes:22}', CYAN)} {text}\n"

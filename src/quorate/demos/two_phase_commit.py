@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from quorate.common.time_units import SECOND
-from quorate.demos.events import Entry
+from quorate.demos.events import LogItem
 from quorate.demos.mysql_ledger import MySqlServer, temporary_server
 from quorate.demos.narration import TIMEOUT, Demo, until_killed
 from quorate.kv.client.sync import Client
@@ -92,7 +92,7 @@ class NarratedLog(KvLog):
             self.demo.message("coordinator", "log", "ABORT: is written to the replicated log: no decision came in time")
         records = [*(yield from self.finished("", limit=10)), *(yield from self.records())]
         records.sort(key=lambda each: each.at)
-        self.demo.node("log", role="decision log", log=[Entry(each.decision.name) for each in records])
+        self.demo.node("log", role="decision log", log=[LogItem(each.decision.name) for each in records])
         if self.crash == "after":
             self.demo.die("coordinator")
         return stored

@@ -5,11 +5,13 @@
   const WORDS = {
     run: ["Run the demo", "运行演示"],
     again: ["Run again", "重新运行"],
+    replay: ["Watch a recorded run", "观看录制的运行"],
     invitation: ["The demo starts real servers and clients. You then follow their messages at your own pace.", "演示会启动真实的服务器和客户端，你可以按自己的节奏逐条查看它们的消息。"],
     readOnly: ["This console is read-only. To run demos, start it with --write or --faults.", "此控制台是只读的。要运行演示，请在启动时加上 --write 或 --faults。"],
     starting: ["The processes are starting…", "正在启动进程…"],
     running: ["Running", "运行中"],
     passed: ["All checks passed", "全部校验通过"],
+    recorded: ["Recorded run: all checks passed", "录制的运行：全部校验通过"],
     failure: ["The demo failed", "演示失败"],
     play: ["Play", "播放"],
     pause: ["Pause", "暂停"],
@@ -47,15 +49,17 @@
   const player = document.getElementById("player");
   const lesson = JSON.parse(player.dataset.lesson);
   const runUrl = player.dataset.run;
+  const recording = { events: lesson.events, recorded: true };
   const saved = runUrl && JSON.parse(sessionStorage.getItem(runUrl));
 
   let language = [page.lang, ...navigator.languages].map((tag) => tag.slice(0, 2)).find((tag) => tag in lesson.title) ?? "en";
-  let run = saved?.run ?? { events: lesson.events ?? [], running: false, error: "" };
+  let run = saved?.run ?? (runUrl ? { events: [] } : recording);
   let position = saved?.position ?? 0;
   let steps = [];
   let playing = false;
   let speed = 1;
   let timer;
+  let builtScene;
 
   const find = (selector) => player.querySelector(selector);
   const word = (key) => WORDS[key][language === "zh" ? 1 : 0];
@@ -148,16 +152,21 @@
     return element("div", element("header", element("b", node.name), role, status), facts.length && element("dl", facts), node.log && logOf(node, before));
   }
 
-  function cardOf(name, step) {
+  // All but the first child of a card are invisible. They reserve the space for each state, so that nothing moves.
+  function cardOf(name, scene) {
+    const states = [...new Set(scene.map(({ nodes }) => nodes.get(name)))].filter(Boolean).map((node) => stateOf(node));
+    const card = element("div.node", element("div"), ...new Map(states.map((state) => [state.textContent, state])).values());
+    card.dataset.name = name;
+    return card;
+  }
+
+  function drawCard(card, step) {
+    const { name } = card.dataset;
     const node = step.nodes.get(name) ?? blank(name);
-    // The node's other states are invisible. They reserve their space, so that nothing moves from step to step.
-    const others = [...new Set(step.scene.map(({ nodes }) => nodes.get(name)))].filter(Boolean);
-    const before = steps[step.index - 1]?.nodes.get(name) ?? blank(name);
-    const card = element("div.node", stateOf(node, before), others.map((other) => stateOf(other)));
-    set(card.dataset, { name, status: step.nodes.has(name) ? node.status : "absent" });
+    card.firstChild.replaceWith(stateOf(node, steps[step.index - 1]?.nodes.get(name) ?? blank(name)));
+    card.dataset.status = step.nodes.has(name) ? node.status : "absent";
     card.classList.toggle("leads", Boolean(node.leads) && node.status !== "down");
     card.classList.toggle("active", name === step.source || (name === step.target && step.kind !== "lost"));
-    return card;
   }
 
   // A message travels between the two rows, or beside the single column of a narrow screen, so it crosses no node.
@@ -166,7 +175,7 @@
     const channel = find(".channel").getBoundingClientRect();
     const [from, to] = [step.source, step.target].map((name) => {
       const box = find(`.node[data-name="${CSS.escape(name)}"]`).getBoundingClientRect();
-      if (!channel.height) return { end: [box.left - stage.left - 4, box.top - stage.top + 20], bend: [0, box.top - stage.top + 20] };
+      if (!channel.height) return { end: [box.left - stage.left - 4, box.top - stage.top + 20], bend: [8, box.top - stage.top + 20] };
       const x = box.left + box.width / 2 - stage.left;
       const [y, direction] = box.top < channel.top ? [box.bottom - stage.top, 1] : [box.top - stage.top, -1];
       return { end: [x, y + 5 * direction], bend: [x, y + 0.75 * channel.height * direction] };
@@ -189,20 +198,19 @@
     find(".stage").append(set(element(`div.flight.${step.kind}`, line, !lost && head, packet), { ariaHidden: "true" }));
   }
 
-  function drawStage(step) {
-    const [upper, lower] = rowsOf(step.scene).map((names) => element("div.row", names.map((name) => cardOf(name, step))));
-    find(".stage").className = `stage ${toneOf(step)}`;
+  function buildStage(scene) {
+    const [upper, lower] = rowsOf(scene).map((names) => element("div.row", names.map((name) => cardOf(name, scene))));
     find(".stage").replaceChildren(upper, element("div.channel"), lower);
+    find(".backdrop").hidden = !find(".node");
     find(".legend").hidden = !find(".stage .log");
-    drawMessage();
   }
 
   // The sequence diagram, in the markup of sequence.css
 
-  function drawHistory(current) {
-    const names = rowsOf(current.scene).flat();
+  function buildHistory(scene) {
+    const names = rowsOf(scene).flat();
     const x = (name) => (name ? (100 * (names.indexOf(name) + 0.5)) / names.length : 50);
-    const rows = current.scene.filter(({ index }) => index <= position).map((step) => {
+    const rows = scene.map((step) => {
       const direction = x(step.target) > x(step.source) ? "right" : "left";
       const arrow = step.target && set(element(`div.arrow.${direction}.${step.kind === "lost" ? "stopped" : ""}`), { role: "img", ariaLabel: placeOf(step) });
       const row = set(element(`li.${toneOf(step)}`, arrow, element("div.note", step.text[language])), { onclick: () => seek(step.index) });
@@ -216,7 +224,6 @@
       element("div.heads", names.map((name) => element("span.plain", name))),
       element("div.steps", shape("svg", { class: "lifelines", "aria-hidden": true }, ...lines), element("ol", rows)),
     );
-    sequence.scrollTop = sequence.scrollHeight;
   }
 
   // The page
@@ -232,11 +239,12 @@
 
   function drawProgress() {
     const failure = steps.find(({ kind }) => kind === "failure");
-    const [verdict, tone] = failure ? ["failure", "bad"] : run.running ? ["running", "warn"] : ["passed", "good"];
+    const [verdict, tone] = failure ? ["failure", "bad"] : run.running ? ["running", "warn"] : [run.recorded ? "recorded" : "passed", "good"];
     set(find("#verdict"), { className: `badge ${tone}`, textContent: word(verdict), hidden: !steps.length });
     set(find("#failure"), { hidden: !failure }).replaceChildren(element("strong", word("failure")), failure?.text[language] ?? "");
     const allowed = "allowed" in player.dataset;
-    set(find("#run"), { hidden: !allowed, disabled: run.running, textContent: word(steps.length ? "again" : "run"), className: steps.length ? "" : "primary" });
+    set(find("#run"), { hidden: !allowed, disabled: run.running, textContent: word(steps.length && !run.recorded ? "again" : "run"), className: steps.length ? "" : "primary" });
+    find("#replay").hidden = run.recorded || run.running || (steps.length > 0 && !failure);
     set(find(".empty"), { hidden: steps.length > 0, textContent: word(run.running ? "starting" : allowed ? "invitation" : "readOnly") });
     find(".screen").hidden = find(".history").hidden = !steps.length;
     const parts = steps.filter(({ kind }) => kind === "part");
@@ -251,7 +259,19 @@
 
   function draw() {
     drawProgress();
-    if (steps.length) for (const drawPart of [drawStage, drawSentence, drawHistory]) drawPart(steps[position]);
+    const step = steps[position];
+    if (!step) return;
+    if (step.scene !== builtScene) {
+      builtScene = step.scene;
+      buildStage(step.scene);
+      buildHistory(step.scene);
+    }
+    find(".stage").className = `stage ${toneOf(step)}`;
+    for (const card of player.querySelectorAll(".node")) drawCard(card, step);
+    step.scene.forEach(({ index }, row) => set(find(".steps ol").children[row], { hidden: index > position, ariaCurrent: index === position ? "step" : null }));
+    drawSentence(step);
+    drawMessage();
+    find(".sequence").scrollTop = find(".sequence").scrollHeight;
   }
 
   // The console has its own heading and switches.
@@ -294,7 +314,7 @@
     const narration = element("div.narration", set(element("div"), { id: "sentence", ariaLive: "polite" }), controls());
     player.replaceChildren(
       runUrl ? "" : heading(),
-      element("div.actions", element("span.muted", lesson.problem[language]), link, set(element("span"), { id: "verdict" }), button("run", "", start)),
+      element("div.actions", element("span.muted", lesson.problem[language]), link, set(element("span"), { id: "verdict" }), button("replay", word("replay"), () => load(recording)), button("run", "", start)),
       set(element("div.notice.bad"), { id: "failure", role: "alert" }),
       element("p.card.empty"),
       element("section.card.screen", element("nav.parts"), element("div.backdrop", element("div.stage"), legend), narration),
@@ -302,6 +322,7 @@
       ...Object.entries(lesson.sources).map(([id, { path, code }]) =>
         set(element("details.card", element("summary", word(id), element("code.muted", path)), element("pre.value", code)), { id })),
     );
+    builtScene = null;
     draw();
   }
 
@@ -325,10 +346,14 @@
     seek(ended && !playing ? 0 : position, !playing);
   }
 
-  function start() {
-    run = { events: [], running: true, error: "" };
-    steps = [];
+  function load(next) {
+    [run, steps, position] = [next, stepsOf(next), 0];
     build();
+    seek(0, true);
+  }
+
+  function start() {
+    load({ events: [], running: true });
     poll("POST");
   }
 
