@@ -55,7 +55,7 @@ def film(language: str) -> None:
     sheet = Image.frombytes(
         "RGB", (WIDTH, frames[0].height * len(samples)), b"".join(map(Image.Image.tobytes, samples))
     )
-    palette = sheet.quantize(255, Image.Quantize.MAXCOVERAGE)
+    palette = sheet.quantize(255, Image.Quantize.FASTOCTREE)
     first, *others = [frame.quantize(palette=palette, dither=Image.Dither.NONE) for frame in frames]
     first.save(FILMS[language], save_all=True, append_images=others, duration=durations, loop=0)
 

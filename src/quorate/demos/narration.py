@@ -81,7 +81,7 @@ class Demo:
     def message(
         self, source: "str | Member", target: "str | Member", text: str, /, *, lost: bool = False, **values: object
     ) -> None:
-        """Print a message from one node to another. The page writes the first word of ``text`` on the arrow."""
+        """Print a message from one node to another. The page shows its name, if ``text`` begins with one."""
         self._step("lost" if lost else "message", phrase(text, **values), source, target)
 
     def node(
@@ -122,7 +122,7 @@ class Demo:
         )
 
     def clear(self) -> None:
-        """Begin a new picture with the next step. A picture has all nodes that are named until the next call."""
+        """Begin a new picture with the next step. The nodes so far are no longer shown."""
         self._print(Clear())
 
     def fault(self, source: "str | Member", text: str, /, **values: object) -> None:

@@ -6,7 +6,6 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Self
 
 import psutil
 import pytest
@@ -111,7 +110,7 @@ def test_the_page_follows_a_run_with_another_leader(
     elected = []
 
     class WithAnotherLeader(Cluster):
-        def __enter__(self) -> Self:
+        def __enter__(self) -> Cluster:
             super().__enter__()
             if len(list(self.kv)) > 1:
                 if (first := self.kv.leader).name == recorded:
@@ -127,7 +126,7 @@ def test_the_page_follows_a_run_with_another_leader(
     (file := tmp_path / "changed.html").write_text(render("paxos", events), encoding="utf-8")
     page.open(file.as_uri())
     assert leaders_before_the_fault() == elected != [recorded]
-    assert "alice" in text_of(page, f".node[data-name='{elected[0]}'] > :first-child .discarded")
+    assert "seat/8=bob" in text_of(page, f".node[data-name='{elected[0]}'] > :first-child .log")
 
 
 def test_a_failed_check_is_a_failure_and_never_markup(page: Page, tmp_path: Path) -> None:

@@ -220,8 +220,7 @@ def links_of(path: Path) -> list[str]:
     """Return the link targets, without the links to the other language, and the anchors in translated pages."""
     targets = re.findall(r"\]\((?!#|README|consistency)([^)]*)\)", path.read_text())
     return [
-        re.sub(r"consistency(\.zh-CN)?\.md.*", "consistency.md", target).replace(".zh-CN.svg", ".svg")
-        for target in targets
+        re.sub(r"consistency(\.zh-CN)?\.md.*", "consistency.md", target).replace(".zh-CN.", ".") for target in targets
     ]
 
 

@@ -20,7 +20,7 @@
     step: ["Step", "步骤"],
     speed: ["Speed", "速度"],
     keys: ["← → step · Space plays and pauses", "← → 单步 · 空格键播放或暂停"],
-    history: ["What has happened so far", "到目前为止的过程"],
+    history: ["This part so far", "本部分到目前为止的过程"],
     rule: ["Source of the rule", "机制的源码"],
     demo: ["Source of the demo", "演示的源码"],
     theme: ["Light or dark", "浅色或深色"],
@@ -98,7 +98,7 @@
     return { ...node, ...Object.fromEntries(Object.entries(change).filter(([, value]) => value !== null)), facts };
   }
 
-  // Returns the steps. Each has the state of the nodes after it, and its scene: the steps that share a picture.
+  // Returns the steps. Each has the state of the nodes after it, and its scene: the steps that share a layout.
   function stepsOf({ events, error }) {
     const unreported = error && !events.some(({ kind }) => kind === "failure");
     const all = [];
@@ -111,6 +111,7 @@
       } else if (event.type === "NodeState") {
         nodes.set(event.name, updated(nodes.get(event.name) ?? blank(event.name), event));
       } else {
+        if (event.kind === "part") scene = [];
         nodes = new Map(nodes);
         for (const name of [event.source, event.target]) if (name && !nodes.has(name)) nodes.set(name, blank(name));
         all.push({ ...event, index: all.length, nodes, scene });
@@ -122,10 +123,15 @@
 
   // Returns the names of a scene's nodes in two rows. The largest group of peers, such as kv/1 to kv/3, is the second.
   function rowsOf(scene) {
-    const names = [...scene.at(-1).nodes.keys()];
-    const groups = [...Map.groupBy(names, (name) => name.replace(/[-/ ]\w+$/, "")).values()].map((group) => group.sort());
+    const { nodes } = scene.at(-1);
+    const groups = [...Map.groupBy(nodes.keys(), (name) => name.replace(/[-/ ]\w+$/, "")).values()].map((group) => group.sort());
     const largest = groups.toSorted((a, b) => a.length - b.length).at(-1) ?? [];
-    const others = groups.filter((group) => group !== largest).flat();
+    const role = nodes.get(largest[0])?.role?.en;
+    const others = [];
+    for (const name of groups.filter((group) => group !== largest).flat()) {
+      const isPeer = role && nodes.get(name).role?.en === role;
+      (isPeer ? largest : others).push(name);
+    }
     while (others.length > largest.length + 1) largest.push(others.pop());
     return [others, largest];
   }
@@ -143,10 +149,11 @@
   }
 
   function stateOf(node, before = node) {
-    const facts = [...node.facts].flatMap(([key, { label, value }]) => [
+    const facts = [...node.facts].map(([key, { label, value }]) => element(
+      "div",
       element("dt", label[language]),
       element(before.facts.get(key)?.value.en === value.en ? "dd" : "dd.changed", value[language]),
-    ]);
+    ));
     const role = node.status !== "down" && node.role?.en && element(`span.badge.${node.leads ? "accent" : "plain"}`, node.role[language]);
     const status = node.status !== "up" && element("span.badge.bad", word(node.status));
     return element("div", element("header", element("b", node.name), role, status), facts.length && element("dl", facts), node.log && logOf(node, before));
@@ -220,6 +227,7 @@
     });
     const lines = names.map((name) => shape("line", { class: "plain", x1: `${x(name)}%`, x2: `${x(name)}%`, y2: "100%" }));
     const sequence = find(".sequence");
+    sequence.style.setProperty("--lanes", names.length);
     sequence.replaceChildren(
       element("div.heads", names.map((name) => element("span.plain", name))),
       element("div.steps", shape("svg", { class: "lifelines", "aria-hidden": true }, ...lines), element("ol", rows)),
