@@ -1,6 +1,6 @@
 """Compares both builds of Quorate with an original in one run: the options, the order of measurement, and the tables.
 
-A benchmark consists of parts. Each part yields samples, and has one section in the documentation.
+A benchmark consists of sections. Each section yields samples, and has its own place in the documentation.
 """
 
 import argparse
@@ -48,23 +48,23 @@ class Sample(NamedTuple):
     position: tuple[str, int] | None = None
 
 
-class Part(NamedTuple):
-    """How a part's section is presented. ``original`` is the column heading, and ``x`` the axis label of a plot."""
+class Section(NamedTuple):
+    """How a section is presented. ``original`` is the column heading, and ``x`` the axis label of a plot."""
 
     original: str = ""
     x: str = ""
 
 
-Parts = Mapping[str, tuple[Callable[[_Context], Iterable[Sample]], Part]]
-"""The function and the presentation of each part, by name."""
+Sections = Mapping[str, tuple[Callable[[_Context], Iterable[Sample]], Section]]
+"""The function and the presentation of each section, by name."""
 
 
-def options(name: str, description: str | None, parts: Iterable[str], seconds: float) -> argparse.ArgumentParser:
+def options(name: str, description: str | None, sections: Iterable[str], seconds: float) -> argparse.ArgumentParser:
     """Return a parser with the options that all comparisons have."""
     parser = argparse.ArgumentParser(prog=f"python -m benchmarks.{name}", description=description)
     kinds = [*BUILDS, ORIGINAL]
     parser.set_defaults(kinds=kinds, seconds=seconds)
-    parser.add_argument("--parts", nargs="+", choices=list(parts), default=list(parts), help="default: all")
+    parser.add_argument("--sections", nargs="+", choices=list(sections), default=list(sections), help="default: all")
     parser.add_argument("--kinds", nargs="+", choices=kinds, help="the servers (default: all)")
     parser.add_argument("--baseline", type=Path, metavar="DIR", help="also measure another checkout")
     parser.add_argument("--rounds", type=int, default=3, help="rounds per server and load (default: %(default)s)")
@@ -116,7 +116,7 @@ class Comparison:
         return ["env", f"PYTHONPATH={self._source(kind)}", f"QUORATE_BUILD={FULL if kind == FULL else DEFAULT}"]
 
     def size(self, count: int) -> int:
-        """Return ``count``, or a small part of it with ``--quick``."""
+        """Return ``count``, or a small fraction of it with ``--quick``."""
         return max(1, count // _QUICK_DIVISOR) if self.quick else count
 
     def schedule(self, kinds: Iterable[str] | None = None, rounds: int | None = None) -> Iterator[str]:
@@ -129,36 +129,36 @@ class Comparison:
     def run(
         self,
         page: str,
-        parts: Parts[_Context],
+        sections: Sections[_Context],
         context: _Context,
         note: Callable[[], str] = str,
     ) -> int:
-        """Measure the selected parts, and report each at once. A failed part does not stop the others.
+        """Measure the selected sections, and report each at once. A failed section does not stop the others.
 
         Args:
             page: The first word of the names of the sections.
-            parts: The parts, in the order in which they must run.
+            sections: The sections, in the order in which they must run.
             context: The argument of their functions.
-            note: Returns further sentences on the part that has just been measured.
+            note: Returns further sentences on the section that has just been measured.
 
         Returns:
             The exit status.
         """
         machine = f"{report.machine()}; medians of up to {self.rounds} rounds, {self.seconds:g} s per load."
         failed = []
-        for name, (measure, part) in parts.items():
-            if name not in self.arguments.parts:
+        for name, (measure, section) in sections.items():
+            if name not in self.arguments.sections:
                 continue
             started = time.monotonic()
             try:
                 samples = [_logged(name, sample) for sample in measure(context)]
-                self._report(f"{page} {name}", part, samples, f"{machine} {note()}".strip())
+                self._report(f"{page} {name}", section, samples, f"{machine} {note()}".strip())
             except Exception:
                 traceback.print_exc()
                 failed.append(name)
             print(f"# {page} {name}: {time.monotonic() - started:.0f} s", file=sys.stderr, flush=True)
         if failed:
-            print(f"benchmarks.{page}: these parts failed: {', '.join(failed)}", file=sys.stderr)
+            print(f"benchmarks.{page}: these sections failed: {', '.join(failed)}", file=sys.stderr)
         return int(bool(failed))
 
     def _baseline_name(self) -> str:
@@ -166,24 +166,24 @@ class Comparison:
         commit = subprocess.run(command, check=False, capture_output=True, text=True).stdout.strip()
         return f"commit {commit}" if commit else BASELINE
 
-    def _report(self, section: str, part: Part, samples: Sequence[Sample], footer: str) -> None:
-        text = f"{tables(samples, ORIGINAL, part.original)}\n\n{footer}"
-        print(f"## {section}\n\n{text}\n", flush=True)
+    def _report(self, title: str, section: Section, samples: Sequence[Sample], footer: str) -> None:
+        text = f"{tables(samples, ORIGINAL, section.original)}\n\n{footer}"
+        print(f"## {title}\n\n{text}\n", flush=True)
         if BASELINE in self.kinds:
             print(f"{tables(samples, BASELINE, self._baseline_name())}\n", flush=True)
         if self.arguments.write:
-            lines = {DEFAULT: "default build", FULL: "full build", ORIGINAL: part.original}
+            lines = {DEFAULT: "default build", FULL: "full build", ORIGINAL: section.original}
             points = [
                 report.Point(one.position[0], lines[one.kind], one.position[1], one.figures["per_second"])
                 for one in samples
                 if one.position and one.kind in lines
             ]
-            report.write(section, text, report.Plot(part.x, "operations per second", points))
+            report.write(title, text, report.Plot(section.x, "operations per second", points))
 
 
-def _logged(part: str, sample: Sample) -> Sample:
+def _logged(section: str, sample: Sample) -> Sample:
     rounded = {name: round(value, 3) for name, value in sample.figures.items()}
-    print(f"# {part}: {sample.kind} {sample.load} {rounded}", file=sys.stderr, flush=True)
+    print(f"# {section}: {sample.kind} {sample.load} {rounded}", file=sys.stderr, flush=True)
     return sample
 
 

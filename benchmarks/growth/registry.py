@@ -19,7 +19,7 @@ from tests.support.registry_nodes import RegistryNodes
 
 from benchmarks.growth.measurement import TIMEOUT_S
 from benchmarks.growth.service import STRIDE, Data, Service
-from benchmarks.registry.parts import AGENT_REGISTRATION, CONSUL_API, EUREKA_API
+from benchmarks.registry.sections import AGENT_REGISTRATION, CONSUL_API, EUREKA_API
 
 _CLIENTS = 8
 _GROUP = 100

@@ -1,4 +1,4 @@
-"""The clusters of the Kafka benchmark. Most parts share one of each kind, so that Apache's JVMs warm up only once."""
+"""The clusters of the Kafka benchmark. Most sections share one of each kind, so that Apache's JVMs warm up once."""
 
 import itertools
 import json
@@ -174,7 +174,7 @@ Targets = dict[str, ClusterUnderTest]
 
 
 class Bench:
-    """What the parts share: the options, the warm clusters, and the JVM of Kafka's tools."""
+    """What the sections share: the options, the warm clusters, and the JVM of Kafka's tools."""
 
     def __init__(self, comparison: Comparison) -> None:
         self.comparison = comparison

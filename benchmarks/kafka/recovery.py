@@ -1,4 +1,4 @@
-"""The benchmark part that measures a broker's start after kill -9, with logs of many one-record batches."""
+"""The benchmark section that measures a broker's start after kill -9, with logs of many one-record batches."""
 
 import os
 import time

@@ -4,13 +4,13 @@ from contextlib import closing
 
 from tests.support.kafka import why_no_apache
 
-from benchmarks.comparison import ORIGINAL, Comparison, Part, options
+from benchmarks.comparison import ORIGINAL, Comparison, Section, options
 from benchmarks.kafka import capacity, compaction, large, metadata, records, recovery, small, startup
 from benchmarks.kafka.cluster import Bench
 from benchmarks.programs import program
 
-_APACHE = Part("Apache Kafka")
-PARTS = {
+_APACHE = Section("Apache Kafka")
+SECTIONS = {
     # These share the warm clusters.
     "small": (small.small, _APACHE),
     "records": (records.records, _APACHE),
@@ -27,13 +27,16 @@ PARTS = {
 
 
 def main() -> int:
-    parser = options("kafka", __doc__, PARTS, seconds=1.2)
+    parser = options("kafka", __doc__, SECTIONS, seconds=1.2)
     parser.add_argument(
-        "--warm-up", type=float, default=660, help="seconds of load for Apache's JIT compiler, shared among the parts"
+        "--warm-up",
+        type=float,
+        default=660,
+        help="seconds of load for Apache's JIT compiler, shared among the sections",
     )
     comparison = Comparison(parser)
-    if (ORIGINAL in comparison.kinds or "large" in comparison.arguments.parts) and (reason := why_no_apache()):
+    if (ORIGINAL in comparison.kinds or "large" in comparison.arguments.sections) and (reason := why_no_apache()):
         parser.error(reason)
     program("kafka-load")
     with closing(Bench(comparison)) as bench:
-        return comparison.run("kafka", PARTS, bench, bench.note)
+        return comparison.run("kafka", SECTIONS, bench, bench.note)

@@ -20,7 +20,7 @@ from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ROOT, free_ports
 
 from benchmarks import usage
-from benchmarks.comparison import ORIGINAL, Comparison, Part, Sample, options
+from benchmarks.comparison import ORIGINAL, Comparison, Sample, Section, options
 from benchmarks.kv.snapshot import snapshot
 from benchmarks.programs import program
 
@@ -140,7 +140,7 @@ def loads(comparison: Comparison) -> Iterator[Sample]:
 def main() -> int:
     comparison = Comparison(options("kv", __doc__, ("loads", "snapshot"), seconds=1.0))
     program("kv-load")
-    etcd = Part(_etcd_version() if ORIGINAL in comparison.kinds else "", "clients")
+    etcd = Section(_etcd_version() if ORIGINAL in comparison.kinds else "", "clients")
     return comparison.run("kv", {"loads": (loads, etcd), "snapshot": (snapshot, etcd)}, comparison)
 
 

@@ -19,7 +19,7 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from benchmarks.comparison import ORIGINAL, Comparison, Figures, Sample
-from benchmarks.registry.parts import AGENT_REGISTRATION, CONSUL_API, INSTANCES, SETTLE_SECONDS, calls
+from benchmarks.registry.sections import AGENT_REGISTRATION, CONSUL_API, INSTANCES, SETTLE_SECONDS, calls
 from benchmarks.registry.servers import Server
 from benchmarks.registry.simulated import SimulatedAgents
 

@@ -15,7 +15,7 @@ from typing import Final
 from tests.support.consul_agents import QUORATE, Agent, Agents
 
 from benchmarks.registry.agents import combined, start_servers
-from benchmarks.registry.parts import calls
+from benchmarks.registry.sections import calls
 
 _TOKEN: Final = "benchmark"
 _TOKEN_STEPS: Final = 5

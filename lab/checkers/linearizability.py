@@ -125,10 +125,12 @@ def check(
         UsageError: The model does not support one of the operations.
     """
     deadline = None if time_limit is None else clock() + time_limit
-    parts = model.parts(history)
-    searches = [Search(model, key, calls) for key, calls in parts]
+    subhistories = model.subhistories(history)
+    searches = [Search(model, key, calls) for key, calls in subhistories]
     searches.sort(key=lambda search: len(search.calls))
-    verdict = Verdict("ok", len({id(call.operation) for _, calls in parts for call in calls}), len(parts), 0)
+    verdict = Verdict(
+        "ok", len({id(call.operation) for _, calls in subhistories for call in calls}), len(subhistories), 0
+    )
     budget = FIRST_BUDGET
     held = 0
     reason = ""

@@ -116,7 +116,7 @@ class Model:
     def key(self, operation: Operation) -> Any:
         return freeze(operation.key)
 
-    def parts(self, history: History) -> list[tuple[Any, list[Call]]]:
+    def subhistories(self, history: History) -> list[tuple[Any, list[Call]]]:
         """Return the calls by key, in invocation order. Raise UsageError for an unsupported operation."""
         split: dict[Any, list[Call]] = {}
         for number, operation in enumerate(history.operations):

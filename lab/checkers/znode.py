@@ -53,7 +53,7 @@ class Znode(Model):
         self.initial = initial
         self._reads = reads
 
-    def parts(self, history: History) -> list[tuple[Any, list[Call]]]:
+    def subhistories(self, history: History) -> list[tuple[Any, list[Call]]]:
         split: dict[str, list[Call]] = {}
         vague: list[Operation] = []
         closes = {op.process: op for op in history.operations if op.name == "close" and op.outcome == "ok"}
@@ -74,15 +74,15 @@ class Znode(Model):
             for path, calls in split.items():
                 if _may_be(operation, path):
                     calls += self._created(operation, operation.process, _value(operation))
-        parts = []
+        subhistories = []
         for path, calls in split.items():
             owners = {call.owner for call in calls if call.code == _CREATE and call.owner}
             calls += [Call(closes[owner], _EXPIRE, owner=owner) for owner in sorted(owners & closes.keys())]
             # A closed session did not expire earlier, so only the close deleted its nodes.
             calls = [call for call in calls if call.code != _EXPIRE or call.known or call.owner not in closes]
             calls.sort(key=lambda call: call.began)
-            parts.append((path, calls))
-        return parts
+            subhistories.append((path, calls))
+        return subhistories
 
     def _calls(self, operation: Operation) -> Iterator[tuple[str, Call]]:
         name, outcome = operation.name, operation.outcome

@@ -25,7 +25,7 @@ from tests.support.upstream import start_proxies
 
 from quorate.testing import RequestFaults
 from quorate.testing.kafka import KafkaService
-from quorate.testing.parts import ServiceSet
+from quorate.testing.service_set import ServiceSet
 
 pytestmark = pytest.mark.soak
 
@@ -82,9 +82,9 @@ def proxy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], 
         yield start
 
 
-def result(words: list[str], parts: ServiceSet, resource: str) -> str:
+def result(words: list[str], service_set: ServiceSet, resource: str) -> str:
     """Run a test, and return its result as the page states it."""
-    (service,) = parts.all()
+    (service,) = service_set.all()
     if isinstance(service, KafkaService):
         service.create_topic(resource, 1, 1)
     environment = {**os.environ, **service.env(), "RESOURCE": resource}
@@ -105,8 +105,8 @@ def test_each_row_of_the_page_is_measured() -> None:
 @pytest.mark.parametrize("row", ROWS, ids=[f"{row[-1]}-{row[-2]}-{row[1]}" for row in ROWS])
 def test_the_page(proxy: Callable[[str], ServiceSet], row: tuple[str, ...]) -> None:
     service, operation, selector, pattern, published, test, language = row
-    words, parts, resource = command(language, test), proxy(service), f"row-{ROWS.index(row)}-"
-    assert result(words, parts, f"{resource}0") == "correct"
+    words, service_set, resource = command(language, test), proxy(service), f"row-{ROWS.index(row)}-"
+    assert result(words, service_set, f"{resource}0") == "correct"
     selection: dict[str, Any] = {selector: pattern} if selector else {}
-    with RequestFaults(parts.control, service).drop_response(operation, **selection):
-        assert result(words, parts, f"{resource}1") == published
+    with RequestFaults(service_set.control, service).drop_response(operation, **selection):
+        assert result(words, service_set, f"{resource}1") == published

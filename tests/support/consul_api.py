@@ -13,7 +13,7 @@ class ConsulApi:
     """Consul's HTTP endpoints on one registry member, called without a socket."""
 
     def __init__(self, member: Member) -> None:
-        self._router = member.part.route
+        self._router = member.component.route
 
     def send(
         self, method: str, path: str, body: object = None, **query: str

@@ -13,9 +13,9 @@ from quorate.consul.acl.resolver import ACLS_DISABLED
 from quorate.consul.config.model import AgentConfig, ZooKeeperConfig
 from quorate.kv.protocol.wire import ADDRESS_NAMES
 from quorate.net.backlog import Backlog
-from quorate.node.consul.registry import RegistryPart
+from quorate.node.consul.registry import RegistryComponent
 from quorate.node.store.config import KvConfig
-from quorate.node.store.process import StorePart
+from quorate.node.store.process import StoreComponent
 from quorate.registry.registry import Registry
 from quorate.runtime.disk.memory_disk import MemoryVolume
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -60,22 +60,22 @@ class Member:
 
     def start(self) -> None:
         env = AsyncioEnvironment(asyncio.get_running_loop())
-        self.store = StorePart(env, env, self._kv, Backlog(env), lambda role: None, self._volume.open)
+        self.store = StoreComponent(env, env, self._kv, Backlog(env), lambda role: None, self._volume.open)
         self._listener = env.listen(*self._kv.address("client"), self.store.kv_server.accept)
-        self.part = RegistryPart(env, self.store, self._config, _describe, ACLS_DISABLED, Backlog(env))
-        self.registry: Registry = self.part.registry
-        self.backend = self.part.catalog
+        self.component = RegistryComponent(env, self.store, self._config, _describe, ACLS_DISABLED, Backlog(env))
+        self.registry: Registry = self.component.registry
+        self.backend = self.component.catalog
 
     async def stop(self) -> None:
         if not self.registry.stopped:
             self._listener.close()
             self.store.stop()
-            await call(lambda done: self.part.stop(partial(done, None)))
+            await call(lambda done: self.component.stop(partial(done, None)))
 
     def hold_write(self) -> asyncio.Future[Callable[[], None]]:
         """Hold back the member's next command, and return a future for the function that sends it."""
         held: asyncio.Future[Callable[[], None]] = asyncio.get_running_loop().create_future()
-        forwarder = self.part.forwarder
+        forwarder = self.component.forwarder
 
         def holding(*arguments: Any) -> None:
             del forwarder.submit

@@ -51,6 +51,6 @@ def proxied_kafka(upstream: str) -> Iterator[KafkaService]:
     """Put the proxy for fault rules in front of a cluster, which is given as ``kafka=HOST:PORT``."""
     with (
         closing(start_proxies(upstream)) as supervisor,
-        closing(supervisor.connect()) as parts,
+        closing(supervisor.connect()) as service_set,
     ):
-        yield parts.get(KafkaService)
+        yield service_set.get(KafkaService)

@@ -1,4 +1,4 @@
-"""The servers of ``quorate consul agent -server`` in virtual time: ``ServerPart`` with its store, unchanged."""
+"""The servers of ``quorate consul agent -server`` in virtual time: ``ServerComponent`` with its store, unchanged."""
 
 import json
 from collections.abc import Callable, Sequence
@@ -23,7 +23,7 @@ from quorate.consul import config as configuration
 from quorate.consul.server.state import State
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
-from quorate.node.consul.server import ServerPart
+from quorate.node.consul.server import ServerComponent
 from quorate.runtime.disk.file_disk import SyncStatistics
 
 TOKEN = "4fbd9d59-2e6c-4b8e-9a55-0c7d5e1f2a3b"
@@ -50,7 +50,7 @@ class _Disk(VirtualDisk):
 
 
 class _Process(DelegatingEnvironment):
-    """A simulated environment with what ``ServerPart`` uses of a real process."""
+    """A simulated environment with what ``ServerComponent`` uses of a real process."""
 
     loop = None
 
@@ -68,11 +68,11 @@ class _Process(DelegatingEnvironment):
 
 
 class Server:
-    """One server on a machine that can crash and lose its disk. ``part`` is None while it is down."""
+    """One server on a machine that can crash and lose its disk. ``component`` is None while it is down."""
 
     def __init__(self, cluster: "VirtualCluster", number: int, flags: Sequence[str]) -> None:
         self.name = f"s{number}"
-        self.part: ServerPart | None = None
+        self.component: ServerComponent | None = None
         self.may_exit = False
         self.state_disk: VirtualDisk
         """The disk of ``state.json``."""
@@ -87,16 +87,18 @@ class Server:
 
     @property
     def state(self) -> State:
-        return State("") if self.part is None else self.part._membership.state
+        return State("") if self.component is None else self.component._membership.state
 
     @property
     def healthy(self) -> bool:
-        return self.part is not None and self.part.healthy
+        return self.component is not None and self.component.healthy
 
     @property
     def is_changing(self) -> bool:
         """Whether this server is adding or removing one."""
-        return self.part is not None and self.part._autopilot is not None and self.part._autopilot._changing
+        return (
+            self.component is not None and self.component._autopilot is not None and self.component._autopilot._changing
+        )
 
     def start(self) -> None:
         if not self.machine.alive:
@@ -117,8 +119,10 @@ class Server:
 
         process: Any = _Process(env, exit_)
         tls: Any = SimpleNamespace(internal=process, servers=process)
-        self.part = ServerPart(process, self.config, tls, Backlog(process), lambda synced: synced(), open_disk)
-        self.part.agent_registered()
+        self.component = ServerComponent(
+            process, self.config, tls, Backlog(process), lambda synced: synced(), open_disk
+        )
+        self.component.agent_registered()
         self.state_disk = self._disks[0]
 
     def _exit_soon(self, env: SimulatedEnvironment) -> None:
@@ -126,7 +130,7 @@ class Server:
 
     def crash(self, power_lost: bool = True) -> None:
         self.machine.end(powered=not power_lost)
-        self.part = None
+        self.component = None
         while self._disks:
             self._disks.pop().crash()
         for files in self.folders.values() if power_lost else ():
@@ -151,8 +155,8 @@ class Server:
     def leave(self) -> None:
         """Do what ``consul leave`` does."""
         env = self.machine.environment
-        if self.part is not None and env is not None:
-            self.machine.enter(env, self.part.leave, partial(self._exit_soon, env))
+        if self.component is not None and env is not None:
+            self.machine.enter(env, self.component.leave, partial(self._exit_soon, env))
 
     def send(
         self,
@@ -163,8 +167,8 @@ class Server:
         token: str = TOKEN,
     ) -> None:
         """Send a request. ``done`` is never called if the server is down or crashes."""
-        part, env = self.part, self.machine.environment
-        if part is None or env is None:
+        component, env = self.component, self.machine.environment
+        if component is None or env is None:
             return
         path, _, query = target.partition("?")
         arguments = parse_qsl(query, keep_blank_values=True)
@@ -172,7 +176,7 @@ class Server:
         request = Request(method, f"/v1/{path}", arguments, {"x-consul-token": token}, data, ("10.0.1.1", 1))
 
         def dispatch() -> None:
-            result = part.route(request)
+            result = component.route(request)
             if isinstance(result, Pending):
                 result.attach(done)
             else:
@@ -248,7 +252,9 @@ class VirtualCluster:
 
     def leader(self) -> Server:
         """Return the store's leader."""
-        return next(one for one in self.servers if one.part is not None and one.part.stats()["leader"] == "true")
+        return next(
+            one for one in self.servers if one.component is not None and one.component.stats()["leader"] == "true"
+        )
 
     def split(self, *sides: Sequence[Server]) -> None:
         """Drop all traffic between different sides until the network is healed."""

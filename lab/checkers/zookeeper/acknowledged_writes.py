@@ -29,7 +29,7 @@ class AcknowledgedWrites:
         for op in history.operations:
             if op.name not in WRITES or op.outcome == "fail":
                 continue
-            for name, path, value, result in _parts(op):
+            for name, path, value, result in _suboperations(op):
                 if name == "create" and (value.get("ephemeral") or value.get("container") or "ttl" in value):
                     expiring.add(result.get("path", path))
                 self._take(op, name, path, value, result)
@@ -89,7 +89,7 @@ class AcknowledgedWrites:
         )
 
 
-def _parts(op: Operation) -> Iterator[tuple[str, str, Mapping[str, Any], Mapping[str, Any]]]:
+def _suboperations(op: Operation) -> Iterator[tuple[str, str, Mapping[str, Any], Mapping[str, Any]]]:
     """Yield each single write of an operation with its result, which is {} if it is unknown."""
     known = op.outcome == "ok" and isinstance(op.result, dict)
     if op.name == "multi":

@@ -154,15 +154,15 @@ class ApplicationProcess:
         operation = self._invoke(steps)
         gtid = gtids.new(SPACE, self._clock(), options["timeout"] / SECOND, stream.between(0, (1 << 80) - 1))
         write_sets = {_ATTACHED: WriteSet()}
-        parts: list[EnlistedBranch] = []
+        branches: list[EnlistedBranch] = []
         lists: dict[str, list[str]] = {}
         seen: Steps = []
         try:
             for kind, key, element in steps:
                 name = key.partition("/")[0]
                 if name not in write_sets:
-                    parts.append(EnlistedBranch(Branch(gtid, name), self.stores[name]))
-                    write_sets[name] = self.stores[name].begin(parts[-1].branch).write_set
+                    branches.append(EnlistedBranch(Branch(gtid, name), self.stores[name]))
+                    write_sets[name] = self.stores[name].begin(branches[-1].branch).write_set
                 write_set = write_sets[name]
                 if key not in lists:
                     item = yield from self.kv.get(key)
@@ -177,7 +177,7 @@ class ApplicationProcess:
         except QuorateError:
             self._end(operation, "fail")
             return
-        ended = yield from self._commit(gtid, parts, write_sets[_ATTACHED], operation, seen)
+        ended = yield from self._commit(gtid, branches, write_sets[_ATTACHED], operation, seen)
         if ended is not None and ended.decided is not None:
             try:
                 if not ended.applied:
@@ -187,16 +187,16 @@ class ApplicationProcess:
                 self.world.report_violation(f"heuristic: {error}")
             except QuorateError:
                 self.world.probe("left to others")
-        for part in parts:
-            part.participant.let_go(part.branch)
+        for enlisted in branches:
+            enlisted.participant.let_go(enlisted.branch)
 
     def _commit(
-        self, gtid: gtids.Gtid, parts: list[EnlistedBranch], write_set: WriteSet, operation: Operation, seen: Steps
+        self, gtid: gtids.Gtid, branches: list[EnlistedBranch], write_set: WriteSet, operation: Operation, seen: Steps
     ) -> Flow[CommitResult | None]:
         early = self.stream.chance(self.world.options["early"])
         try:
             ended: CommitResult = yield from commit(
-                gtid, parts, self.log, self.name, write_set.attached_writes(), early
+                gtid, branches, self.log, self.name, write_set.attached_writes(), early
             )
             self._end(operation, "ok", seen)
             return ended

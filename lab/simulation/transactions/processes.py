@@ -185,17 +185,17 @@ class CoordinatorProcess:
         moment = world.seconds() + self.skew
         enrollment = "" if self.enrollments is None else self.enrollments.current(moment)
         gtid = gtids.new(SPACE, moment, options["timeout"] / SECOND, stream.between(0, (1 << 80) - 1), enrollment)
-        parts: list[EnlistedBranch] = []
+        branches: list[EnlistedBranch] = []
         wrote: list[str] = []
         sessions: list[SimSession] = []
         try:
-            yield from with_timeout(options["timeout"] / SECOND, self._enlist(stream, gtid, parts, wrote, sessions))
+            yield from with_timeout(options["timeout"] / SECOND, self._enlist(stream, gtid, branches, wrote, sessions))
         except QuorateError:
-            yield from self._abort(parts, sessions)
+            yield from self._abort(branches, sessions)
             outcome.resolve(Done("aborted"))
             return
         if self.kafka is not None:
-            parts.append(self.kafka.enlist(gtid, inputs))
+            branches.append(self.kafka.enlist(gtid, inputs))
         world.wrote[gtid.text] = wrote
         if "votes_no" in options["enabled"] and stream.chance(options["no_rate"]):
             try:
@@ -207,7 +207,7 @@ class CoordinatorProcess:
             world.with_write_set.add(gtid.text)
             write_set = KvWrites([], [put(f"ride/{gtid.text}", b"")])
         world.note(self.name, f"commit {gtid.text}")
-        yield from self._commit(gtid, parts, write_set, stream.chance(options["early"]), outcome)
+        yield from self._commit(gtid, branches, write_set, stream.chance(options["early"]), outcome)
         world.overdue += world.seconds() + self.skew > gtid.deadline
         for session in sessions:
             session.disconnect()
@@ -216,7 +216,7 @@ class CoordinatorProcess:
         self,
         stream: RandomStream,
         gtid: gtids.Gtid,
-        parts: list[EnlistedBranch],
+        branches: list[EnlistedBranch],
         wrote: list[str],
         sessions: list[SimSession],
     ) -> Flow[None]:
@@ -232,7 +232,7 @@ class CoordinatorProcess:
             participant = self.participants[server.name]
             branch = Branch(gtid, server.name)
             yield from participant.begin_on(branch, session, 1.0)
-            parts.append(EnlistedBranch(branch, participant))
+            branches.append(EnlistedBranch(branch, participant))
             postgres = isinstance(server, SimPostgres)
             if not stream.chance(options["read_only"]):
                 work = "effect" if postgres and stream.chance(options["effects"]) else "write"
@@ -243,17 +243,17 @@ class CoordinatorProcess:
                 world.self_committed.setdefault(gtid.text, []).append(server.name)
                 yield from call(f"{server.name}: commit of its own", session.execute, "commit")
 
-    def _abort(self, parts: list[EnlistedBranch], sessions: list[SimSession]) -> Flow[None]:
-        yield from abort(parts)
-        for part in parts:
-            part.participant.let_go(part.branch)
+    def _abort(self, branches: list[EnlistedBranch], sessions: list[SimSession]) -> Flow[None]:
+        yield from abort(branches)
+        for enlisted in branches:
+            enlisted.participant.let_go(enlisted.branch)
         for session in sessions:
             session.disconnect()
 
     def _commit(
         self,
         gtid: gtids.Gtid,
-        parts: list[EnlistedBranch],
+        branches: list[EnlistedBranch],
         write_set: KvWrites | None,
         early: bool,
         outcome: PendingResult,
@@ -264,10 +264,12 @@ class CoordinatorProcess:
         # One of the application's own statements may have waited past the deadline.
         slept, due = self.slept, max(gtid.deadline, world.seconds() + self.skew)
         sessions: dict[str, Any] = {
-            part.name: database_of(part).session_of(part.branch) for part in parts if part.name != KAFKA
+            enlisted.name: database_of(enlisted).session_of(enlisted.branch)
+            for enlisted in branches
+            if enlisted.name != KAFKA
         }
         try:
-            ended = yield from commit(gtid, parts, self.log, self.name, write_set, early, self.enrollments)
+            ended = yield from commit(gtid, branches, self.log, self.name, write_set, early, self.enrollments)
             reported = "committed"
         except AbortedError as error:
             reported = "aborted"
@@ -303,8 +305,8 @@ class CoordinatorProcess:
         except QuorateError:
             world.probes["left to recovery"] += 1
         finally:
-            for part in parts:
-                part.participant.let_go(part.branch)
+            for enlisted in branches:
+                enlisted.participant.let_go(enlisted.branch)
         outcome.resolve(Done(reported))
 
     def _heuristic(self, gtid: str, outcomes: dict[str, str]) -> None:

@@ -21,7 +21,7 @@ from quorate.runtime.disk.secret_files import hide_arguments
 from quorate.uniform_cluster.producer import UniformCluster
 from quorate.uniform_cluster.settings import KEY, SECRET, VALUE, canonical, checked
 
-_PARTS = {
+_SERVICE_GROUPS = {
     "registry": ("consul", "zookeeper"),
     "eureka": ("consul",),
     "sentinel": ("sentinel", "redis"),
@@ -231,13 +231,13 @@ def services(arguments: argparse.Namespace) -> dict[str, int | None]:
     needed: dict[str, int | None] = {}
     for item in arguments.services.split(",") if arguments.services or not proxied else ():
         name, separator, text = item.strip().partition("=")
-        if name not in SERVICES and name not in _PARTS:
+        if name not in SERVICES and name not in _SERVICE_GROUPS:
             raise UsageError(
-                f"there is no service {name!r}; the services are: {', '.join({**SERVICES, **_PARTS})}; "
+                f"there is no service {name!r}; the services are: {', '.join({**SERVICES, **_SERVICE_GROUPS})}; "
                 f"the form is --services kafka=3,zookeeper{'' if re.search('[: ]', name) else _hint(name)}"
             )
         count = _number(f"--services {name}", text, MAX_NODES) if separator else None
-        service, *others = _PARTS.get(name, (name,))
+        service, *others = _SERVICE_GROUPS.get(name, (name,))
         if count and named.get(service) not in (None, count):
             raise UsageError(f"--services: {service} is given both {named[service]} and {count} members")
         named[service] = count or named.get(service)
@@ -389,7 +389,7 @@ def _main_address() -> str:
 def _hint(name: str) -> str:
     from quorate.cli.suggestions import hint
 
-    return hint(name, [*SERVICES, *_PARTS])
+    return hint(name, [*SERVICES, *_SERVICE_GROUPS])
 
 
 def _items(options: Iterable[str]) -> list[str]:

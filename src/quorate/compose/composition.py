@@ -38,8 +38,8 @@ _MALFORMED: Final = "its keys or its command have an unexpected form; check them
 class Composition:
     """A ``cluster.description.Producer``.
 
-    Addresses and folders are known only in the supervisor. The constructor first makes all members in a dry run, and a
-    file is refused before anything has started.
+    Addresses and folders are known only in the supervisor. The constructor first makes all members in a dry run, so a
+    wrong file is refused before anything has started.
 
     Attributes:
         services: The services of the members.

@@ -54,7 +54,7 @@ def _environment() -> Environment:
         preview_of=preview_of,
         version=__version__,
     )
-    environment.globals["ui"] = environment.get_template("parts.html").module
+    environment.globals["ui"] = environment.get_template("components.html").module
     return environment
 
 

@@ -222,7 +222,7 @@ class Applications:
                 for one in waiting:
                     one(body)
 
-            self._backlog.run_parts(make(write()))
+            self._backlog.run_steps(make(write()))
 
     # ---- updates from the catalog
 

@@ -108,8 +108,8 @@ class Listing:
         positions = [position for block in self._blocks[start:stop] for position in block.positions]
         entries = [entry for block in self._blocks[start:stop] for entry in block.entries]
         half = len(entries) // 2
-        parts = (slice(half), slice(half, None)) if len(entries) > _BLOCK_MAX else (slice(None),)
-        self._blocks[start:stop] = [_Block(positions[part], entries[part]) for part in parts]
+        spans = (slice(half), slice(half, None)) if len(entries) > _BLOCK_MAX else (slice(None),)
+        self._blocks[start:stop] = [_Block(positions[span], entries[span]) for span in spans]
 
     def body(self, version: int, hash_code: str, format: Format) -> Encoding:
         """Encode the entries as they are now, whatever changes between the time slices."""

@@ -79,33 +79,33 @@ def _decode(data: bytes) -> object:
 class _PickledObject:
     """Stands for any class or function that a pickle names, and only collects what it is given."""
 
-    parts: list[Any]
+    values: list[Any]
 
     def __new__(cls, *arguments: object, **keywords: object) -> Self:
         created = super().__new__(cls)
-        created.parts = [*arguments, *keywords.items()]
+        created.values = [*arguments, *keywords.items()]
         return created
 
     def __setstate__(self, state: object) -> None:
-        self.parts.append(state)
+        self.values.append(state)
 
     def __setitem__(self, key: object, value: object) -> None:
-        self.parts.append({key: value})
+        self.values.append({key: value})
 
     def extend(self, items: list[object]) -> None:
-        self.parts += items
+        self.values += items
 
     def __str__(self) -> str:
         return str(self.contents())
 
     def contents(self) -> object:
-        match type(self).__name__, self.parts:
+        match type(self).__name__, self.values:
             case "datetime", [bytes(state), *_] if len(state) == 10:
                 year, microsecond = int.from_bytes(state[:2]), int.from_bytes(state[7:])
                 return "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:06}".format(year, *state[2:7], microsecond)
             case "UUID", [{"int": int(number)}]:
                 return str(uuid.UUID(int=number))
-        return {type(self).__name__: self.parts[0] if len(self.parts) == 1 else self.parts}
+        return {type(self).__name__: self.values[0] if len(self.values) == 1 else self.values}
 
 
 class _InertUnpickler(pickle.Unpickler):

@@ -147,8 +147,8 @@ class Experiment(NamedTuple):
     @property
     def id(self) -> str:
         """The argument of ``--replay``."""
-        parts = [*map(str, self.schedule), self.kind.name, *self.step.point, self.step.occurrence, self.competitor]
-        return hashlib.sha256(repr(parts).encode()).hexdigest()[:8]
+        identity = [*map(str, self.schedule), self.kind.name, *self.step.point, self.step.occurrence, self.competitor]
+        return hashlib.sha256(repr(identity).encode()).hexdigest()[:8]
 
     @property
     def at_response(self) -> bool:

@@ -64,12 +64,12 @@ class Backlog:
         self._work.append(work)
         self._schedule()
 
-    def run_parts(self, parts: Iterator[None], done: Callable[[], None] = lambda: None) -> None:
+    def run_steps(self, steps: Iterator[None], done: Callable[[], None] = lambda: None) -> None:
         """Queue work that has many steps, interleaved with other work. ``done`` is called after the last step."""
 
         @recursive
         def step(itself: Callable[[], None]) -> None:
-            for _ in parts:
+            for _ in steps:
                 self.run(itself)
                 return
             done()

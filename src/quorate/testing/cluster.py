@@ -18,9 +18,9 @@ from quorate.testing.frameworks import framework_variables
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
 from quorate.testing.mysql import MySqlService
-from quorate.testing.parts import ServiceSet
 from quorate.testing.postgres import PostgresService
 from quorate.testing.redis import RedisService, SentinelService
+from quorate.testing.service_set import ServiceSet
 from quorate.testing.specs import (
     Kafka,
     Kv,
@@ -107,7 +107,7 @@ class Cluster:
             raise UsageError(
                 f"the cluster has no service; expected one of {', '.join(arguments)}, such as Cluster(zookeeper=3)"
             )
-        by_service = {name: part for spec in specs for name, part in spec.services.items()}
+        by_service = {name: service_spec for spec in specs for name, service_spec in spec.services.items()}
         kept_dir = os.fspath(data_dir or "")
         description = ClusterDescription([_uniform_cluster(by_service)], kept_dir, fsync=fsync, log_level=log_level)
         self._initialize(description, by_service)
@@ -122,7 +122,7 @@ class Cluster:
     def _initialize(self, description: ClusterDescription, specs: Mapping[str, Spec]) -> None:
         self._description = description
         self._specs = specs
-        self._parts: ServiceSet | None = None
+        self._service_set: ServiceSet | None = None
         self._supervisor: SupervisorProcess | None = None
         self.data_dir = ""
 
@@ -141,7 +141,7 @@ class Cluster:
         self._supervisor = SupervisorProcess(description)
         self.data_dir = self._supervisor.data_dir
         try:
-            self._parts = self._supervisor.connect(self._specs)
+            self._service_set = self._supervisor.connect(self._specs)
         except BaseException:
             self.close()
             raise
@@ -151,12 +151,12 @@ class Cluster:
     @property
     def running(self) -> bool:
         """Whether the cluster has been started and not closed."""
-        return self._parts is not None
+        return self._service_set is not None
 
     def _running(self) -> ServiceSet:
-        if self._parts is None:
+        if self._service_set is None:
             raise ClusterError("the cluster is not running; use it inside `with`, or call start()")
-        return self._parts
+        return self._service_set
 
     @property
     def zookeeper(self) -> ZooKeeperService:
@@ -200,8 +200,8 @@ class Cluster:
 
     def env(self) -> dict[str, str]:
         """Return the variables of all services, with those for Spring and Quarkus, as ``quorate run`` sets them."""
-        parts = self._running()
-        variables = cluster_variables(parts, parts.names)
+        service_set = self._running()
+        variables = cluster_variables(service_set, service_set.names)
         return variables | framework_variables(variables)
 
     def reset(self) -> None:
@@ -223,9 +223,9 @@ class Cluster:
 
     def _end_rules(self) -> str | None:
         """Remove the remaining rules of ``faults``. Return a message about those that never fired, or None."""
-        if self._parts is None:
+        if self._service_set is None:
             return None
-        control = self._parts.control
+        control = self._service_set.control
         failures, control.unreported = control.unreported, []
         return "\n".join(filter(None, [*failures, control.never_fired(control.remove_own_rules())])) or None
 
@@ -236,9 +236,9 @@ class Cluster:
     def close(self) -> None:
         """Stop all processes, and remove the temporary directory."""
         _RUNNING.discard(self)
-        if self._parts is not None:
-            self._parts.close()
-            self._parts = None
+        if self._service_set is not None:
+            self._service_set.close()
+            self._service_set = None
         supervisor, self._supervisor = self._supervisor, None
         if supervisor is not None:
             supervisor.close()
@@ -266,8 +266,8 @@ class Cluster:
 
 def owners(values: Iterable[object]) -> list[Cluster]:
     """Return the running clusters that are among ``values``, or that have a service among them."""
-    found = [value._parts for value in values if isinstance(value, Cluster | Service)]
-    return [cluster for cluster in _RUNNING if cluster._parts in found]
+    found = [value._service_set for value in values if isinstance(value, Cluster | Service)]
+    return [cluster for cluster in _RUNNING if cluster._service_set in found]
 
 
 def _uniform_cluster(specs: Mapping[str, Spec]) -> UniformCluster:

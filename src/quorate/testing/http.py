@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from quorate.common.address import join_host_port
-from quorate.testing.members import Parts, Service
+from quorate.testing.members import Service, SharedState
 
 if TYPE_CHECKING:
     from quorate.faults.http_recorder import HttpCall, HttpRecorder
@@ -32,8 +32,8 @@ class HttpService(Service):
 class RecordedHttpService(HttpService):
     """An HTTP service that records its calls. By default, it responds with the status 200 and ``{}``."""
 
-    def __init__(self, parts: Parts, recorder: "HttpRecorder") -> None:
-        super().__init__(parts)
+    def __init__(self, service_set: SharedState, recorder: "HttpRecorder") -> None:
+        super().__init__(service_set)
         self._recorder = recorder
 
     def calls(self) -> "list[HttpCall]":

@@ -36,8 +36,8 @@ def wait_for(poll: Callable[[], Value | None], failure: str) -> Value:
     return found
 
 
-class Parts(Protocol):
-    """The state that the services of one cluster share. See ``parts.ServiceSet``."""
+class SharedState(Protocol):
+    """The state that the services of one cluster share. See ``service_set.ServiceSet``."""
 
     control: ControlClient
     client: BlockingClient
@@ -147,12 +147,12 @@ class Service:
     _faults_service: ClassVar[str] = ""
     """The service of ``faults`` and ``requests``, if it is another one."""
 
-    def __init__(self, parts: Parts) -> None:
-        self._parts = parts
-        self._control = control = parts.control
-        self._client = parts.client
-        self._spec = parts.specs.get(self.name)
-        self._credentials = parts.credentials.get(self.name, {})
+    def __init__(self, service_set: SharedState) -> None:
+        self._service_set = service_set
+        self._control = control = service_set.control
+        self._client = service_set.client
+        self._spec = service_set.specs.get(self.name)
+        self._credentials = service_set.credentials.get(self.name, {})
         rows = control.members(self.name)
         self.members: Sequence[Member] = [Member(control, row.name) for row in rows]
         self._by_number = {row.number: Member(control, row.name) for row in rows}

@@ -32,7 +32,7 @@ class MySqlService(DatabaseService):
     def admin_url(self, address: str = "") -> str:
         """Return a URL without a database, whose user has all rights. ``address`` is by default the first member's."""
         address = address or self.addresses[0]
-        return server_url(self.name, address, admin_login(self._parts.credentials[address]))
+        return server_url(self.name, address, admin_login(self._service_set.credentials[address]))
 
     def env(self) -> dict[str, str]:
         """Return ``DATABASE_URL``, and the variables of the ``mysql`` client and of the image.
@@ -59,7 +59,7 @@ class MySqlService(DatabaseService):
             self._end_transactions(address)
             names = [name for (name,) in self._execute(address, "show databases") if name not in SYSTEM_DATABASES]
             statements = [f"drop database {_identifier(name)}" for name in names]
-            if first := self._parts.credentials[address]["database"]:
+            if first := self._service_set.credentials[address]["database"]:
                 statements.append(f"create database if not exists {_identifier(first)}")
             self._execute(address, "set foreign_key_checks = 0", *statements)
         super().reset()
@@ -84,7 +84,7 @@ class MySqlService(DatabaseService):
         """Return the rows of all statements. Raises ClusterError."""
         rows: list[tuple[Any, ...]] = []
         try:
-            with session(address, admin_login(self._parts.credentials[address]), TIMEOUT / SECOND) as cursor:
+            with session(address, admin_login(self._service_set.credentials[address]), TIMEOUT / SECOND) as cursor:
                 for statement in statements:
                     cursor.execute(statement)
                     rows += cursor.fetchall()

@@ -43,7 +43,7 @@ class PostgresService(DatabaseService):
         They are ``PGHOST``, ``PGPORT``, ``PGUSER``, ``PGPASSWORD``, ``PGDATABASE`` and ``PGSSLMODE``.
         """
         address = self.addresses[0]
-        return {"DATABASE_URL": self.url, **libpq_variables(address, self._parts.credentials[address])}
+        return {"DATABASE_URL": self.url, **libpq_variables(address, self._service_set.credentials[address])}
 
     def reset(self) -> None:
         """Drop all databases, with their sessions and prepared transactions, and create an empty one. Roles remain."""
@@ -61,7 +61,7 @@ class PostgresService(DatabaseService):
 
     def _execute(self, address: str, script: str, database: str = _OWN_DATABASE) -> str:
         """Return the output of a script for psql, which needs no driver. Raises ClusterError."""
-        login = self._parts.credentials[address]
+        login = self._service_set.credentials[address]
         try:
             return execute(address, {**login, "database": database}, script, TIMEOUT / SECOND, name=login["database"])
         except InspectionError as error:

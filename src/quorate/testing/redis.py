@@ -42,7 +42,7 @@ class _RespService(Service):
 
     def _pipeline(self, address: str, *commands: tuple[str, ...], timeout: float = TIMEOUT / SECOND) -> list[Any]:
         """Return the replies to commands that share a connection. Raises InspectionError."""
-        password = self._parts.credentials.get(address, {}).get("password", "")
+        password = self._service_set.credentials.get(address, {}).get("password", "")
         client = SentinelInspector(address, timeout=timeout, tls=self.ssl_context(), password=password)
         return self._client.run(client.execute(address, *self._greeting, *commands))[len(self._greeting) :]
 
@@ -58,7 +58,7 @@ class RedisService(_RespService):
     def url(self) -> str:
         """The URL of the first master, with its password. While there is no master, that of the first server."""
         address = next((member.address for member in self._leading()), self.addresses[0])
-        return server_url(self.name, address, self._parts.credentials.get(address, {}))
+        return server_url(self.name, address, self._service_set.credentials.get(address, {}))
 
     def env(self) -> dict[str, str]:
         """Return ``REDIS_URL``, ``REDIS_HOSTS``, which begins with the first master, and any of the following.
@@ -93,12 +93,12 @@ class SentinelService(_RespService):
     @property
     def master_name(self) -> str:
         """The name under which the sentinels know the master."""
-        return self._parts.master_name
+        return self._service_set.master_name
 
     @cached_property
     def redis(self) -> RedisService:
         """All Redis servers, whatever their roles are."""
-        return self._parts.get(RedisService)
+        return self._service_set.get(RedisService)
 
     @property
     def master(self) -> Member:

@@ -13,7 +13,7 @@ from quorate.cluster.fork_server import Request, remove_remains
 from quorate.cluster.services import SERVICES
 from quorate.errors import QuorateError
 from quorate.testing import fork_client
-from quorate.testing.parts import ServiceSet
+from quorate.testing.service_set import ServiceSet
 from quorate.testing.specs import Spec
 
 
@@ -67,26 +67,26 @@ class SupervisorProcess:
             reason = lines[-1] if lines else "no output"
             raise ClusterError(f"the cluster does not start: {reason}")
         self.warnings = [line for line in lines if line.startswith("warning: ")]
-        parts = ServiceSet(self.data_dir, specs)
+        service_set = ServiceSet(self.data_dir, specs)
         try:
-            for name in set(self._services) - set(parts.names):
+            for name in set(self._services) - set(service_set.names):
                 # Only an external program can be missing. The search raises the error that says how to install it.
                 if (find := SERVICES[name].program) is not None:
                     find(os.path.join(self.data_dir, name, "1"))
-            in_containers = {member.service for member in parts.control.members() if member.container}
-            for service in parts.all():
+            in_containers = {member.service for member in service_set.control.members() if member.container}
+            for service in service_set.all():
                 if service.name in in_containers:
                     try:
                         service._prepare_containers()
                     except QuorateError as error:
                         # The file's users may lack the permissions. Docker would start it nevertheless.
                         self.warnings.append(f"warning: {service.name} may not be ready: {error}")
-                elif service.name not in parts.upstream:
+                elif service.name not in service_set.upstream:
                     service._prepare()
         except BaseException:
-            parts.close()
+            service_set.close()
             raise
-        return parts
+        return service_set
 
     def close(self) -> None:
         """Stop all processes, and remove the temporary directory. Do nothing in a forked child of the owner."""

@@ -4,22 +4,22 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 
 from quorate.cluster.messages import MemberStatus
-from quorate.testing.parts import ServiceSet
+from quorate.testing.service_set import ServiceSet
 from quorate.testing.urls import SCHEMES, server_url
 
 
-def cluster_variables(parts: ServiceSet, services: Collection[str]) -> dict[str, str]:
+def cluster_variables(service_set: ServiceSet, services: Collection[str]) -> dict[str, str]:
     """Return the variables of these services, and those of each of their containers."""
     variables: dict[str, str] = {}
-    for service in parts.all():
+    for service in service_set.all():
         if service.name in services:
             variables |= service.env()
-    for member in parts.control.members():
+    for member in service_set.control.members():
         if member.container and member.address and member.service in services:
             prefix = _prefix(member)
             variables[f"{prefix}_HOST"], _, variables[f"{prefix}_PORT"] = member.address.rpartition(":")
             if member.service in SCHEMES:
-                login = parts.credentials.get(member.address, {})
+                login = service_set.credentials.get(member.address, {})
                 variables[f"{prefix}_URL"] = server_url(member.service, member.address, login)
     return variables
 

@@ -404,9 +404,9 @@ def _recovery_level(text: str, sweep_began: float) -> int:
     return logging.INFO if gtid is not None and sweep_began < gtid.deadline else logging.WARNING
 
 
-def database_of(part: EnlistedBranch) -> _Database:
+def database_of(enlisted: EnlistedBranch) -> _Database:
     """Return the participant of a branch that was begun on a session."""
-    return cast(_Database, part.participant)
+    return cast(_Database, enlisted.participant)
 
 
 def log_warnings(database: _Database) -> None:
@@ -427,7 +427,7 @@ class TransactionState:
         self.busy = False
         """True while a commit or rollback is using the sessions."""
         self._ending = threading.Lock()
-        self.parts: list[EnlistedBranch] = []
+        self.branches: list[EnlistedBranch] = []
         self._readers: list[EnlistedBranch] = []
         self.voted_yes: list[EnlistedBranch] = []
         """The branches that voted yes, once the transaction is prepared."""
@@ -516,11 +516,13 @@ class TransactionState:
     def _taking_part(
         self, participant: Participant, session: Session | None
     ) -> tuple[Any, Session | None, EnlistedBranch | None]:
-        for part in self.parts:
-            if part.participant is participant:
-                known = participant.session_of(part.branch) if isinstance(participant, DatabaseParticipant) else None
+        for enlisted in self.branches:
+            if enlisted.participant is participant:
+                known = (
+                    participant.session_of(enlisted.branch) if isinstance(participant, DatabaseParticipant) else None
+                )
                 if session is None or (known is not None and known.connection is session.connection):
-                    return participant, known, part
+                    return participant, known, enlisted
                 raise UsageError(f"{participant.name} is already enlisted with another connection")
         return participant, session, None
 
@@ -538,65 +540,65 @@ class TransactionState:
             AbortedError: The participant did not respond before the deadline.
         """
         branch = Branch(self.gtid, participant.name)
-        part = EnlistedBranch(branch, participant)
+        enlisted = EnlistedBranch(branch, participant)
         try:
-            found = yield from with_timeout(self.left(), self._begin(part, session, modes))
+            found = yield from with_timeout(self.left(), self._begin(enlisted, session, modes))
         except StepTimeoutError as error:
             raise AbortedError(self.gtid.text, f"{participant.name}: {error}") from error
-        part.handle = found if connection is None else connection
+        enlisted.handle = found if connection is None else connection
         with self._ending:
             late = self.state != ACTIVE
             if not late:
-                self.parts.append(part)
+                self.branches.append(enlisted)
         if late:
             # Another task or thread has ended the transaction without this branch.
             try:
-                yield from abort([part])
+                yield from abort([enlisted])
             finally:
                 participant.let_go(branch)
                 self.return_sessions()
             raise UsageError(f"transaction {self.gtid.text} is {self.state}: {participant.name} was enlisted too late")
-        if part.reads:
-            self._readers.append(part)
+        if enlisted.reads:
+            self._readers.append(enlisted)
         if isinstance(participant, DatabaseParticipant):
             log_warnings(participant)
-        return part
+        return enlisted
 
-    def _begin(self, part: EnlistedBranch, session: Session | None, modes: BranchOptions) -> Flow[Any]:
-        participant = part.participant
+    def _begin(self, enlisted: EnlistedBranch, session: Session | None, modes: BranchOptions) -> Flow[Any]:
+        participant = enlisted.participant
         if session is not None:
-            return self._begin_on_lent(part, session, modes)
+            return self._begin_on_lent(enlisted, session, modes)
         pool = self.engine.pools.get(participant.name)
         if pool is not None:
-            return self._begin_on_own(part, pool, modes)
+            return self._begin_on_own(enlisted, pool, modes)
         if str(modes):
             raise UsageError(f"{participant.name} is not a database: it does not support {modes}")
-        return invoke(f"{participant.name}: begin", participant, participant.begin, part.branch)
+        return invoke(f"{participant.name}: begin", participant, participant.begin, enlisted.branch)
 
-    def _begin_on_lent(self, part: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[Any]:
-        yield from self._begin_on(part, session, modes)
-        self._lent.append(part)
+    def _begin_on_lent(self, enlisted: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[Any]:
+        yield from self._begin_on(enlisted, session, modes)
+        self._lent.append(enlisted)
         return session.connection
 
-    def _begin_on(self, part: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[None]:
+    def _begin_on(self, enlisted: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[None]:
         try:
-            database = database_of(part)
+            database = database_of(enlisted)
             # A transaction cannot use tables that are newer than its snapshot.
             yield from self.engine.check_log_in(database)
-            yield from database.begin_on(part.branch, session, self.left(), modes)
-            part.reads = database.reads(part.branch)
+            yield from database.begin_on(enlisted.branch, session, self.left(), modes)
+            enlisted.reads = database.reads(enlisted.branch)
         except BaseException:
             if session.state() == BROKEN:
                 # Otherwise the next statement would get the pending response.
                 session.disconnect()
             raise
 
-    def _begin_on_own(self, part: EnlistedBranch, pool: Pool, modes: BranchOptions) -> Flow[Any]:
+    def _begin_on_own(self, enlisted: EnlistedBranch, pool: Pool, modes: BranchOptions) -> Flow[Any]:
         """Start the branch on a pooled connection. If the server has closed an idle one, try the next."""
         while True:
             session, kept = yield from pool.take()
             try:
-                yield from self._begin_on(part, session, modes)
+                yield from self._begin_on(enlisted, session, modes)
             except BaseException as error:
                 pool.give_back(session)
                 if not (kept and isinstance(error, ConnectionBrokenError)):
@@ -608,9 +610,9 @@ class TransactionState:
     def sessions(self) -> list[Session | None]:
         """Return the session of each branch in a database, or None if the branch no longer has one."""
         return [
-            part.participant.session_of(part.branch)
-            for part in self.parts
-            if isinstance(part.participant, DatabaseParticipant)
+            enlisted.participant.session_of(enlisted.branch)
+            for enlisted in self.branches
+            if isinstance(enlisted.participant, DatabaseParticipant)
         ]
 
     def return_sessions(self) -> None:
@@ -641,7 +643,7 @@ class TransactionState:
             self.busy = True
         started = time.perf_counter()
         try:
-            flow = prepare(self.gtid, self.parts, self.engine.log, self.engine.by, self.engine.enrollments)
+            flow = prepare(self.gtid, self.branches, self.engine.log, self.engine.by, self.engine.enrollments)
             self.voted_yes = yield from self._observed(flow)
         except BaseException as error:
             # Only a commit decision could commit it, and only this process would write one.
@@ -653,15 +655,15 @@ class TransactionState:
 
     def _can_acknowledge_early(self) -> bool:
         """Return True if the caller's connections can be returned at the decision, before the second phase."""
-        return not any(database_of(part).bound_to_session for part in self._lent)
+        return not any(database_of(enlisted).bound_to_session for enlisted in self._lent)
 
     def commit(self) -> Flow[CommitResult]:
         """Commit, or run the second phase if prepared. The errors are those of ``protocol.commit.commit``."""
         ended = yield from self._commit(self.early and self._can_acknowledge_early())
         if not ended.applied:
             yield from self._end_readers()
-            for part in self._lent:
-                part.participant.let_go(part.branch)
+            for enlisted in self._lent:
+                enlisted.participant.let_go(enlisted.branch)
         return ended
 
     def _commit(self, early: bool) -> Flow[CommitResult]:
@@ -674,7 +676,7 @@ class TransactionState:
             if was_prepared:
                 flow = commit_prepared(self.gtid, self.voted_yes, decisions, by, attached_writes, early)
             else:
-                flow = commit(self.gtid, self.parts, decisions, by, attached_writes, early, self.engine.enrollments)
+                flow = commit(self.gtid, self.branches, decisions, by, attached_writes, early, self.engine.enrollments)
             ended = yield from self._observed(flow)
             if ended.applied:
                 yield from self._end_readers()
@@ -712,7 +714,9 @@ class TransactionState:
 
     def _end_readers(self) -> Flow[None]:
         """End the read-only branches, which have kept their locks until now."""
-        readers = [part for part in self._readers if database_of(part).session_of(part.branch) is not None]
+        readers = [
+            enlisted for enlisted in self._readers if database_of(enlisted).session_of(enlisted.branch) is not None
+        ]
         if readers:
             yield from abort(readers)
 
@@ -735,7 +739,7 @@ class TransactionState:
                     "gtid": self.gtid.text,
                     "outcome": outcome,
                     "seconds": seconds,
-                    "participants": [part.name for part in self.parts],
+                    "participants": [enlisted.name for enlisted in self.branches],
                 },
             )
 
@@ -773,7 +777,9 @@ class TransactionState:
         try:
             if not was_prepared:
                 # An unprepared branch ends at the latest when its connection closes.
-                yield from self._observed(abort_transaction(self.gtid, self.parts, decisions, by, reason, self.parts))
+                yield from self._observed(
+                    abort_transaction(self.gtid, self.branches, decisions, by, reason, self.branches)
+                )
             elif won := (yield from self._observed(self._abort_prepared(reason))):
                 self.state = COMMITTED
                 raise UsageError(f"transaction {self.gtid} cannot be rolled back: {won.by} has committed it by hand")
@@ -807,8 +813,8 @@ class TransactionState:
         if self.engine.sweeps:
             for released in list(self.engine.sweeps.values()):
                 released.add(self.gtid.text)
-        for part in self.parts:
-            part.participant.let_go(part.branch)
+        for enlisted in self.branches:
+            enlisted.participant.let_go(enlisted.branch)
         self.busy = False
 
 

@@ -25,4 +25,4 @@ class EventSavepoint:
 
 
 def _producers(txn: TransactionState) -> Iterator[tuple[str, Any]]:
-    return ((part.name, part.handle) for part in txn.parts if part.participant.buffers)
+    return ((enlisted.name, enlisted.handle) for enlisted in txn.branches if enlisted.participant.buffers)

@@ -88,7 +88,7 @@ def test_vote_is_read_from_the_command_tag(bank: Bank, decisions: Path) -> None:
 
     def fails_late(tx: Transaction) -> None:
         transfer(tx)
-        session = cast(Any, coordinator.engine.participants["orders"]).session_of(tx._txn.parts[0].branch)
+        session = cast(Any, coordinator.engine.participants["orders"]).session_of(tx._txn.branches[0].branch)
         # Check the state in a separate request before the prepare, as with asyncpg.
         session.several = False
         original = session.execute
@@ -205,7 +205,7 @@ def test_lost_response_does_not_break_atomicity(bank: Bank, decisions: Path, los
         if point == lost and at == when and not broken:
             broken.append(point)
             participant = coordinator.engine.participants[lost.partition(":")[0]]
-            (branch,) = [part.branch for part in tx._txn.parts if part.participant is participant]
+            (branch,) = [enlisted.branch for enlisted in tx._txn.branches if enlisted.participant is participant]
             cast(Any, participant).session_of(branch).disconnect()
             if when == "after":
                 raise ConnectionBrokenError("the response is lost")
@@ -265,10 +265,10 @@ def test_outcomes_can_be_queried_after_completion(bank: Bank, decisions: Path) -
         tx = coordinator.transaction()
         tx.__enter__()
         transfer(tx)
-        branches = [part.branch for part in tx._txn.parts]
-        for part in tx._txn.parts:
-            run(part.participant, "prepare", part.branch)
-            assert run(part.participant, "outcome", part.branch) is Outcome.PREPARED
+        branches = [enlisted.branch for enlisted in tx._txn.branches]
+        for enlisted in tx._txn.branches:
+            run(enlisted.participant, "prepare", enlisted.branch)
+            assert run(enlisted.participant, "outcome", enlisted.branch) is Outcome.PREPARED
         tx.rollback()
         for branch in branches:
             assert run(coordinator.engine.participants[branch.participant], "outcome", branch) is Outcome.ABORTED
@@ -283,7 +283,7 @@ def test_fenced_branch_cannot_be_prepared(bank: Bank, decisions: Path) -> None:
         def fenced(name: str) -> Callable[[Transaction], None]:
             def work(tx: Transaction) -> None:
                 transfer(tx)
-                (branch,) = [part.branch for part in tx._txn.parts if part.name == name]
+                (branch,) = [enlisted.branch for enlisted in tx._txn.branches if enlisted.name == name]
                 run(others[name], "fence", branch)
 
             return work
@@ -291,7 +291,7 @@ def test_fenced_branch_cannot_be_prepared(bank: Bank, decisions: Path) -> None:
         def fenced_by_witness_row(tx: Transaction) -> None:
             """Simulate recovery that finds no session to terminate and inserts the witness row."""
             transfer(tx)
-            (branch,) = [part.branch for part in tx._txn.parts if part.name == "stock"]
+            (branch,) = [enlisted.branch for enlisted in tx._txn.branches if enlisted.name == "stock"]
             deadline = int(branch.gtid.deadline * 1000)
             bank.my_run(
                 f"insert into quorate_txn values ({deadline}, X'{branch.gtid.text.encode().hex()}', 'stock', 1)"

@@ -75,21 +75,21 @@ def test_recovery_ends_prepared_branches_and_fences_active_ones(pooled: list[Any
     with Coordinator(decisions, pooled, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         tx = coordinator.transaction(timeout=60.0)
         tx.enlist("orders").execute("update accounts set balance = balance - 7 where id = 1")
-        (part,) = tx._txn.parts
-        run(orders, "prepare", part.branch)
+        (enlisted,) = tx._txn.branches
+        run(orders, "prepare", enlisted.branch)
         (listed,) = run(orders, "recover")
-        assert listed.branch.token.split()[0] == part.branch.token.split()[0]
-        run(orders, "fence", part.branch)
-        run(orders, "rollback", part.branch)
-        assert run(orders, "outcome", part.branch) is transactions.Outcome.ABORTED
-        orders.let_go(part.branch)
+        assert listed.branch.token.split()[0] == enlisted.branch.token.split()[0]
+        run(orders, "fence", enlisted.branch)
+        run(orders, "rollback", enlisted.branch)
+        assert run(orders, "outcome", enlisted.branch) is transactions.Outcome.ABORTED
+        orders.let_go(enlisted.branch)
 
         tx = coordinator.transaction(timeout=60.0)
         tx.enlist("orders").execute("update accounts set balance = balance - 7 where id = 1")
         with tx.enlist("stock").cursor() as cursor:
             cursor.execute("update accounts set balance = balance + 7 where id = 1")
-        (part,) = [part for part in tx._txn.parts if part.name == "orders"]
-        run(orders, "fence", part.branch)
+        (enlisted,) = [enlisted for enlisted in tx._txn.branches if enlisted.name == "orders"]
+        run(orders, "fence", enlisted.branch)
         with pytest.raises(AbortedError):
             tx.commit()
     bank.check(moved=0)

@@ -313,10 +313,10 @@ def test_mariadb_votes_only_with_its_replica_at_the_default_wait_point(ledgers: 
         # The connections are open already.
         ledgers.database.query("set global rpl_semi_sync_master_wait_point = default")
         tx = book(coordinator.transaction())
-        part = tx._txn.parts[0]
+        enlisted = tx._txn.branches[0]
         ledgers.database.cut()
         with pytest.raises(StepTimeoutError):
-            coordinator.executor.run(with_timeout(1.0, part.participant.prepare(part.branch)))
+            coordinator.executor.run(with_timeout(1.0, enlisted.participant.prepare(enlisted.branch)))
         ledgers.database.fail_over()
         tx.rollback()
     assert ledgers.entries() == (committed, committed)

@@ -80,7 +80,7 @@ def test_decided_transaction_commits_on_the_new_primary(
                     cursor.execute("update accounts set balance = balance + 7 where id = 1")
         with psycopg.connect(standby.conninfo, autocommit=True) as after, coordinator.transaction() as tx:
             tx.enlist(after).execute("insert into moved values (7)")
-            assert [part.name for part in tx._txn.parts] == ["orders"]
+            assert [enlisted.name for enlisted in tx._txn.branches] == ["orders"]
     before.close()
     assert run(standby, "select count(*) from moved") == [(3,)]
     assert run(standby, "select gid from pg_prepared_xacts") == []

@@ -41,9 +41,9 @@ def prepared(coordinator: Coordinator) -> Transaction:
     tx = coordinator.transaction(timeout=60.0)
     transfer(tx)
     run(coordinator.engine.enrollments, "extend", tx._txn.gtid)
-    for part in tx._txn.parts:
-        run(part.participant, "prepare", part.branch)
-        part.participant.let_go(part.branch)
+    for enlisted in tx._txn.branches:
+        run(enlisted.participant, "prepare", enlisted.branch)
+        enlisted.participant.let_go(enlisted.branch)
     return tx
 
 
@@ -65,8 +65,8 @@ def test_postgres_branch_ended_manually_between_decision_and_commit(
     tx: Transaction
 
     def end_manually() -> None:
-        (part,) = [part for part in tx._txn.parts if part.name == "orders"]
-        bank.pg_run(f"{statement} prepared '{gid(part.branch)}'")
+        (enlisted,) = [enlisted for enlisted in tx._txn.branches if enlisted.name == "orders"]
+        bank.pg_run(f"{statement} prepared '{gid(enlisted.branch)}'")
 
     watch = at_point("before", "orders: commit", end_manually)
     with Coordinator(
@@ -91,8 +91,8 @@ def test_postgres_branch_committed_manually_during_abort(bank: Bank, decisions: 
     tx: Transaction
 
     def end_manually() -> None:
-        (part,) = [part for part in tx._txn.parts if part.name == "orders"]
-        bank.pg_run(f"commit prepared '{gid(part.branch)}'")
+        (enlisted,) = [enlisted for enlisted in tx._txn.branches if enlisted.name == "orders"]
+        bank.pg_run(f"commit prepared '{gid(enlisted.branch)}'")
 
     watch = at_point("before", "orders: rollback", end_manually)
     with Coordinator(
@@ -100,8 +100,8 @@ def test_postgres_branch_committed_manually_during_abort(bank: Bank, decisions: 
     ) as coordinator:
         tx = coordinator.transaction()
         transfer(tx)
-        (part,) = [part for part in tx._txn.parts if part.name == "stock"]
-        run(part.participant, "fence", part.branch)
+        (enlisted,) = [enlisted for enlisted in tx._txn.branches if enlisted.name == "stock"]
+        run(enlisted.participant, "fence", enlisted.branch)
         with pytest.raises(HeuristicOutcomeError, match="decided to abort, but orders committed"):
             tx.commit()
         assert tx.state == "aborted"
@@ -119,7 +119,7 @@ def test_recovery_aborts_remaining_branch_after_manual_commit(bank: Bank, decisi
     """
     with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         tx = prepared(coordinator)
-        branches = {part.name: part.branch for part in tx._txn.parts}
+        branches = {enlisted.name: enlisted.branch for enlisted in tx._txn.branches}
         if who == "orders":
             bank.pg_run(f"commit prepared '{gid(branches['orders'])}'")
         else:
@@ -269,8 +269,8 @@ def test_flush_status_does_not_make_a_writer_read_only(bank: Bank, decisions: Pa
         tx.enlist("orders").execute(PG_OUT)
         with tx.enlist(connection, resource="stock").cursor() as cursor:
             cursor.execute(MY_IN)
-        (part,) = [part for part in tx._txn.parts if part.name == "orders"]
-        run(part.participant, "fence", part.branch)
+        (enlisted,) = [enlisted for enlisted in tx._txn.branches if enlisted.name == "orders"]
+        run(enlisted.participant, "fence", enlisted.branch)
         with pytest.raises(AbortedError):
             tx.commit()
         connection.close()
@@ -282,8 +282,8 @@ def test_connection_lost_before_one_phase_commit_aborts_immediately(bank: Bank, 
     with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         tx = coordinator.transaction(timeout=60.0)
         tx.enlist("orders").execute(PG_OUT)
-        (part,) = tx._txn.parts
-        cast(Any, part.participant).session_of(part.branch).disconnect()
+        (enlisted,) = tx._txn.branches
+        cast(Any, enlisted.participant).session_of(enlisted.branch).disconnect()
         started = time.time()
         with pytest.raises(AbortedError, match="lost or closed before the vote"):
             tx.commit()
@@ -316,8 +316,8 @@ def test_transaction_id_reused_after_a_crash_does_not_give_a_wrong_outcome(
     seen: list[bool] = []
 
     def crashes() -> None:
-        (part,) = tx._txn.parts
-        number = int(part.branch.token.split()[0])
+        (enlisted,) = tx._txn.branches
+        number = int(enlisted.branch.token.split()[0])
         bank.postgres.kill()
         bank.postgres.start()
         with bank.pg() as connection:
@@ -342,7 +342,7 @@ def test_transaction_id_reused_after_a_crash_does_not_give_a_wrong_outcome(
                 tx = coordinator.transaction()
                 tx.enlist("orders").execute(PG_OUT)
                 if forgotten:
-                    cast(Any, tx._txn.parts[0].participant)._setup.forget()
+                    cast(Any, tx._txn.branches[0].participant)._setup.forget()
                 with pytest.raises((expected, AbortedError)) as found:
                     tx.commit()
                 assert isinstance(found.value, expected if seen[-1] else AbortedError)

@@ -33,8 +33,8 @@ from quorate.testing import Cluster, Kafka, Sentinel
 from quorate.testing.consul import RegistryService
 from quorate.testing.kafka import KafkaService
 from quorate.testing.kafka_admin import add_scram_users
-from quorate.testing.parts import ServiceSet
 from quorate.testing.redis import RedisService, SentinelService
+from quorate.testing.service_set import ServiceSet
 from quorate.testing.zookeeper import ZooKeeperService
 from quorate.uniform_cluster.producer import UniformCluster
 from quorate.uniform_cluster.upstream import Upstream
@@ -46,7 +46,7 @@ KAFKA_LOGIN = {"KAFKA_SASL_MECHANISM": "SCRAM-SHA-256", "KAFKA_SASL_USERNAME": "
 
 
 @pytest.fixture(scope="module", params=["quorate", pytest.param("originals", marks=pytest.mark.soak)])
-def parts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServiceSet]:
+def subhistories(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServiceSet]:
     with ExitStack() as stack:
         if request.param == "quorate":
             kafka = Kafka(sasl="SCRAM-SHA-256", users={"ann": "secret"})
@@ -66,8 +66,8 @@ def parts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
         yield stack.enter_context(closing(supervisor.connect()))
 
 
-def test_kafka_clients_stay_behind_the_proxy(parts: ServiceSet) -> None:
-    kafka = parts.get(KafkaService)
+def test_kafka_clients_stay_behind_the_proxy(service_set: ServiceSet) -> None:
+    kafka = service_set.get(KafkaService)
     kafka.create_topic("orders", 2, 1)
     rule = kafka.faults.drop_response("Produce", topic="orders")
     producer = Producer(kafka.confluent_config())
@@ -89,11 +89,11 @@ def test_kafka_clients_stay_behind_the_proxy(parts: ServiceSet) -> None:
     admin = AdminClient(kafka.confluent_config())
     described = {(node.host, node.port) for node in admin.describe_cluster().result(TIMEOUT_S).nodes}
     assert described == {(node.host, node.port) for node in admin.list_topics(timeout=TIMEOUT_S).brokers.values()}
-    assert split_host_port(parts.upstream["kafka"][0]) not in described
+    assert split_host_port(service_set.upstream["kafka"][0]) not in described
 
 
-def test_zookeeper_stores_a_write_whose_response_is_lost(parts: ServiceSet) -> None:
-    zookeeper = parts.get(ZooKeeperService)
+def test_zookeeper_stores_a_write_whose_response_is_lost(service_set: ServiceSet) -> None:
+    zookeeper = service_set.get(ZooKeeperService)
     zookeeper.faults.drop_response("create", path="/order")
     with closing(KazooClient(zookeeper.env()["ZOOKEEPER_HOSTS"], timeout=TIMEOUT_S)) as client:
         client.start(TIMEOUT_S)
@@ -105,8 +105,8 @@ def test_zookeeper_stores_a_write_whose_response_is_lost(parts: ServiceSet) -> N
             client.stop()
 
 
-def test_consul_stores_a_write_whose_response_is_lost(parts: ServiceSet) -> None:
-    consul = parts.get(RegistryService)
+def test_consul_stores_a_write_whose_response_is_lost(service_set: ServiceSet) -> None:
+    consul = service_set.get(RegistryService)
     consul.faults.drop_response("PUT", path="/v1/kv/order")
     with httpx.Client(base_url=consul.env()["CONSUL_HTTP_ADDR"], timeout=TIMEOUT_S, verify=False) as client:
         with pytest.raises(httpx.TransportError):
@@ -115,25 +115,27 @@ def test_consul_stores_a_write_whose_response_is_lost(parts: ServiceSet) -> None
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_rules_reach_the_master_that_a_sentinel_announces(parts: ServiceSet, protocol: int) -> None:
-    sentinel, key = parts.get(SentinelService), f"points-{protocol}"
+def test_rules_reach_the_master_that_a_sentinel_announces(service_set: ServiceSet, protocol: int) -> None:
+    sentinel, key = service_set.get(SentinelService), f"points-{protocol}"
     options: dict[str, Any] = {"password": sentinel.password, "protocol": protocol, "retry": Retry(NoBackoff(), 0)}
-    parts.control.add_rule(service="redis", action="drop_response", operation="INCRBY", key=key)
+    service_set.control.add_rule(service="redis", action="drop_response", operation="INCRBY", key=key)
     sentinels = redis.Sentinel(sentinel.hosts, sentinel_kwargs=options, **options)
     with sentinels.sentinels[0] as direct, sentinels.master_for(sentinel.env()["REDIS_SENTINEL_MASTER"]) as master:
         with pytest.raises(redis.ConnectionError):
             master.incrby(key, 10)
         _, port = direct.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", sentinel.master_name)
         assert int(port) == sentinels.discover_master(sentinel.master_name)[1]
-    with redis.Redis(*split_host_port(parts.get(RedisService).leader.address), password=sentinel.password) as client:
+    with redis.Redis(
+        *split_host_port(service_set.get(RedisService).leader.address), password=sentinel.password
+    ) as client:
         assert client.get(key) == b"10"
 
 
-def test_nothing_upstream_is_deleted_or_stopped(parts: ServiceSet) -> None:
-    kafka = parts.get(KafkaService)
+def test_nothing_upstream_is_deleted_or_stopped(service_set: ServiceSet) -> None:
+    kafka = service_set.get(KafkaService)
     for name in (None, "kafka", "registry"):
         with pytest.raises(QuorateError, match="reset never deletes data upstream"):
-            parts.reset(name)
+            service_set.reset(name)
     with pytest.raises(QuorateError, match="kafka/1 is a proxy"):
         kafka[1].kill()
     with pytest.raises(QuorateError, match="upstream"):
@@ -142,8 +144,8 @@ def test_nothing_upstream_is_deleted_or_stopped(parts: ServiceSet) -> None:
         kafka.advance(1)
 
 
-def test_run_resets_only_the_services_that_it_has_started(parts: ServiceSet) -> None:
-    address, quorate = parts.upstream["zookeeper"][0], f"{sys.executable} -m quorate"
+def test_run_resets_only_the_services_that_it_has_started(service_set: ServiceSet) -> None:
+    address, quorate = service_set.upstream["zookeeper"][0], f"{sys.executable} -m quorate"
     script = f"{quorate} znode create /kept 1 && {quorate} fault reset && {quorate} znode get /kept && env"
     words = [sys.executable, "-m", "quorate", "run", f"--upstream=zookeeper={address}", "--services=kv=1"]
     done = subprocess.run([*words, "--", "sh", "-c", script], capture_output=True, text=True, timeout=2 * TIMEOUT_S)
@@ -152,23 +154,23 @@ def test_run_resets_only_the_services_that_it_has_started(parts: ServiceSet) -> 
     assert f"ZOOKEEPER_HOSTS={address}\n" not in done.stdout
 
 
-def test_a_console_for_upstream_servers_requires_a_token(parts: ServiceSet) -> None:
-    proxy = UniformCluster(upstream={"zookeeper": parts.upstream["zookeeper"]})
+def test_a_console_for_upstream_servers_requires_a_token(service_set: ServiceSet) -> None:
+    proxy = UniformCluster(upstream={"zookeeper": service_set.upstream["zookeeper"]})
     with Cluster._of(proxy) as cluster, Ui("--data-dir", cluster.data_dir) as ui:
         assert get(ui.url).status == 403
 
 
-def test_wrong_servers_are_reported(parts: ServiceSet, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wrong_servers_are_reported(service_set: ServiceSet, monkeypatch: pytest.MonkeyPatch) -> None:
     for service, address, message in [
         ("kafka", f"127.0.0.1:{free_ports(1)[0]}", "cannot be reached: connection refused"),
-        ("consul", parts.upstream["zookeeper"][0], "does not respond as consul does"),
-        ("redis", parts.upstream["sentinel"][0], "is a sentinel, expected redis"),
+        ("consul", service_set.upstream["zookeeper"][0], "does not respond as consul does"),
+        ("redis", service_set.upstream["sentinel"][0], "is a sentinel, expected redis"),
     ]:
         with pytest.raises(UsageError, match=f"--upstream {service}: {address} {message}"):
             Upstream({service: [address]})
     monkeypatch.setenv("REDIS_SENTINEL_MASTER", "other")
     with pytest.raises(UsageError, match=r"monitors \w+; name one of its masters"):
-        Upstream({"sentinel": parts.upstream["sentinel"], "redis": []})
+        Upstream({"sentinel": service_set.upstream["sentinel"], "redis": []})
 
 
 def test_tls_is_reported() -> None:

@@ -31,15 +31,15 @@ services:
 """
 SENTINEL_CLIENT = """
 import os, redis
-from quorate.testing.parts import ServiceSet
+from quorate.testing.service_set import ServiceSet
 from quorate.testing.redis import SentinelService
-parts = ServiceSet(os.environ["QUORATE_DATA_DIR"])
-sentinels = parts.get(SentinelService)
+service_set = ServiceSet(os.environ["QUORATE_DATA_DIR"])
+sentinels = service_set.get(SentinelService)
 for host, port in sentinels.hosts:
     view = redis.Redis(host, port).sentinel_master("mymaster")
     print(view["num-other-sentinels"], view["num-slaves"])
 print(sentinels.master.name)
-parts.close()
+service_set.close()
 """
 CONTROLLER_AND_TLS = """
 services:

@@ -68,7 +68,7 @@ def test_incremental_response() -> None:
     async def main() -> None:
         backlog, done = Backlog(AsyncioEnvironment(asyncio.get_running_loop())), asyncio.Event()
         with no_cycles():
-            backlog.run_parts(iter([None] * 3), done.set)
+            backlog.run_steps(iter([None] * 3), done.set)
             await done.wait()
 
     asyncio.run(main())

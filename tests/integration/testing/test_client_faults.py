@@ -27,7 +27,7 @@ from quorate.kafka.protocol.batches import Record, build
 from quorate.runtime.process import syscalls
 from quorate.testing.consul import RegistryService
 from quorate.testing.kafka import KafkaService
-from quorate.testing.parts import ServiceSet
+from quorate.testing.service_set import ServiceSet
 from quorate.testing.zookeeper import ZooKeeperService
 
 pytestmark = pytest.mark.slow
@@ -51,7 +51,7 @@ consumer.commit(consumer.poll(), asynchronous=False)
 
 
 @pytest.fixture(scope="module", params=["quorate", pytest.param("originals", marks=pytest.mark.soak)])
-def parts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServiceSet]:
+def subhistories(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServiceSet]:
     with ExitStack() as stack:
         if request.param == "quorate":
             cluster = stack.enter_context(running_cluster(kafka=1, zookeeper=zookeeper_spec(), registry=1, fsync=False))
@@ -64,17 +64,17 @@ def parts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 
 
 @pytest.fixture
-def name(parts: ServiceSet) -> str:
+def name(service_set: ServiceSet) -> str:
     """The name of a new topic with one record."""
     name = uuid.uuid4().hex
-    parts.get(KafkaService).create_topic(name, 1, 1)
-    parts.get(KafkaService).produce(name, "record")
+    service_set.get(KafkaService).create_topic(name, 1, 1)
+    service_set.get(KafkaService).produce(name, "record")
     return name
 
 
 @pytest.fixture
-def client(parts: ServiceSet) -> Iterator[KazooClient]:
-    with closing(KazooClient(parts.get(ZooKeeperService).hosts, timeout=TIMEOUT_S)) as client:
+def client(service_set: ServiceSet) -> Iterator[KazooClient]:
+    with closing(KazooClient(service_set.get(ZooKeeperService).hosts, timeout=TIMEOUT_S)) as client:
         client.start(TIMEOUT_S)
         yield client
         client.stop()
@@ -83,9 +83,9 @@ def client(parts: ServiceSet) -> Iterator[KazooClient]:
 @needs_linux
 @pytest.mark.parametrize(("protocol", "after_commit"), [("classic", False), ("consumer", True)])
 def test_a_killed_worker_loses_its_group_and_its_session_at_once(
-    parts: ServiceSet, name: str, client: KazooClient, protocol: str, after_commit: bool
+    service_set: ServiceSet, name: str, client: KazooClient, protocol: str, after_commit: bool
 ) -> None:
-    kafka, zookeeper = parts.get(KafkaService), parts.get(ZooKeeperService)
+    kafka, zookeeper = service_set.get(KafkaService), service_set.get(ZooKeeperService)
     admin = AdminClient(kafka.confluent_config())
     with closing(Consumer({**kafka.confluent_config(), "group.id": name})) as own:
         with kafka.faults.kill_client("OffsetCommit", group=name, after_commit=after_commit) as rule:
@@ -101,16 +101,16 @@ def test_a_killed_worker_loses_its_group_and_its_session_at_once(
 
 
 @needs_linux
-def test_a_forged_ancestor_is_refused(parts: ServiceSet) -> None:
+def test_a_forged_ancestor_is_refused(service_set: ServiceSet) -> None:
     fields = {"service": "kafka", "action": "kill_client", "operation": "Produce"}
     message = f"expected {os.getpid()}, which started the cluster"
     with pytest.raises(QuorateError, match=message):
-        parts.control.add_rule(**fields, ancestor=os.getppid() or 1 << 30)
+        service_set.control.add_rule(**fields, ancestor=os.getppid() or 1 << 30)
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
-def test_a_commit_after_a_rebalance_is_refused(parts: ServiceSet, name: str, protocol: str) -> None:
-    kafka = parts.get(KafkaService)
+def test_a_commit_after_a_rebalance_is_refused(service_set: ServiceSet, name: str, protocol: str) -> None:
+    kafka = service_set.get(KafkaService)
     settings = {"group.protocol": protocol, "auto.offset.reset": "earliest", "enable.auto.commit": False}
     with closing(Consumer({**kafka.confluent_config(), "group.id": name, **settings})) as consumer:
         consumer.subscribe([name])
@@ -122,8 +122,8 @@ def test_a_commit_after_a_rebalance_is_refused(parts: ServiceSet, name: str, pro
         assert consumer.committed([TopicPartition(name, 0)], TIMEOUT_S)[0].offset < 0
 
 
-def test_a_record_with_a_reused_sequence_number_is_acknowledged_and_lost(parts: ServiceSet, name: str) -> None:
-    kafka = parts.get(KafkaService)
+def test_a_record_with_a_reused_sequence_number_is_acknowledged_and_lost(service_set: ServiceSet, name: str) -> None:
+    kafka = service_set.get(KafkaService)
     with socket.create_connection(split_host_port(kafka.hosts), TIMEOUT_S) as broker, broker.makefile("rb") as stream:
         for value in (b"apples", b"pears"):
             batch = build([Record(None, value, 1000)], producer_id=7 << 40, producer_epoch=0, base_sequence=0)
@@ -137,20 +137,20 @@ def test_a_record_with_a_reused_sequence_number_is_acknowledged_and_lost(parts: 
     assert [record.value for record in kafka.records(name)] == [b"record", b"apples"]
 
 
-def test_a_write_after_the_sessions_expiry_is_not_executed(parts: ServiceSet, client: KazooClient) -> None:
+def test_a_write_after_the_sessions_expiry_is_not_executed(service_set: ServiceSet, client: KazooClient) -> None:
     states: list[str] = []
     client.add_listener(states.append)
     client.create("/roster", b"old")
     client.create("/roster/lock", ephemeral=True)
-    with parts.get(ZooKeeperService).faults.expire("setData"), pytest.raises(ConnectionLoss):
+    with service_set.get(ZooKeeperService).faults.expire("setData"), pytest.raises(ConnectionLoss):
         client.set("/roster", b"new")
     wait_until(lambda: KazooState.CONNECTED in states, TIMEOUT_S, "a new session")
     assert states == [KazooState.SUSPENDED, KazooState.LOST, KazooState.CONNECTED]
     assert (client.get("/roster")[0], client.get_children("/roster")) == (b"old", [])
 
 
-def test_a_consul_lock_is_lost_before_a_request(parts: ServiceSet) -> None:
-    registry = parts.get(RegistryService)
+def test_a_consul_lock_is_lost_before_a_request(service_set: ServiceSet) -> None:
+    registry = service_set.get(RegistryService)
     url = f"http://{registry.addresses[0]}/v1"
     with httpx.Client(base_url=url, verify=False, timeout=TIMEOUT_S) as http:
         sessions = [http.put("/session/create", json={"NodeChecks": []}).json()["ID"] for _ in range(2)]

@@ -29,7 +29,7 @@ from quorate.common.address import split_host_port
 from quorate.errors import UsageError
 from quorate.eureka.instance_info import DATA_CENTER_CLASS
 from quorate.testing import Cluster, ClusterError, Kafka, Registry, ZooKeeper
-from quorate.testing.parts import SERVICE_TYPES
+from quorate.testing.service_set import SERVICE_TYPES
 from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Code, Op
 
 pytestmark = pytest.mark.slow

@@ -93,7 +93,7 @@ def test_every_libpq_address_form_is_matched(
             with psycopg.connect(address, autocommit=True) as connection, coordinator.transaction() as tx:
                 assert tx.enlist(connection) is connection
                 connection.execute(PG_OUT)
-                assert [part.name for part in tx._txn.parts] == ["orders"]
+                assert [enlisted.name for enlisted in tx._txn.branches] == ["orders"]
 
     async def main() -> None:
         async with (
@@ -105,7 +105,7 @@ def test_every_libpq_address_form_is_matched(
             assert await tx.enlist(connection) is connection
             assert await tx.enlist(connection) is connection
             await connection.execute(PG_OUT)
-            assert [part.name for part in tx._txn.parts] == ["orders"]
+            assert [enlisted.name for enlisted in tx._txn.branches] == ["orders"]
 
     asyncio.run(main())
     assert bank.pg_run("select balance from accounts where id = 1") == [(1000 - 28,)]
@@ -201,7 +201,7 @@ def test_every_mariadb_address_form_is_matched(
         for given in (None, *connections):
             with coordinator.transaction() as tx, tx.enlist(given or "stock").cursor() as cursor:
                 cursor.execute(MY_IN)
-                assert [part.name for part in tx._txn.parts] == ["stock"]
+                assert [enlisted.name for enlisted in tx._txn.branches] == ["stock"]
 
     for connection in connections:
         connection.close()

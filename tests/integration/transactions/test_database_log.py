@@ -323,7 +323,7 @@ def test_restart_does_not_turn_a_known_heuristic_commit_into_a_loss(bank: Bank) 
         move(tx)
         tx.prepare()
         engine = coordinator.engine
-        coordinator.executor.run(engine.participants["stock"].commit(tx._txn.parts[1].branch))
+        coordinator.executor.run(engine.participants["stock"].commit(tx._txn.branches[1].branch))
         with pytest.raises(QuorateError, match="decided to abort, but stock committed"):
             tx.rollback()
         coordinator.acknowledge([tx.gtid], "repaired")
@@ -468,7 +468,7 @@ def test_forced_commit_does_not_pass_for_that_of_the_branch_in_the_log(bank: Ban
         tx = coordinator.transaction()
         move(tx)
         tx.prepare()
-        other = next(part for part in tx._txn.parts if part.name != home)
+        other = next(enlisted for enlisted in tx._txn.branches if enlisted.name != home)
         execute(other.participant.commit(other.branch))
         execute(engine.log.decide(DecisionRecord(tx._txn.gtid, Decision.COMMIT, [other.branch], 0.0, "operator")))
         with pytest.raises(HeuristicOutcomeError, match=f"decided to commit, but {home} rolled back"):

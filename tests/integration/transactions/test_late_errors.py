@@ -167,7 +167,7 @@ def test_rollback_leaves_a_prepared_transaction_that_was_committed_by_hand(bank:
         tx = coordinator.transaction()
         move(tx)
         tx.prepare()
-        branches = [part.branch for part in tx._txn.parts]
+        branches = [enlisted.branch for enlisted in tx._txn.branches]
         coordinator.engine.log.decide(DecisionRecord(tx._txn.gtid, Decision.COMMIT, branches, 0.0, "an operator"))
         with pytest.raises(UsageError, match="an operator has committed it by hand"):
             tx.rollback()

@@ -99,11 +99,13 @@ def _write_set_first(
     return (yield from _kv_decide(self, record, None))
 
 
-def _unknown_is_done(decision: Decision, part: EnlistedBranch) -> Flow[Outcome]:
+def _unknown_is_done(decision: Decision, enlisted: EnlistedBranch) -> Flow[Outcome]:
     committing = decision is Decision.COMMIT
     verb = "commit" if committing else "rollback"
     try:
-        yield from invoke(f"{part.name}: {verb}", part.participant, getattr(part.participant, verb), part.branch)
+        yield from invoke(
+            f"{enlisted.name}: {verb}", enlisted.participant, getattr(enlisted.participant, verb), enlisted.branch
+        )
     except UnknownBranchError:
         """Treat an unknown branch as finished."""
     return Outcome.COMMITTED if committing else Outcome.ABORTED
@@ -182,18 +184,20 @@ def _all_followed(
     yield from invoke("sweep log: amend", log, log.amend, list(known.values()))
 
 
-def _outcome_guessed(part: EnlistedBranch, until: float) -> Flow[Outcome]:
+def _outcome_guessed(enlisted: EnlistedBranch, until: float) -> Flow[Outcome]:
     yield from ()
     return Outcome.ABORTED
 
 
-def _apply_or_abort(record: DecisionRecord, parts: Sequence[EnlistedBranch], log: DecisionLog) -> Flow[None]:
+def _apply_or_abort(record: DecisionRecord, branches: Sequence[EnlistedBranch], log: DecisionLog) -> Flow[None]:
     """Roll back the participants if one commit fails, as a SQLAlchemy session with two databases does."""
-    for part in parts:
+    for enlisted in branches:
         try:
-            yield from invoke(f"{part.name}: commit", part.participant, part.participant.commit, part.branch)
+            yield from invoke(
+                f"{enlisted.name}: commit", enlisted.participant, enlisted.participant.commit, enlisted.branch
+            )
         except Exception:
-            yield from commits.abort(parts)
+            yield from commits.abort(branches)
             return
 
 
@@ -256,9 +260,11 @@ def _crash_and_forget(self: SimDatabase) -> None:
     _crash(self)
 
 
-def _error_is_abort(gtid: Gtid, part: EnlistedBranch, log: DecisionLog, by: str) -> Flow[None]:
+def _error_is_abort(gtid: Gtid, enlisted: EnlistedBranch, log: DecisionLog, by: str) -> Flow[None]:
     try:
-        yield from invoke(f"{part.name}: one phase", part.participant, part.participant.commit_one_phase, part.branch)
+        yield from invoke(
+            f"{enlisted.name}: one phase", enlisted.participant, enlisted.participant.commit_one_phase, enlisted.branch
+        )
     except Exception as error:
         raise AbortedError(gtid.text, str(error)) from error
 

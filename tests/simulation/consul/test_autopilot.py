@@ -21,7 +21,7 @@ def voters(server: Server) -> list[str]:
 
 
 def followers(cluster: VirtualCluster) -> Sequence[Server]:
-    return [one for one in cluster.servers if one.part is not None and one is not cluster.leader()]
+    return [one for one in cluster.servers if one.component is not None and one is not cluster.leader()]
 
 
 def index_of(response: Response) -> str:
@@ -107,7 +107,7 @@ def test_a_server_that_leaves_beside_a_dead_one_leaves_a_quorum(role: str) -> No
     cluster.write(leaving)
     cluster.run(6)
     leaving.leave()
-    assert cluster.run(10, lambda: leaving.part is None and voters(last) == [last.name])
+    assert cluster.run(10, lambda: leaving.component is None and voters(last) == [last.name])
     cluster.assert_nothing_is_lost([last])
 
 
@@ -120,7 +120,7 @@ def test_so_does_one_that_leaves_before_a_poll_has_shown_the_death(role: str) ->
     dead.crash(power_lost=False)
     cluster.run(0.02)
     leaving.leave()
-    assert cluster.run(10, lambda: leaving.part is None and voters(last) == [last.name])
+    assert cluster.run(10, lambda: leaving.component is None and voters(last) == [last.name])
 
 
 @pytest.mark.slow
@@ -130,15 +130,15 @@ def test_servers_leave_while_a_new_one_is_slow_to_copy_the_data(first: str) -> N
     leader, (follower, last), new = cluster.leader(), followers(cluster), cluster.servers[-1]
     cluster.write(leader)
     new.start()
-    part: Any = new.part
-    assert cluster.run(10, lambda: part._store is not None)
-    journal = part._store.disks[0]
+    component: Any = new.component
+    assert cluster.run(10, lambda: component._store is not None)
+    journal = component._store.disks[0]
     journal.slowdown = 10**6
     assert cluster.run(10, lambda: leader.is_changing)
     getattr(follower, first)()
-    assert cluster.run(10, lambda: follower.part is None)
+    assert cluster.run(10, lambda: follower.component is None)
     leader.leave()
-    assert cluster.run(10, lambda: leader.part is None)
+    assert cluster.run(10, lambda: leader.component is None)
     journal.restore_speed()
     cluster.await_voters([last, new])
     cluster.assert_nothing_is_lost([new])
@@ -150,9 +150,9 @@ def test_a_dead_server_is_removed_while_a_new_one_is_slow_to_copy_the_data(caplo
     leader, (first, second, last), new = cluster.leader(), followers(cluster), cluster.servers[-1]
     cluster.write(leader)
     new.start()
-    part: Any = new.part
-    assert cluster.run(10, lambda: part._store is not None)
-    journal = part._store.disks[0]
+    component: Any = new.component
+    assert cluster.run(10, lambda: component._store is not None)
+    journal = component._store.disks[0]
     journal.slowdown = 10**6
     assert cluster.run(10, lambda: leader.is_changing)
     first.wipe()
@@ -194,7 +194,7 @@ def test_a_cold_copy_of_the_servers_stops_beside_the_original(caplog: pytest.Log
     for copy in copies:
         copy.start()
     cluster.write(originals[0])
-    assert cluster.run(5, lambda: all(copy.part is None for copy in copies))
+    assert cluster.run(5, lambda: all(copy.component is None for copy in copies))
     assert "is a copy, and its original runs at 10.0.0.1:8300" in caplog.text
     assert [one.state.contacts for one in originals] == [contacts, contacts]
     cluster.assert_nothing_is_lost(originals)
@@ -218,7 +218,7 @@ def test_a_copy_stops_when_it_finds_its_original_late() -> None:
     copy.crash()
     original.start()
     copy.start()
-    assert cluster.run(5, lambda: copy.part is None), "two servers have one vote"
+    assert cluster.run(5, lambda: copy.component is None), "two servers have one vote"
     cluster.await_voters(cluster.servers[:3])
     cluster.assert_nothing_is_lost(cluster.servers[:3])
 
@@ -236,8 +236,8 @@ def test_a_moved_server_outlasts_its_own_copy_at_its_previous_address(seed: int)
     old.folders, old.may_exit, new.may_exit = deepcopy(new.folders), True, True
     new.start()
     old.start()
-    assert cluster.run(5, lambda: old.part is None)
-    assert cluster.run(5, lambda: new.part is not None and new.healthy), "the original stops too"
+    assert cluster.run(5, lambda: old.component is None)
+    assert cluster.run(5, lambda: new.component is not None and new.healthy), "the original stops too"
 
 
 def test_a_removed_server_does_not_remove_others_for_a_token_that_was_deleted_since() -> None:

@@ -49,7 +49,7 @@ def test_a_survivor_serves_stale_reads_and_then_recovers(caplog: pytest.LogCaptu
     for server in lost:
         server.may_exit = True
         server.start()
-    assert cluster.run(5, lambda: all(server.part is None for server in lost))
+    assert cluster.run(5, lambda: all(server.component is None for server in lost))
     assert "has recovered the cluster without this server" in caplog.text
     lost[0].wipe()
     lost[1].write_peers([survivor, lost[1]])
@@ -163,7 +163,7 @@ def test_a_server_that_was_removed_and_could_not_join_again_recovers_its_former_
     left, last = cluster.servers
     left.succeed("PUT", "kv/a", 1)
     left.leave()
-    assert cluster.run(10, lambda: left.part is None)
+    assert cluster.run(10, lambda: left.component is None)
     last.wipe()
     left.start()
     assert cluster.run(1, lambda: not left.state.removed)

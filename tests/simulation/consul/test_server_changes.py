@@ -42,7 +42,7 @@ def disturb(cluster: VirtualCluster) -> None:
         server.crash(power_lost=random.random() < 0.5)
     elif action == "pause":
         server.machine.pause(cluster.scheduler.now + random.randrange(6 * SECOND))
-    elif action == "slow" and server.part is not None:
+    elif action == "slow" and server.component is not None:
         server.state_disk.slowdown = random.choice([1, 100, 1000])
     elif action == "wipe" and may_wipe(cluster):
         server.wipe()
@@ -120,9 +120,9 @@ def test_a_server_expects_files_of_the_store_only_after_it_has_written_one() -> 
     """Otherwise a crash during its first write would make it refuse to start."""
     cluster = VirtualCluster(1, 3, 0, wait=False)
     server = cluster.servers[-1]
-    assert cluster.run(20, lambda: server.part is not None and server.part._store is not None)
-    part: Any = server.part
-    journal = part._store.disks[0]
+    assert cluster.run(20, lambda: server.component is not None and server.component._store is not None)
+    component: Any = server.component
+    journal = component._store.disks[0]
     journal.slowdown = 10**6
     assert cluster.run(20, lambda: cluster.servers[0].healthy)
     assert not cluster.run(2, lambda: server.state.served)

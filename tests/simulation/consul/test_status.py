@@ -18,11 +18,11 @@ def assert_knows_leader(cluster: VirtualCluster, server: Server, checked: list[s
     """Check the status in the same instant as the write's response. No time passes for these requests."""
     if write.status != 200 or server.name in checked:  # A later response may outlive the leader that sent it.
         return
-    assert server.part is not None
+    assert server.component is not None
     leader = f"{cluster.leader().machine.address}:8300"
     assert [json.loads(one.body) for one in server.begin("GET", "status/leader")] == [leader]
     assert leader in json.loads(server.begin("GET", "status/peers")[0].body)
-    assert server.part.stats()["leader_addr"] == leader
+    assert server.component.stats()["leader_addr"] == leader
     listed = json.loads(server.begin("GET", "operator/raft/configuration")[0].body)["Servers"]
     assert [one["Address"] for one in listed if one["Leader"]] == [leader]
     checked.append(server.name)

@@ -24,6 +24,6 @@ def test_every_long_step_is_followed_by_a_pause() -> None:
         clock.call_at(clock.now() + MILLISECOND, beat)
 
     beat()
-    Backlog(clock).run_parts(steps())
+    Backlog(clock).run_steps(steps())
     clock.go(10_000)
     assert [len([*run]) for turn, run in groupby(turns) if turn == "step"] == [1] * 50

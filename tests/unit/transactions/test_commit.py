@@ -35,16 +35,16 @@ class Case:
         self.log = MemoryLog()
         self.a, self.b = (Memory(Store(name), vote) for name, vote in zip("ab", votes, strict=True))
         self.gtid = self.world.gtid(timeout)
-        self.parts = []
+        self.branches = []
         for participant in (self.a, self.b):
             branch = Branch(self.gtid, participant.name)
             participant.begin(branch)
-            self.parts.append(EnlistedBranch(branch, participant))
+            self.branches.append(EnlistedBranch(branch, participant))
 
     def commit(self, **more: Any) -> str:
         """Commit, and return the outcome that the caller sees."""
         try:
-            self.world.run(commit(self.gtid, self.parts, self.log, "me", **more))
+            self.world.run(commit(self.gtid, self.branches, self.log, "me", **more))
         except AbortedError:
             return "aborted"
         except HeuristicOutcomeError:
@@ -179,7 +179,9 @@ def test_refusal_after_the_commit_was_written_rolls_nothing_back(then: str, resu
     case = Case()
 
     def writes_and_refuses() -> None:
-        case.log.decide(DecisionRecord(case.gtid, Decision.COMMIT, [part.branch for part in case.parts], 0.0, "me"))
+        case.log.decide(
+            DecisionRecord(case.gtid, Decision.COMMIT, [enlisted.branch for enlisted in case.branches], 0.0, "me")
+        )
         case.log.down = then == "down"
         if then == "forgotten":
             case.log.kept.clear()
@@ -202,10 +204,12 @@ def test_abort_is_settled_once_all_branches_are_rolled_back(rollback_fails: bool
 
 def test_commit_by_hand_wins_against_the_deadline() -> None:
     case = Case()
-    case.world.run(prepare(case.gtid, case.parts, case.log, "me"))
-    case.log.decide(DecisionRecord(case.gtid, Decision.COMMIT, [part.branch for part in case.parts], 0.0, "operator"))
+    case.world.run(prepare(case.gtid, case.branches, case.log, "me"))
+    case.log.decide(
+        DecisionRecord(case.gtid, Decision.COMMIT, [enlisted.branch for enlisted in case.branches], 0.0, "operator")
+    )
     case.world.time += 6.0
-    case.world.run(commit_prepared(case.gtid, case.parts, case.log, "me"))
+    case.world.run(commit_prepared(case.gtid, case.branches, case.log, "me"))
     assert case.states() == ("committed", "committed")
 
 
@@ -225,7 +229,7 @@ def test_manual_commit_during_abort_is_reported_and_recorded() -> None:
     case = Case((Vote.YES, Vote.NO))
     case.a.hook = lambda method: case.a.store.end_manually(case.gtid, "committed") if method == "rollback" else None
     with pytest.raises(HeuristicOutcomeError, match="decided to abort, but a committed") as result:
-        case.world.run(commit(case.gtid, case.parts, case.log, "me"))
+        case.world.run(commit(case.gtid, case.branches, case.log, "me"))
     assert result.value.recorded
     (record,) = case.log.kept.values()
     assert (record.decision, record.heuristic) == (Decision.ABORT, {"a": "committed"})
@@ -237,7 +241,7 @@ def test_manual_rollback_during_commit_is_reported_and_recorded() -> None:
     case = Case()
     case.a.hook = lambda method: case.a.store.end_manually(case.gtid, "rolled back") if method == "commit" else None
     with pytest.raises(HeuristicOutcomeError, match="decided to commit, but a rolled back"):
-        case.world.run(commit(case.gtid, case.parts, case.log, "me"))
+        case.world.run(commit(case.gtid, case.branches, case.log, "me"))
     (record,) = case.log.kept.values()
     assert (record.decision, record.heuristic) == (Decision.COMMIT, {"a": "rolled back"})
 
@@ -252,7 +256,7 @@ def test_heuristic_outcome_is_reported_even_if_log_is_down() -> None:
 
     case.a.hook = inject
     with pytest.raises(HeuristicOutcomeError, match="the decision log could not be updated") as result:
-        case.world.run(commit(case.gtid, case.parts, case.log, "me"))
+        case.world.run(commit(case.gtid, case.branches, case.log, "me"))
     assert not result.value.recorded
 
 
@@ -301,7 +305,7 @@ def test_commit_that_cannot_be_compared_with_the_log_is_not_reported_as_heuristi
 
     case.a.hook = ends_and_fails
     with pytest.raises(NotYetAppliedError, match="or finished so long ago"):
-        case.world.run(commit(case.gtid, case.parts, case.log, "me"))
+        case.world.run(commit(case.gtid, case.branches, case.log, "me"))
 
 
 def test_manual_rollback_is_reported_although_the_log_has_lost_the_decision() -> None:
@@ -320,12 +324,12 @@ def test_error_without_a_message_is_named_by_its_type() -> None:
     case = Case()
     case.a.fails["commit"] = OSError()
     with pytest.raises(NotYetAppliedError, match="OSError"):
-        case.world.run(commit(case.gtid, case.parts, case.log, "me"))
+        case.world.run(commit(case.gtid, case.branches, case.log, "me"))
 
 
 def test_last_resource_commits_in_one_phase_if_the_others_only_read() -> None:
     case = Case((Vote.YES, Vote.READ_ONLY))
-    case.parts[0].participant = last = OnePhaseMemory(case.a.store)
+    case.branches[0].participant = last = OnePhaseMemory(case.a.store)
     vars(case.log)["last_resource"] = last
     assert (case.commit(), case.states()) == ("committed", ("committed", "read only"))
     assert (last.calls, case.log.calls) == (["one phase"], [])
@@ -346,8 +350,8 @@ class Limited(Memory):
 @pytest.mark.parametrize("reads", [False, True])
 def test_only_a_branch_that_writes_takes_a_slot(reads: bool) -> None:
     case = Case()
-    case.parts[0].participant = limited = Limited(case.a.store)
-    case.parts[0].reads = reads
+    case.branches[0].participant = limited = Limited(case.a.store)
+    case.branches[0].reads = reads
     assert case.commit() == "committed"
     assert limited.slots.acquire_at_once(1) == reads
 
@@ -451,8 +455,10 @@ def test_one_phase_commit_is_not_sent_after_the_deadline() -> None:
 @pytest.mark.parametrize("late", [False, True])
 def test_forced_commit_does_not_pass_for_that_of_the_attached_writes(late: bool) -> None:
     case = Case()
-    voted_yes = case.world.run(prepare(case.gtid, case.parts, case.log, "me"))
-    case.log.decide(DecisionRecord(case.gtid, Decision.COMMIT, [part.branch for part in voted_yes], 0.0, "operator"))
+    voted_yes = case.world.run(prepare(case.gtid, case.branches, case.log, "me"))
+    case.log.decide(
+        DecisionRecord(case.gtid, Decision.COMMIT, [enlisted.branch for enlisted in voted_yes], 0.0, "operator")
+    )
     case.world.time += 6.0 * late
     with pytest.raises(HeuristicOutcomeError, match="decided to commit, but its write set rolled back"):
         case.world.run(commit_prepared(case.gtid, voted_yes, case.log, "me", attached_writes=object()))
@@ -463,7 +469,7 @@ def test_commit_by_hand_in_the_same_process_does_not_pass_for_its_own() -> None:
     from quorate.transactions.sqlalchemy import manual_recovery
 
     case = Case()
-    voted_yes = case.world.run(prepare(case.gtid, case.parts, case.log, "me"))
+    voted_yes = case.world.run(prepare(case.gtid, case.branches, case.log, "me"))
     engine: Any = SimpleNamespace(participants={"a": case.a, "b": case.b}, log=case.log, space="unit", by="me")
     case.world.run(manual_recovery._resolve(engine, case.gtid, Decision.COMMIT))
     with pytest.raises(HeuristicOutcomeError, match="its write set rolled back"):
@@ -498,18 +504,18 @@ def test_visible_commit_counts_only_if_the_server_that_confirms_it_has_it() -> N
 def test_branches_are_rolled_back_if_the_time_is_up(prepared: bool) -> None:
     case = Case()
     if prepared:
-        case.world.run(prepare(case.gtid, case.parts, case.log, "me"))
+        case.world.run(prepare(case.gtid, case.branches, case.log, "me"))
     case.world.time += 6.0
     with pytest.raises(AbortedError, match=f"before it was {'decided' if prepared else 'prepared'}"):
-        case.world.run((commit_prepared if prepared else prepare)(case.gtid, case.parts, case.log, "me"))
+        case.world.run((commit_prepared if prepared else prepare)(case.gtid, case.branches, case.log, "me"))
     assert case.states() == ("rolled back", "rolled back")
 
 
 @pytest.mark.parametrize("branches", [0, 1])
 def test_attached_writes_always_get_a_decision(branches: int) -> None:
     case = Case()
-    case.parts[0].participant = OnePhaseMemory(case.a.store)
-    del case.parts[branches:]
+    case.branches[0].participant = OnePhaseMemory(case.a.store)
+    del case.branches[branches:]
     written: list[bool] = []
     assert case.commit(attached_writes=lambda: written.append(True)) == "committed"
     assert written == [True]
@@ -543,5 +549,5 @@ def test_unknown_branch_that_is_still_prepared_is_not_reported_as_ended() -> Non
     case = Case()
     case.a.fails["commit"] = UnknownBranchError("it is attached to another session")
     with pytest.raises(NotYetAppliedError):
-        case.world.run(commit(case.gtid, case.parts, case.log, "me"))
+        case.world.run(commit(case.gtid, case.branches, case.log, "me"))
     assert case.a.calls.count("commit") < 50, "the retries must back off"

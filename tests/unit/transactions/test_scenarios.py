@@ -24,11 +24,11 @@ class Scenario:
         self.log = MemoryLog()
         self.one = {name: Memory(Store(name)) for name in "ab"}
         self.gtid = self.world.gtid()
-        self.parts = []
+        self.branches = []
         for name, participant in self.one.items():
             branch = Branch(self.gtid, name)
             participant.begin(branch)
-            self.parts.append(EnlistedBranch(branch, participant))
+            self.branches.append(EnlistedBranch(branch, participant))
 
     def run(self, line: str) -> list[str]:
         self.world.points.clear()
@@ -52,8 +52,8 @@ class Scenario:
                     self._end_manually(name, " ".join(what)) if called == method else None
                 )
             case ["prepare"]:
-                for part in self.parts:
-                    part.participant.prepare(part.branch)
+                for enlisted in self.branches:
+                    enlisted.participant.prepare(enlisted.branch)
                 return [self.ends()]
             case ["commit"]:
                 return [*self._commit(), self.ends()]
@@ -79,7 +79,7 @@ class Scenario:
 
     def _commit(self) -> list[str]:
         try:
-            self.world.run(commit(self.gtid, self.parts, self.log, "me"))
+            self.world.run(commit(self.gtid, self.branches, self.log, "me"))
         except TransactionError as error:
             result = f"raised {type(error).__name__}: {str(error).partition(': ')[2]}"
         else:

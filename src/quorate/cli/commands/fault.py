@@ -14,7 +14,7 @@ from quorate.cluster import discovery, messages
 from quorate.errors import UsageError
 from quorate.faults import ACTIONS, FIELDS, SELECTORS, SERVICES
 from quorate.testing.kafka import KafkaService
-from quorate.testing.parts import SERVICE_TYPES, ServiceSet
+from quorate.testing.service_set import SERVICE_TYPES, ServiceSet
 from quorate.testing.zookeeper import ZooKeeperService
 
 _MEMBER = {
@@ -113,18 +113,18 @@ def _password(text: str) -> bytes:
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the action, and return 0, or 1 if a rule never fired. Raises UsageError or ClusterError."""
-    with closing(ServiceSet(discovery.find(arguments.data_dir).data_dir)) as parts:
-        control = parts.control
+    with closing(ServiceSet(discovery.find(arguments.data_dir).data_dir)) as service_set:
+        control = service_set.control
         if arguments.fault == "wait":
             return output.print_failure(control.wait_for_rule(arguments.id, arguments.timeout))
         if arguments.fault == "remove":
             return output.print_failure(control.never_fired(control.remove_rules(id=arguments.id)))
-        _inject(parts, arguments)
+        _inject(service_set, arguments)
     return 0
 
 
-def _inject(parts: ServiceSet, arguments: argparse.Namespace) -> None:
-    platform, fault = parts.control, arguments.fault
+def _inject(service_set: ServiceSet, arguments: argparse.Namespace) -> None:
+    platform, fault = service_set.control, arguments.fault
     if fault == "members":
         rows = [(row.name, row.pid or None, row.role, row.address) for row in platform.members()]
         output.print_rows(arguments.json, ("member", "pid", "role", "client"), rows)
@@ -138,13 +138,13 @@ def _inject(parts: ServiceSet, arguments: argparse.Namespace) -> None:
         for request in platform.requests(arguments.service):
             output.print_result(arguments, request, {**request._asdict(), "time": output.milliseconds(request.time)})
     elif fault == "reset":
-        parts.reset(arguments.service)
+        service_set.reset(arguments.service)
     elif fault == "expire":
-        parts.get(ZooKeeperService).expire((arguments.session, arguments.password))
+        service_set.get(ZooKeeperService).expire((arguments.session, arguments.password))
     elif fault == "rebalance":
-        parts.get(KafkaService).rebalance(arguments.group)
+        service_set.get(KafkaService).rebalance(arguments.group)
     elif fault == "move-coordinator":
-        parts.get(KafkaService).move_coordinator(arguments.id, transactional=arguments.transactional)
+        service_set.get(KafkaService).move_coordinator(arguments.id, transactional=arguments.transactional)
     elif fault == "heal":
         platform.send(messages.Heal())
     elif fault == "advance":

@@ -156,8 +156,8 @@ def _txn(client: Client, arguments: argparse.Namespace) -> None:
         raise UsageError(f"{name}: {(error.strerror or str(error)).lower()}") from None
     if not isinstance(document, dict) or not set(document) <= {"if", "then"}:
         raise UsageError(f'{name}: expected an object with "if" and "then"')
-    conditions = [_condition(part, f"{name}: if[{at}]") for at, part in _parts(document, "if", name)]
-    writes = [_write(part, f"{name}: then[{at}]") for at, part in _parts(document, "then", name)]
+    conditions = [_condition(clause, f"{name}: if[{at}]") for at, clause in _clauses(document, "if", name)]
+    writes = [_write(clause, f"{name}: then[{at}]") for at, clause in _clauses(document, "then", name)]
     done = client.commit(conditions, writes)
     if arguments.json:
         output.print_json({"revision": done.revision, "versions": done.versions})
@@ -165,19 +165,19 @@ def _txn(client: Client, arguments: argparse.Namespace) -> None:
         output.print_line(f"committed at revision {done.revision}")
 
 
-def _parts(document: dict[str, Any], name: str, where: str) -> Iterable[tuple[int, dict[str, Any]]]:
-    parts = document.get(name, [])
-    if not isinstance(parts, list) or not all(isinstance(part, dict) for part in parts):
+def _clauses(document: dict[str, Any], name: str, where: str) -> Iterable[tuple[int, dict[str, Any]]]:
+    clauses = document.get(name, [])
+    if not isinstance(clauses, list) or not all(isinstance(clause, dict) for clause in clauses):
         raise UsageError(f'{where}: "{name}" must be a list of objects')
-    return enumerate(parts)
+    return enumerate(clauses)
 
 
-def _condition(part: dict[str, Any], where: str) -> Condition:
-    key = part.get("key")
-    rest = sorted(set(part) - {"key"})
+def _condition(clause: dict[str, Any], where: str) -> Condition:
+    key = clause.get("key")
+    rest = sorted(set(clause) - {"key"})
     if not isinstance(key, str) or len(rest) != 1:
         raise UsageError(f'{where}: expected a "key" and one of version, revision, exists, value')
-    value = part[rest[0]]
+    value = clause[rest[0]]
     if rest == ["version"] and type(value) is int and value >= 0:
         return records.version_is(key, value)
     if rest == ["revision"] and type(value) is int and value >= 0:
@@ -189,13 +189,13 @@ def _condition(part: dict[str, Any], where: str) -> Condition:
     raise UsageError(f"{where}: {rest[0]}: invalid condition or value {value!r}")
 
 
-def _write(part: dict[str, Any], where: str) -> Write:
-    if set(part) == {"put", "value"} and isinstance(part["put"], str) and isinstance(part["value"], str):
-        return records.put(part["put"], part["value"].encode())
-    if set(part) == {"delete"} and isinstance(part["delete"], str):
-        return records.delete(part["delete"])
-    if set(part) == {"delete_prefix"} and isinstance(part["delete_prefix"], str):
-        return records.delete_prefix(part["delete_prefix"])
+def _write(clause: dict[str, Any], where: str) -> Write:
+    if set(clause) == {"put", "value"} and isinstance(clause["put"], str) and isinstance(clause["value"], str):
+        return records.put(clause["put"], clause["value"].encode())
+    if set(clause) == {"delete"} and isinstance(clause["delete"], str):
+        return records.delete(clause["delete"])
+    if set(clause) == {"delete_prefix"} and isinstance(clause["delete_prefix"], str):
+        return records.delete_prefix(clause["delete_prefix"])
     raise UsageError(
         f'{where}: expected {{"put": key, "value": text}}, {{"delete": key}} or {{"delete_prefix": prefix}}'
     )

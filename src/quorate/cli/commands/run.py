@@ -201,17 +201,17 @@ def prepare(
     """Wait for the cluster, create the topics, and return the command's environment."""
     environment = {name: value for name, value in os.environ.items() if not _OTHER_SERVERS.fullmatch(name)}
     variables = {discovery.VARIABLE: os.path.abspath(supervisor.data_dir)}
-    with closing(supervisor.connect()) as parts:
+    with closing(supervisor.connect()) as service_set:
         for warning in supervisor.warnings:
             warn(warning)
         for topic in arguments.topic:
             try:
-                parts.get(KafkaService).create_topic(*topic)
+                service_set.get(KafkaService).create_topic(*topic)
             except AlreadyExistsError:
-                where = "the upstream Kafka" if "kafka" in parts.upstream else supervisor.data_dir
+                where = "the upstream Kafka" if "kafka" in service_set.upstream else supervisor.data_dir
                 warn(f"warning: {where} already has the topic {topic.name}, which is not changed")
-        variables |= cluster_variables(parts, parts.names)
-        variables |= parts.control.describe().faults_api
+        variables |= cluster_variables(service_set, service_set.names)
+        variables |= service_set.control.describe().faults_api
     if "PGHOST" in variables:
         # libpq prefers these to PGHOST, so the command would reach another database.
         environment = {name: value for name, value in environment.items() if name not in ("PGHOSTADDR", "PGSERVICE")}

@@ -114,7 +114,7 @@ class Lists:
         return list(queries)
 
     def _changed(self, topics: tuple[Topic, ...]) -> None:
-        self.backend.backlog.run_parts(_wake(self._end_watch(topics)))
+        self.backend.backlog.run_steps(_wake(self._end_watch(topics)))
 
     def request_body(self, query: "_ListQuery", key: CacheKey, version: int, rules: Rules | None) -> None:
         """Deliver the body to ``query``, from a build in progress or from a new one."""
@@ -124,7 +124,7 @@ class Lists:
             steps = self._build(query, key, version, rules)
             # The first step takes the rows, so it must run while ``version`` is current.
             for _ in steps:
-                self.backend.backlog.run_parts(steps)
+                self.backend.backlog.run_steps(steps)
                 break
 
     def _build(self, first: "_ListQuery", key: CacheKey, version: int, rules: Rules | None) -> Iterator[None]:

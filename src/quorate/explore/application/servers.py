@@ -34,7 +34,7 @@ from quorate.runtime.net.container import allocate_addresses
 from quorate.runtime.process import host_names
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
-from quorate.testing.parts import ServiceSet
+from quorate.testing.service_set import ServiceSet
 from quorate.testing.supervisor_process import SupervisorProcess
 from quorate.testing.urls import SCHEMES, server_url
 from quorate.testing.variables import cluster_variables, rerouted, unresolved_names

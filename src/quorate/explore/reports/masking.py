@@ -51,8 +51,8 @@ class _Masker:
             case Change():
                 return self._change(value)
             case Difference():
-                parts = (value.changes, value.serial, value.impossible, value.signature)
-                return _MaskedDifference(*map(self.copy, parts))
+                attributes = (value.changes, value.serial, value.impossible, value.signature)
+                return _MaskedDifference(*map(self.copy, attributes))
             case ActionResult(response=DataEntry() as response):
                 # The steps show the bodies. Masking those of all outcomes would take long.
                 status = replace(response, fields={"status": str(value.status)})

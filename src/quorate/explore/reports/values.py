@@ -59,12 +59,12 @@ class Formatter:
 
     def value(self, name: str, value: str | bytes) -> str:
         """Return a plain value, or the fields of an encoded one."""
-        parts = payloads.fields("", value)
-        if "" not in parts and is_secret_name(name):
+        by_path = payloads.fields("", value)
+        if "" not in by_path and is_secret_name(name):
             return MASK
-        if "" in parts:
-            return shortened(self._masked(name, parts[""]))
-        return "{" + self.fields({path[1:]: part for path, part in parts.items()}, name) + "}"
+        if "" in by_path:
+            return shortened(self._masked(name, by_path[""]))
+        return "{" + self.fields({path[1:]: part for path, part in by_path.items()}, name) + "}"
 
     def fields(self, fields: Mapping[str, str], owner: str = "") -> str:
         """Return the most relevant fields of a row or a message. ``owner`` is its table, key or column."""

@@ -263,12 +263,12 @@ class Consumer:
             raise InspectionError(f"cannot {action}: {error}") from None
 
 
-def _newest(parts: Iterable[Iterable[Record]], count: int, max_bytes: int | None) -> tuple[deque[Record], bool]:
-    """Return the last records of the parts that fit the limits (at least one), and whether any was dropped."""
+def _newest(batches: Iterable[Iterable[Record]], count: int, max_bytes: int | None) -> tuple[deque[Record], bool]:
+    """Return the last records of the batches that fit the limits (at least one), and whether any was dropped."""
     kept: deque[Record] = deque()
     size, dropped = 0, False
-    for part in parts:
-        for record in part:
+    for batch in batches:
+        for record in batch:
             kept.append(record)
             size += record.size
             while len(kept) > count or (max_bytes is not None and size > max_bytes and len(kept) > 1):

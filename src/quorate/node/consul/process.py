@@ -44,7 +44,7 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
 
 if TYPE_CHECKING:
-    from quorate.node.consul.server import ServerPart
+    from quorate.node.consul.server import ServerComponent
 
 log = logging.getLogger(__name__)
 
@@ -71,7 +71,7 @@ class AgentProcess:
         self._env = env
         self._loaded = config
         """The settings as they are in the files, without the generated node ID."""
-        self._server: ServerPart | None = None
+        self._server: ServerComponent | None = None
         self._watches: WatchHandlers | None = None
         self._http: HttpServer
         self._intercept: Callable[[Handler], Handler] = lambda handler: handler
@@ -126,7 +126,7 @@ class AgentProcess:
             self._backlog = Backlog(env) if config.server else self.agent.link.pool.backlog
             self._serve_http(config, ports)
             if config.server:
-                self._server = server.ServerPart(env, config, self._tls, self._backlog, self.agent.link.flush)
+                self._server = server.ServerComponent(env, config, self._tls, self._backlog, self.agent.link.flush)
                 self.agent.link.watch_registration(self._server.agent_registered)
                 self.agent.link.join_as_server = self._server.join
                 self.agent.link.leave_as_server = self._server.leave

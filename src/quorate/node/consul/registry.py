@@ -25,7 +25,7 @@ from quorate.eureka.settings import EurekaSettings, peer_of
 from quorate.kv.server.forwarder import Forwarder
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
-from quorate.node.store.process import StorePart
+from quorate.node.store.process import StoreComponent
 from quorate.registry.registry import Registry
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 _CURATOR_PATH: Final = "/services"
 
 
-class RegistryPart:
+class RegistryComponent:
     """A server's registry, with its endpoints. The constructor starts it.
 
     Args:
@@ -50,7 +50,7 @@ class RegistryPart:
     def __init__(
         self,
         env: AsyncioEnvironment,
-        store: StorePart,
+        store: StoreComponent,
         config: AgentConfig,
         describe_member: Callable[[PaxosMember], tuple[str, str] | None],
         access: AclResolver,

@@ -36,14 +36,14 @@ from quorate.errors import CorruptionError, QuorateError, UsageError
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.node.consul.recovery import RAFT, Recovery
-from quorate.node.consul.registry import RegistryPart
+from quorate.node.consul.registry import RegistryComponent
 from quorate.node.consul.telemetry import Gauge
 from quorate.node.consul.tls import AgentTls
 from quorate.node.ports import open_ports
 from quorate.node.ports.http_server import create_http_server
 from quorate.node.ports.open_ports import OpenPort
 from quorate.node.store.config import KvConfig
-from quorate.node.store.process import StorePart
+from quorate.node.store.process import StoreComponent
 from quorate.registry.registry import Done
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.memory_disk import MemoryVolume, OpenDisk
@@ -100,7 +100,7 @@ def check_config(config: AgentConfig) -> None:
         )
 
 
-class ServerPart:
+class ServerComponent:
     """The resources of a server. The constructor starts it, and raises UsageError or StorageError.
 
     ``config`` must have a ``node_id``. Until the server has a cluster, its API responds "No cluster leader".
@@ -131,8 +131,8 @@ class ServerPart:
         self._multiplexer = Multiplexer(self._servers_env)
         self._members_env = self._multiplexer.environment(self._route_to_member)
         self._listeners: list[Listener] = []
-        self._registry: RegistryPart | None = None
-        self._store: StorePart | None = None
+        self._registry: RegistryComponent | None = None
+        self._store: StoreComponent | None = None
         self._autopilot: Autopilot | None = None
         self._store_owner = ""
         """The server ID with which the store was started."""
@@ -177,7 +177,7 @@ class ServerPart:
         accept = self._multiplexer.accept
         self._listeners.append(self._servers_env.listen(config.bind_addr, config.server_port, accept, members=True))
         open_ports.warn(unprotected_ports(config))
-        self._start_parts()
+        self._start_components()
         self._enter(_Phase.RUNNING)
         self._membership.start([*config.start_join, *config.retry_join])
         self._expect_join()
@@ -221,10 +221,10 @@ class ServerPart:
     @property
     def healthy(self) -> bool:
         """Whether this server has a leader, is a voter, and is in the catalog."""
-        state, part = self._membership.state, self._registry
-        if part is None or self.leader() is None or state.voter(state.id) is None or not self._is_ready():
+        state, component = self._membership.state, self._registry
+        if component is None or self.leader() is None or state.voter(state.id) is None or not self._is_ready():
             return False
-        return part.registry.loaded and part.registry.member in part.registry.members.alive
+        return component.registry.loaded and component.registry.member in component.registry.members.alive
 
     def stats(self) -> dict[str, str]:
         """Return the leader as ``consul info`` shows it."""
@@ -369,7 +369,7 @@ class ServerPart:
         )
 
     def _update(self) -> None:
-        """Bring the parts in line with the membership's state."""
+        """Bring the components in line with the membership's state."""
         if self._phase is _Phase.STOPPED:
             return
         state = self._membership.state
@@ -382,7 +382,7 @@ class ServerPart:
             self._env.call_at(self._env.now() + _RETIRE_AFTER, self._retire)
         try:
             self._recovery.step(self._membership)
-            self._start_parts()
+            self._start_components()
         except QuorateError as error:
             self._fail(str(error))
             return
@@ -436,34 +436,38 @@ class ServerPart:
 
     # ---- the store
 
-    def _start_parts(self) -> None:
+    def _start_components(self) -> None:
         state, env, config = self._membership.state, self._env, self._config
         if not state.cluster or self._store is not None or self._recovery.pending or self._membership.former_address:
             return
         settings = self._store_config(state)
-        store = StorePart(env, self._members_env, settings, self._backlog, self._update_soon, self._open_disk)
+        store = StoreComponent(env, self._members_env, settings, self._backlog, self._update_soon, self._open_disk)
         try:
-            part = RegistryPart(env, store, config, self._describe_member, self.access, self._backlog)
+            component = RegistryComponent(env, store, config, self._describe_member, self.access, self._backlog)
         except BaseException:
             store.stop()
             raise
-        endpoints = part.api.endpoints
+        endpoints = component.api.endpoints
         assert store.host is not None
-        self._autopilot = Autopilot(config, self._membership, store.host, part.registry, part.api.agents.membership)
-        endpoints.update(self._operator.endpoints() | self._operator.store_endpoints(self._autopilot, part.catalog))
+        self._autopilot = Autopilot(
+            config, self._membership, store.host, component.registry, component.api.agents.membership
+        )
+        endpoints.update(
+            self._operator.endpoints() | self._operator.store_endpoints(self._autopilot, component.catalog)
+        )
         endpoints[FORCE_LEAVE] = self._operator.also_removing(endpoints[FORCE_LEAVE])
-        part.api.agents.membership.reconnect_timeout = config.reconnect_timeout
-        part.registry.catalog.member_listeners.append(self._update_soon)
-        part.registry.service.role_listeners.append(partial(self._load, part))
+        component.api.agents.membership.reconnect_timeout = config.reconnect_timeout
+        component.registry.catalog.member_listeners.append(self._update_soon)
+        component.registry.service.role_listeners.append(partial(self._load, component))
         store.host.link_listeners.append(self._update_soon)
-        part.catalog.server_port = self._server_port
-        self._registry, self._store, self._store_owner = part, store, state.id
+        component.catalog.server_port = self._server_port
+        self._registry, self._store, self._store_owner = component, store, state.id
         self._listeners.append(self._members_env.listen(state.id, Channel.FORWARDING, store.kv_server.accept))
 
-    def _load(self, part: RegistryPart) -> None:
+    def _load(self, component: RegistryComponent) -> None:
         """Make the catalog current as soon as there is a leader, without waiting for the barrier's next attempt."""
-        if part.registry.service.leader and not part.registry.barrier.passed:
-            self._env.call_soon(partial(part.registry.barrier.wait, self._update_soon))
+        if component.registry.service.leader and not component.registry.barrier.passed:
+            self._env.call_soon(partial(component.registry.barrier.wait, self._update_soon))
 
     def _describe_member(self, member: PaxosMember) -> tuple[str, str] | None:
         contact = self._membership.contacts().get(Voter.of(member).id)

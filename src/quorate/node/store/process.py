@@ -48,7 +48,7 @@ def run(config: KvConfig) -> int:
     return loop.run(lambda env: KvProcess(env, config).stop)
 
 
-class StorePart:
+class StoreComponent:
     """A member of the store, without ports for clients. The constructor starts it.
 
     Args:
@@ -165,7 +165,7 @@ class KvProcess:
             add=f"Stop it, or run {directory.add_command(config, str(config.sid))}",
             recover=self._recovery_advice(),
         )
-        store = self._store = StorePart(env, tls.members, member, Backlog(env), self._role_changed)
+        store = self._store = StoreComponent(env, tls.members, member, Backlog(env), self._role_changed)
         assert store.host is not None
         self._administration = AdminApi(store.host)
         self._metrics = Metrics(store.host, store.kv_server, store.disks[0].syncs, usage)

@@ -141,7 +141,7 @@ class Coordinated(DefaultDialect):
             assert gtid is not None
             scope = ConnectionScope(binding.coordinator, binding.new_transaction(gtid))
             scope.take(enlistment, connection, binding.participant)
-        elif enlistment.part is None:
+        elif enlistment.enlisted is None:
             # The branch failed to begin.
             scope.check()
         return scope
@@ -168,7 +168,7 @@ class Coordinated(DefaultDialect):
         if enlistment is None:
             if self.quorate is not None and self.name != "postgresql":
                 reads.note(context.root_connection, context.statement)
-        elif enlistment.part is None:
+        elif enlistment.enlisted is None:
             self._scope(context.root_connection, enlistment)
 
     # ---- Savepoints
@@ -211,7 +211,7 @@ class Coordinated(DefaultDialect):
                 enlistment.scope.rollback(enlistment)
         finally:
             enlistment.leave()
-        if enlistment.part is None:
+        if enlistment.enlisted is None:
             # No branch was begun, but a raw driver cursor may have begun a transaction.
             self.do_rollback(dbapi_connection)
 

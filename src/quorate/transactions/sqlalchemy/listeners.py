@@ -46,7 +46,7 @@ def _after_begin(session: Session, transaction: SessionTransaction, connection: 
     joined: Any = session.info.get(KEY)
     if joined is not None:
         scope, resource = joined
-        if enlistment is None or enlistment.part is None:
+        if enlistment is None or enlistment.enlisted is None:
             join(scope, connection, enlistment, resource)
         elif enlistment.scope is not scope:
             raise UsageError("the connection takes part in another transaction")

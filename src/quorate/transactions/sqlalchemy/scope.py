@@ -47,7 +47,7 @@ _by_connection: "weakref.WeakKeyDictionary[Connection, Enlistment]" = weakref.We
 
 
 class Enlistment:
-    """One connection's part in a scope. ``scope`` is None until it is known, and ``part`` until the branch begins."""
+    """One connection's part in a scope. ``scope`` is None until it is known, and ``enlisted`` until it has a branch."""
 
     def __init__(self, connection: Connection, xid: str) -> None:
         fairy: Any = connection.connection
@@ -55,7 +55,7 @@ class Enlistment:
         self._fairy = weakref.ref(fairy)
         self._autocommit: bool | None = None
         self.scope: TransactionScope | None = None
-        self.part: EnlistedBranch | None = None
+        self.enlisted: EnlistedBranch | None = None
         self.session: Session | None = None
         self.finalizer: Any = None
         self.savepoints: dict[str, EventSavepoint] = {}
@@ -73,12 +73,12 @@ class Enlistment:
         assert fairy is not None
         txn = scope.transaction._txn
         driver = fairy.driver_connection
-        participant, session, part = txn.find(driver, resource)
+        participant, session, enlisted = txn.find(driver, resource)
         assert session is not None
         try:
             if participant is None:
-                participant, _, part = scope.wait(scope.coordinator.executor.run(txn.identify(session)))
-            assert part is None
+                participant, _, enlisted = scope.wait(scope.coordinator.executor.run(txn.identify(session)))
+            assert enlisted is None
             if type(driver).__module__.startswith("asyncpg"):
                 # For asyncpg, SQLAlchemy begins transactions itself. Other drivers do that on their own.
                 adapted = fairy.dbapi_connection
@@ -91,9 +91,9 @@ class Enlistment:
             self._restore(fairy)
             self._discard(fairy, session, error)
             raise
-        self.part = txn.parts[-1]
+        self.enlisted = txn.branches[-1]
         self.session = session
-        self.finalizer = weakref.finalize(self._connection(), _let_go, self.part)
+        self.finalizer = weakref.finalize(self._connection(), _let_go, self.enlisted)
         self.finalizer.atexit = False
 
     def _discard(self, fairy: Any, session: Session, error: BaseException) -> None:
@@ -137,8 +137,8 @@ class Enlistment:
 
     def lost(self) -> None:
         """Handle SQLAlchemy's closing of the driver's connection."""
-        scope, part = self.scope, self.part
-        if scope is None or part is None:
+        scope, enlisted = self.scope, self.enlisted
+        if scope is None or enlisted is None:
             return
         if scope.state == COMMITTING and self.session is not None:
             # A commit whose caller was cancelled continues without this connection.
@@ -146,21 +146,21 @@ class Enlistment:
         if scope.state not in OPEN:
             return
         if scope.state != PREPARED:
-            scope.doom(f"the connection of {part.name} was lost")
-        _let_go(part)
+            scope.doom(f"the connection of {enlisted.name} was lost")
+        _let_go(enlisted)
 
     def abandon(self) -> None:
         """Handle a connection that returned to its pool before its transaction ended."""
         if self.scope is not None:
             self.scope.doom("a connection went back to its pool before the end")
-        if self.part is not None:
-            _let_go(self.part)
+        if self.enlisted is not None:
+            _let_go(self.enlisted)
         if self.finalizer is not None:
             self.finalizer.detach()
 
 
-def _let_go(part: EnlistedBranch) -> None:
-    part.participant.let_go(part.branch)
+def _let_go(enlisted: EnlistedBranch) -> None:
+    enlisted.participant.let_go(enlisted.branch)
 
 
 def _options_of(adapted: Any) -> str:
@@ -236,10 +236,10 @@ class TransactionScope:
         """Begin the branch of a participant that needs no connection, and return what ``Transaction.enlist`` would."""
         self.check()
         txn = self.transaction._txn
-        _, _, part = txn.find(participant, None)
-        if part is None:
-            part = self.wait(self.coordinator.executor.run(txn.begin(participant, None)))
-        return part.handle
+        _, _, enlisted = txn.find(participant, None)
+        if enlisted is None:
+            enlisted = self.wait(self.coordinator.executor.run(txn.begin(participant, None)))
+        return enlisted.handle
 
     def prepare(self) -> None:
         """Handle SQLAlchemy's prepare of one connection. Raises AbortedError."""
@@ -303,9 +303,9 @@ class SessionScope(ConnectionScope):
     def abandon_events(self) -> None:
         """Handle a Session that was garbage collected before its transaction ended."""
         if not self.over:
-            for part in self.transaction._txn.parts:
-                if part.participant.buffers:
-                    _let_go(part)
+            for enlisted in self.transaction._txn.branches:
+                if enlisted.participant.buffers:
+                    _let_go(enlisted)
 
     def end_without_connection(self) -> None:
         """End a transaction that has only events, as its Session has ended. Raises the errors of a commit."""
@@ -371,10 +371,10 @@ class JoinedScope(TransactionScope):
         if enlistment is None:
             super().rollback()
             return
-        part = enlistment.part
-        if part is None or self.over:
+        enlisted = enlistment.enlisted
+        if enlisted is None or self.over:
             return
-        self.doom(f"the connection of {part.name} was ended by itself")
-        self.transaction._txn.parts.remove(part)
-        self.wait(self.coordinator.executor.run(abort([part])))
-        _let_go(part)
+        self.doom(f"the connection of {enlisted.name} was ended by itself")
+        self.transaction._txn.branches.remove(enlisted)
+        self.wait(self.coordinator.executor.run(abort([enlisted])))
+        _let_go(enlisted)

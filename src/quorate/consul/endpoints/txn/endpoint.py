@@ -64,14 +64,18 @@ class TxnEndpoint:
         supported = ["KV", *catalog_txn.KINDS]
         for at, operation in enumerate(operations):
             where = f"{kv_txn.PARSE_FAILED}: operation {at}"
-            parts = {name.lower(): part for name, part in of_kind(operation, where, dict).items() if part is not None}
-            kinds = [kind for kind in supported if kind.lower() in parts]
-            if len(kinds) < len(parts):
+            by_kind = {
+                name.lower(): content
+                for name, content in of_kind(operation, where, dict).items()
+                if content is not None
+            }
+            kinds = [kind for kind in supported if kind.lower() in by_kind]
+            if len(kinds) < len(by_kind):
                 raise HttpError(400, f"{where}: only {', '.join(supported)} operations are supported")
             if len(kinds) > 1:
                 raise HttpError(400, f"{where}: found {' and '.join(kinds)}, expected one of them")
             for kind in kinds:
-                fields = Fields(of_kind(parts[kind.lower()], where, dict), kv_txn.PARSE_FAILED, f"{kind}TxnOp.{kind}")
+                fields = Fields(of_kind(by_kind[kind.lower()], where, dict), kv_txn.PARSE_FAILED, f"{kind}TxnOp.{kind}")
                 position = len(keys) + len(records)
                 if kind == "KV":
                     keys.append(kv_txn.parse(position, fields, self._value_max))

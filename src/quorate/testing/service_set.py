@@ -58,11 +58,11 @@ class ServiceSet:
         """Return the service of this type. Raises ClusterError if the cluster does not run it."""
         if missing := self._missing(kind):
             raise ClusterError(f"this cluster has no {missing[0]}; it has {', '.join(self.names)}")
-        part = self._made.get(kind)
-        if part is None:
-            part = self._made[kind] = kind(self)
-        assert isinstance(part, kind)
-        return part
+        service = self._made.get(kind)
+        if service is None:
+            service = self._made[kind] = kind(self)
+        assert isinstance(service, kind)
+        return service
 
     def all(self) -> list[Service]:
         """Return all running services that clients can reach."""

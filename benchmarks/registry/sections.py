@@ -130,9 +130,9 @@ class _Loads:
     def register(self, name: str, request: tuple[str, ...], count: int) -> Iterator[Sample]:
         """Register ``count`` instances, an equal part in each round."""
         rounds = self._comparison.rounds
-        parts = {kind: iter(range(rounds)) for kind in self._servers}
+        round_numbers = {kind: iter(range(rounds)) for kind in self._servers}
         for kind in self._comparison.schedule():
-            number = next(parts[kind])
+            number = next(round_numbers[kind])
             first, end = (count * at // rounds for at in (number, number + 1))
             yield Sample(kind, calls(self._servers[kind], request, "--first", first, "--count", end - first), name)
 

@@ -1,6 +1,6 @@
-"""The parts of the ZooKeeper benchmark.
+"""The sections of the ZooKeeper benchmark.
 
-The parts that measure a running server share one warm ensemble of each kind and size. The others use new servers.
+The sections that measure a running server share one warm ensemble of each kind and size. The others use new servers.
 """
 
 import contextlib
