@@ -34,6 +34,7 @@ from quorate.demos.terminal import BOLD, DIM, EXPLANATION, lines, styled
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import hide_arguments
 from quorate.runtime.process import interpreter, pdeathsig, syscalls
+from quorate.runtime.process.tree import signal_group
 
 _ALL: Final = "all"
 _OUTBOX: Final = "outbox"
@@ -210,8 +211,7 @@ class _Runner:
     def _kill(self) -> None:
         """Kill the demo, its helpers and its supervisors. The members of a cluster die with their supervisor."""
         if self._group:
-            with suppress(ProcessLookupError, PermissionError):  # macOS refuses if there are only zombies
-                os.killpg(self._group, signal.SIGKILL)
+            signal_group(self._group)
 
     def show(self, text: str) -> None:
         """Print what is left of the last demo's output, and then ``text``."""

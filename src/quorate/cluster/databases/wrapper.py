@@ -22,6 +22,7 @@ from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.runtime.process import faketime, pdeathsig, syscalls
 from quorate.runtime.process.sd_notify import SOCKET
+from quorate.runtime.process.tree import end_descendants, signal_descendants
 
 _CRASH: Final = signal.SIGUSR1
 """The signal that the wrapper gets in place of SIGKILL."""
@@ -64,27 +65,8 @@ class _ProcessTree:
         if number not in (signal.SIGSTOP, signal.SIGCONT):
             self._wrapper.send_signal(_CRASH if number == signal.SIGKILL else number)
         elif self.poll() is None:
-            _signal_descendants(self.pid, number)
+            signal_descendants(self.pid, number)
         self._wrapper.send_signal(signal.SIGCONT)  # A user may have stopped it.
-
-
-def _parents() -> dict[int, int]:
-    """Return the parent of each process."""
-    if pids := syscalls.process_ids():
-        stats = {pid: syscalls.read_procfs(f"{pid}/stat").rpartition(")")[2].split() for pid in pids}
-        return {pid: int(fields[1]) for pid, fields in stats.items() if fields}
-    lines = subprocess.check_output(["ps", "-A", "-o", "pid=", "-o", "ppid="]).splitlines()
-    return {int(pid): int(parent) for pid, parent in map(bytes.split, lines)}
-
-
-def _signal_descendants(ancestor: int, number: int) -> None:
-    """Signal the descendants of a process. A second pass finds those that were forked during the first."""
-    for _ in range(2):
-        parents, generation = _parents(), {ancestor}
-        while generation := {pid for pid, parent in parents.items() if parent in generation}:
-            for pid in generation:
-                with suppress(ProcessLookupError):
-                    os.kill(pid, number)
 
 
 class Wrapper(ABC):
@@ -173,7 +155,7 @@ class Wrapper(ABC):
     def _wait(self, process: "subprocess.Popen[bytes]", is_server: bool = False) -> None:
         """Return if the program succeeds, and otherwise exit."""
         if self._status(process, is_server):
-            _end_descendants()
+            end_descendants()
             sys.exit(1)
 
     def _status(self, process: "subprocess.Popen[bytes]", is_server: bool = False) -> int:
@@ -185,19 +167,11 @@ class Wrapper(ABC):
             elif number != signal.SIGCHLD:
                 if is_server:
                     process.send_signal(signal.SIGSTOP)
-                    _signal_descendants(process.pid, signal.SIGKILL)
+                    signal_descendants(process.pid, signal.SIGKILL)
                     process.send_signal(self.QUIT)
-                _signal_descendants(os.getpid(), signal.SIGCONT)
+                signal_descendants(os.getpid(), signal.SIGCONT)
                 with suppress(subprocess.TimeoutExpired):
                     process.wait(_GRACE / SECOND)
-                _end_descendants()
+                end_descendants()
                 signal.raise_signal(signal.SIGKILL)
         return process.returncode
-
-
-def _end_descendants() -> None:
-    with suppress(ChildProcessError):
-        while True:
-            if not os.waitpid(-1, os.WNOHANG)[0]:
-                _signal_descendants(os.getpid(), signal.SIGKILL)
-                os.wait()

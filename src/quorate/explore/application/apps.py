@@ -17,6 +17,7 @@ from quorate.explore.application.reaped_process import ReapedProcess
 from quorate.explore.scenario import App
 from quorate.runtime.process import faketime, host_names
 from quorate.runtime.process.syscalls import process_status, read_procfs
+from quorate.runtime.process.tree import signal_group
 
 HOST: Final = "127.0.0.1"
 _SHELLS: Final = ("sh", "dash", "bash")
@@ -35,11 +36,6 @@ def with_output(message: str, output: str) -> str:
     # Only whole lines are dropped here, because a part of a secret could not be masked. The reports shorten them.
     lines = output.strip().splitlines()[-_LINES_SHOWN:]
     return "\n    ".join([f"{message}. Its output:", *lines]) if lines else f"{message}, and printed nothing"
-
-
-def _kill_group(pid: int) -> None:
-    with suppress(ProcessLookupError, PermissionError):
-        os.killpg(pid, signal.SIGKILL)
 
 
 class Command:
@@ -68,7 +64,7 @@ class Command:
 
     def close(self) -> None:
         """End the command and what it has left in the background."""
-        _kill_group(self.pid)
+        signal_group(self.pid)
         self._process.communicate()
         with self._file:
             start = self._file.seek(max(0, self._file.seek(0, os.SEEK_END) - _BYTES_KEPT))
@@ -136,7 +132,7 @@ class AppProcess:
     def kill(self) -> None:
         """Kill the app's process group now. The reaper then kills the descendants that have left the group."""
         if self.tree:
-            _kill_group(self.tree.pid)
+            signal_group(self.tree.pid)
 
     async def stop(self) -> None:
         """Kill the app, and wait until all of its processes have ended."""

@@ -14,6 +14,7 @@ import time
 from contextlib import suppress
 
 from quorate.runtime.process import syscalls
+from quorate.runtime.process.tree import end_descendants, signal_descendants, signal_group
 
 _GRACE = 1.0
 """The seconds between SIGINT and SIGKILL, in which a program can remove its files."""
@@ -33,11 +34,6 @@ def _become(argv: list[str]) -> None:
     os._exit(126)
 
 
-def _signal(pid: int, number: int) -> None:
-    with suppress(ProcessLookupError, PermissionError):
-        os.kill(pid, number)
-
-
 def main(argv: list[str]) -> None:
     syscalls.adopt_orphans()
     gate, opener = os.pipe()
@@ -48,21 +44,16 @@ def main(argv: list[str]) -> None:
 
     def end_on_close() -> None:
         select.select([0], [], [])
-        _signal(-command, signal.SIGINT)
+        signal_group(command, signal.SIGINT)
         time.sleep(_GRACE)
-        _signal(-command, signal.SIGKILL)
-        _signal(command, signal.SIGKILL)
+        signal_group(command)
+        signal_descendants(os.getpid(), signal.SIGKILL)  # The command may have left its group.
 
     threading.Thread(target=end_on_close, daemon=True).start()
     while (ended := os.wait())[0] != command:
         pass
-    _signal(-command, signal.SIGKILL)
-    # The children of each killed process become this one's.
-    with suppress(ChildProcessError, PermissionError):
-        while True:
-            for pid in syscalls.children():
-                os.kill(pid, signal.SIGKILL)
-            os.wait()
+    signal_group(command)
+    end_descendants()
     with suppress(OSError):
         os.write(0, b"%d\n" % os.waitstatus_to_exitcode(ended[1]))
 

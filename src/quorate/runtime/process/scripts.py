@@ -4,13 +4,11 @@ Each program gets its own process group, which is killed on timeout.
 """
 
 import asyncio
-import contextlib
-import os
-import signal
 from collections.abc import Callable, Mapping, Sequence
 from typing import cast
 
 from quorate.common.time_units import MILLISECOND
+from quorate.runtime.process.tree import signal_group
 
 NOT_RUN = -1
 """The exit status of a program that could not be started. The output then contains the reason."""
@@ -81,9 +79,7 @@ class Script(asyncio.SubprocessProtocol):
             self._timer.cancel()
         transport, self._transport = self._transport, None
         if transport is not None:
-            # Kill its children too. The group keeps this ID as long as any of its processes is alive.
-            with contextlib.suppress(ProcessLookupError, PermissionError):
-                os.killpg(transport.get_pid(), signal.SIGKILL)
+            signal_group(transport.get_pid())
             transport.close()
 
     # ---- The asyncio protocol

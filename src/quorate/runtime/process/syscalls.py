@@ -481,16 +481,9 @@ def wait_for_signal(numbers: Collection[int]) -> tuple[int, bool]:
 
 
 def adopt_orphans() -> None:
-    """Become the parent of each descendant whose own parent ends. Do nothing if ``children`` could not list them."""
+    """Become the parent of each descendant whose own parent ends. Do nothing if ``process_ids`` could not list them."""
     if _PROCFS and (prctl := _c_function("prctl")) is not None:
         prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-
-
-def children() -> list[int]:
-    """Return the PIDs of this process's children, or none without procfs(5)."""
-    pids = [name for name in os.listdir("/proc") if name.isdigit()] if _PROCFS else []
-    parent = [str(os.getpid())]
-    return [int(pid) for pid in pids if read_procfs(f"{pid}/stat").rpartition(")")[2].split()[1:2] == parent]
 
 
 def has_namespaces() -> bool:
