@@ -54,9 +54,13 @@ nav:
       - index.md
       - consistency.md
       - consistency.zh-CN.md
-  - Tutorial: tutorial.md
+  - Tutorial:
+      - tutorial.md
+      - tutorial.zh-CN.md
   - Testing:
       - testing/index.md
+      - testing/first-search.md
+      - testing/first-search.zh-CN.md
       - testing/python.md
       - testing/java.md
       - testing/go.md
@@ -69,6 +73,7 @@ nav:
       - testing/traffic.md
       - testing/explore.md
       - testing/findings.md
+      - testing/limits.md
       - testing/lost-responses.md
   - Guides:
       - Keeping data consistent:

@@ -1,4 +1,4 @@
-"""The examples in the README and the docs run and print the documented output. The Chinese README matches."""
+"""The examples in the README and the docs run and print the documented output. The Chinese pages match."""
 
 import os
 import re
@@ -21,6 +21,7 @@ from quorate.testing import Cluster
 README, CHINESE = (ROOT / name for name in ("README.md", "README.zh-CN.md"))
 SHOP = ROOT / "examples/shop"
 GETTING_STARTED = ROOT / "docs/tutorial.md"
+FIRST_SEARCH = ROOT / "docs/testing/first-search.md"
 CONSISTENCY = [ROOT / "docs" / name for name in ("consistency.md", "consistency.zh-CN.md")]
 ADDRESSES = "127.0.0.1:31101,127.0.0.1:31102,127.0.0.1:31103"
 """The addresses that the docs use."""
@@ -122,10 +123,11 @@ def run_transcript(mark: str, folder: Path, page: str) -> tuple[str, list[str]]:
     return done.stdout, shown
 
 
-def test_the_readme_quotes_the_shop_as_it_is() -> None:
+@pytest.mark.parametrize("page", ["../README.md", "testing/first-search.md"])
+def test_the_pages_quote_the_shop_as_it_is(page: str) -> None:
     for mark in ("def sell(", "def sell_fixed("):
-        assert snippets.snippet("../README.md", mark) in (SHOP / "shop.py").read_text()
-    assert (SHOP / "shop.toml").read_text() in README.read_text()
+        assert snippets.snippet(page, mark) in (SHOP / "shop.py").read_text()
+    assert (SHOP / "shop.toml").read_text() == snippets.snippet(page, "shop.py", "toml")
 
 
 @pytest.mark.slow
@@ -139,6 +141,8 @@ def test_the_search_finds_both_bugs_of_the_shop_and_none_in_the_cure() -> None:
     assert re.findall(r": (\d+) findings from", done.stdout) == ["2", "0"]
     for line in shown:  # The jobs confirm the findings in any order.
         assert line.partition(":")[2] in done.stdout
+    for page in ("testing/first-search.md", "testing/findings.md"):
+        assert snippets.snippet(page, "[resumed]", "text").removeprefix("FINDING 1") in done.stdout
 
 
 @pytest.mark.soak
@@ -147,10 +151,12 @@ def test_the_search_of_the_tutorial() -> None:
     assert set(shown) <= set(output.splitlines()), output
 
 
-def test_the_readme_quotes_the_demos_as_they_are() -> None:
-    templates = tomllib.loads((ROOT / "src/quorate/demos/zh.toml").read_text())
+@pytest.mark.parametrize("page", ["../README.md", "../README.zh-CN.md", "tutorial.md", "tutorial.zh-CN.md"])
+def test_the_first_pages_quote_the_demos_as_they_are(page: str) -> None:
+    translations = tomllib.loads((ROOT / "src/quorate/demos/zh.toml").read_text())
+    templates = translations.values() if "zh-CN" in page else translations.keys()
     patterns = [re.sub(r"\\\{.*?\\\}", ".+", re.escape(text)) for text in templates]
-    for line in snippets.snippet("../README.md", "make demo", "text").splitlines()[1:]:
+    for line in snippets.snippet(page, "make demo", "text").splitlines()[1:]:
         assert re.fullmatch(rf"(?:\d\. |   [✓✗] )(?:{'|'.join(patterns)})", line), line
 
 
@@ -197,8 +203,9 @@ def test_the_docs_name_every_extra() -> None:
 
 
 def code_of(path: Path) -> list[str]:
-    """Return every code block, without shell comments, which are translated."""
+    """Return every code block, without shell comments and the demo's output, which are translated."""
     blocks = re.findall(r"```[\s\S]*?```|(?:^    .*\n)+", path.read_text(), re.MULTILINE)
+    blocks = [block for block in blocks if "$ make demo" not in block]
     return [re.sub(r" +# .*", "", block) if not block.startswith("```") else block for block in blocks]
 
 
@@ -216,12 +223,15 @@ def test_the_chinese_readme_has_the_same_commands_tables_and_links() -> None:
     assert links_of(CHINESE) == links_of(README)
 
 
+@pytest.mark.parametrize("page", [GETTING_STARTED, FIRST_SEARCH], ids=lambda page: page.stem)
+def test_a_translated_page_has_the_same_code(page: Path) -> None:
+    assert code_of(page.with_suffix(".zh-CN.md")) == code_of(page)
+
+
 def links_of(path: Path) -> list[str]:
     """Return the link targets, without the links to the other language, and the anchors in translated pages."""
     targets = re.findall(r"\]\((?!#|README|consistency)([^)]*)\)", path.read_text())
-    return [
-        re.sub(r"consistency(\.zh-CN)?\.md.*", "consistency.md", target).replace(".zh-CN.", ".") for target in targets
-    ]
+    return [re.sub(r"(consistency|tutorial)\.md#.*", r"\1.md", target.replace(".zh-CN.", ".")) for target in targets]
 
 
 def test_the_pages_on_consistency_have_the_same_links() -> None:
