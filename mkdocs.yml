@@ -89,18 +89,11 @@ nav:
           - guides/sentinel-writes.md
       - Transactions:
           - guides/transactions/index.md
-          - guides/transactions/database-log.md
+          - guides/transactions/frameworks.md
           - guides/transactions/kafka.md
-          - guides/transactions/mysql.md
-          - guides/transactions/sqlalchemy.md
-          - guides/transactions/django.md
-          - guides/transactions/fastapi.md
-          - guides/transactions/kv.md
-          - guides/transactions/zookeeper.md
           - guides/transactions/participants.md
           - guides/transactions/operating.md
           - guides/transactions/recovery.md
-          - guides/transactions/limits.md
       - Running servers:
           - guides/command-line.md
           - guides/console.md
@@ -156,6 +149,8 @@ nav:
           - internals/verification/public-projects.md
           - internals/verification/traffic-of-public-projects.md
           - internals/verification/libraries-in-public-projects.md
+          - internals/verification/job-queues.md
+          - internals/verification/transaction-statements.md
       - Benchmarks:
           - Overview: internals/benchmarks.md
           - internals/benchmarks/zookeeper.md

@@ -1,6 +1,6 @@
 """An order service. Each order is a row in PostgreSQL and an event in the topic ``orders``, or neither.
 
-Usage: uvicorn service:app (see docs/guides/transactions/fastapi.md)
+Usage: uvicorn service:app (see docs/guides/transactions/frameworks.md)
 """
 
 import json

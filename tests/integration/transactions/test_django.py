@@ -145,7 +145,9 @@ def enlist(tx: Any) -> None:
 def test_documentation_example(shop: tuple[Any, Any], bank: Bank, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.transactions.django.participant", partial(participant, kind=KIND))
     notified: list[str] = []
-    names = snippets.run("guides/transactions/django.md", "def sell", Order=shop[0], Item=shop[1], tell=notified.append)
+    names = snippets.run(
+        "guides/transactions/frameworks.md", "def sell", Order=shop[0], Item=shop[1], tell=notified.append
+    )
     with names["coordinator"]:
         names["sell"]("apples", 3)
         with pytest.raises(DatabaseError):
@@ -198,7 +200,7 @@ def test_documented_test_case_under_the_test_runner(bank: Bank, tmp_path: Path) 
     """The role is no superuser, and owns the test databases. Both are PostgreSQL."""
     server = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": bank.postgres.port, "USER": "dev"}
     databases = {alias: {**server, "NAME": alias} for alias in ("default", "stock")}
-    page = "guides/transactions/django.md"
+    page = "guides/transactions/frameworks.md"
     (tmp_path / "shop").mkdir()
     for name, text in {
         "settings.py": f"DATABASES = {databases!r}; INSTALLED_APPS = ['shop']",

@@ -108,5 +108,5 @@ def test_kafka_that_is_down_is_named(listens: bool) -> None:
 
 def test_guide_shows_the_example() -> None:
     example = (ROOT / "examples/two_phase_orders/service.py").read_text()
-    for part in snippets.snippet("guides/transactions/fastapi.md", "create_async_engine").split("\n\n"):
+    for part in snippets.snippet("guides/transactions/frameworks.md", "create_async_engine").split("\n\n"):
         assert part.strip() in example

@@ -73,7 +73,7 @@ def test_tutorial_with_more_requests_than_threads(bank: Bank) -> None:
     bank.my_run("insert into capes values (70)")
     names: dict[str, Any] = {"HEROES_URL": bank.postgres.url, "STOCK_URL": bank.mariadb.url}
     names["XaDatabase"] = type(bank.participants()[1])
-    code = snippets.snippet("guides/transactions/fastapi.md", "class Hero").replace("MariaDB(", "XaDatabase(")
+    code = snippets.snippet("guides/transactions/frameworks.md", "class Hero").replace("MariaDB(", "XaDatabase(")
     exec(code, names)
     names["coordinator"].engine.timeout = TRANSACTION_TIMEOUT
     try:

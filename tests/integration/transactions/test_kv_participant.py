@@ -96,13 +96,15 @@ def outcome(kv: Client, gtid: str) -> int:
 
 
 def test_conflicting_transactions_are_retried(kv: Client, cluster: KvService, bank: Bank) -> None:
-    """Run the example of docs/guides/transactions/kv.md in several threads."""
+    """Run the example of docs/guides/transactions/participants.md in several threads."""
     bank.pg_run("drop table if exists orders")
     bank.pg_run("create table orders (item text, amount int)")
     kv.put("stock/pears", b"100")
     orders = bank.participants()[0]
     with coordinator(cluster, participants=[orders]) as co:
-        sell = snippets.run("guides/transactions/kv.md", "@retry", coordinator=co, orders=orders, retry=retry)["sell"]
+        sell = snippets.run(
+            "guides/transactions/participants.md", "@retry", coordinator=co, orders=orders, retry=retry
+        )["sell"]
         with ThreadPoolExecutor(4) as threads:
             list(threads.map(sell, ["pears"] * 20))
     assert values(kv, "stock/pears") == [b"80"]
