@@ -34,6 +34,12 @@ def actions_of(parser: argparse.ArgumentParser) -> Iterator[str]:
             yield from action.choices
 
 
+def test_help_starts_with_the_purpose_and_the_main_commands(capsys: pytest.CaptureFixture[str]) -> None:
+    _, description, first_group, *_ = help_of(capsys).split("\n\n")
+    assert "consistency bugs" in description
+    assert [line.split()[0] for line in first_group.splitlines()[1:]] == ["demo", "run", "explore"]
+
+
 def test_help_lists_every_module_under_a_heading(capsys: pytest.CaptureFixture[str]) -> None:
     text = help_of(capsys)
     modules = {module.name for module in pkgutil.iter_modules(commands.__path__)}

@@ -17,6 +17,19 @@ from quorate.common.extras import require_servers
 from quorate.errors import UsageError
 
 _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
+    "learn and test": {
+        "demo": ("watch a consistency mechanism work, and survive a fault", "demo", "demo --lang zh"),
+        "run": (
+            "run a command, such as your tests, with a cluster of its own",
+            "run --topic orders:3 -- go test ./...",
+            "run --services zookeeper --nodes 1 -- npm test",
+        ),
+        "explore": (
+            "search an application for consistency bugs, with faults and races",
+            "explore --init shop.toml",
+            "explore shop.toml --budget 5m --html faults.html",
+        ),
+    },
     "local cluster": {
         "up": (
             "start and supervise a local cluster of all services",
@@ -27,7 +40,12 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
         "down": ("stop the local cluster", "down"),
         "logs": ("show the logs of the local cluster", "logs kafka --follow", "logs zookeeper/2 --tail 20"),
         "ui": ("serve the web console", "ui", "ui --kafka broker1:9092 --zookeeper zk1:2181"),
-        "demo": ("watch a consistency mechanism work, and survive a fault", "demo", "demo --lang zh"),
+        "fault": (
+            "inject faults into the members of `quorate up`, for tests",
+            "fault kill zookeeper/leader",
+            "fault cut zookeeper/follower",
+            "fault heal",
+        ),
     },
     "data": {
         "topic": (
@@ -143,35 +161,22 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
         ),
         "completion": ("print the completion script for bash, zsh or fish", "completion bash"),
     },
-    "testing": {
-        "run": (
-            "run a command, such as your tests, with a cluster of its own",
-            "run --topic orders:3 -- go test ./...",
-            "run --services zookeeper --nodes 1 -- npm test",
-        ),
-        "explore": (
-            "search an application for consistency bugs, with faults and races",
-            "explore --init shop.toml",
-            "explore shop.toml --budget 5m --html faults.html",
-        ),
-        "fault": (
-            "inject faults into the members of `quorate up`, for tests",
-            "fault kill zookeeper/leader",
-            "fault cut zookeeper/follower",
-            "fault heal",
-        ),
-    },
 }
 """The commands by the heading under which the help lists them. Each has its purpose, and then its examples."""
 COMMANDS = {name: entry for group in _GROUPS.values() for name, entry in group.items()}
 
+_DESCRIPTION = """\
+Quorate helps you understand, find and fix consistency bugs, such as lost updates
+and duplicate events. It runs your application against local servers, injects
+faults and concurrent requests, and reports the data that ends up wrong.
+"""
 _FIRST_EXAMPLES = (
+    "demo",
+    "run -- pytest",
+    "explore --init shop.toml",
+    "explore shop.toml",
     "up --detach",
     "status",
-    "topic create orders --partitions 3",
-    "topic produce orders apples",
-    "topic consume orders",
-    "down",
 )
 _WITHOUT_SERVERS = ("completion", "outbox", "txn")
 """The commands that run without the servers' packages, because applications use them with the libraries."""
@@ -311,7 +316,7 @@ class _RootParser(_Parser):
             for heading, group in _GROUPS.items()
         ]
         return (
-            "usage: quorate [--help] [--version] COMMAND ...\n\nCoordination services for distributed systems.\n"
+            f"usage: quorate [--help] [--version] COMMAND ...\n\n{_DESCRIPTION}"
             + "".join(groups)
             + _section("examples", [f"quorate {example}" for example in self._examples()])
             + "\nSee `quorate COMMAND --help` for a command's options and examples.\n"
