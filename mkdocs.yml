@@ -166,3 +166,6 @@ nav:
           - internals/benchmarks/simulation.md
       - internals/dependencies.md
       - Contributing: repository/CONTRIBUTING.md
+      - internals/extending.md
+      - internals/development.md
+      - internals/conventions.md

@@ -1,4 +1,4 @@
-"""Checks the conventions of CONTRIBUTING.md that ruff and import-linter cannot express. ``make lint`` runs it.
+"""Checks the rules of docs/internals/conventions.md that other tools cannot express. ``make lint`` runs it.
 
 Usage: conventions.py [PATH ...]. With paths, only the problems in those files and folders are printed.
 """

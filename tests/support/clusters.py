@@ -1,4 +1,4 @@
-"""Clusters from ``quorate.testing``, which every test uses unless CONTRIBUTING.md allows it a private launcher."""
+"""Clusters from ``quorate.testing``, which tests use with the exceptions in docs/internals/development.md."""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping

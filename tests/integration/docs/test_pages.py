@@ -1,10 +1,12 @@
 """The command reference is current, and the pages that the code names exist."""
 
 import re
+import textwrap
 from pathlib import Path
 
 from scripts import command_reference
 from tests.support.processes import ROOT
+from tests.support.snippets import snippet
 
 _FENCE = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
 _REFERENCE = re.compile(r"\b(docs/[\w/.-]+\.md)(?:#(\w[\w-]*))?")
@@ -19,6 +21,13 @@ def anchors(page: Path) -> set[str]:
 def test_the_command_reference_is_current() -> None:
     committed = command_reference.PAGE.read_text(encoding="utf-8")
     assert committed.splitlines() == command_reference.page().splitlines(), "run scripts/command_reference.py"
+
+
+def test_the_guide_for_contributors_quotes_the_current_code() -> None:
+    fault = snippet("internals/extending.md", "class DropRequest")
+    store = textwrap.indent(snippet("internals/extending.md", "def read"), "    ")
+    assert fault in (ROOT / "src/quorate/faults/kinds.py").read_text(encoding="utf-8")
+    assert store in (ROOT / "src/quorate/explore/stores/consul.py").read_text(encoding="utf-8")
 
 
 def test_the_pages_and_anchors_that_messages_name_exist() -> None:
