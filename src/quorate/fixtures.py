@@ -180,63 +180,129 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
 
 @pytest.fixture
 def kafka(request: pytest.FixtureRequest) -> Iterator["KafkaService"]:
-    """Return Kafka brokers. ``kafka.hosts`` is the value for ``bootstrap.servers``."""
+    """Return Kafka brokers. ``kafka.hosts`` is the value for ``bootstrap.servers``.
+
+    Examples:
+        >>> def test_orders(kafka):
+        ...     kafka.create_topic("orders")
+        ...     kafka.produce("orders", b"apples")
+        ...     assert kafka.records("orders")[0].value == b"apples"
+    """
     with _cluster(request, "kafka") as cluster:
         yield cluster.kafka
 
 
 @pytest.fixture
 def zookeeper(request: pytest.FixtureRequest) -> Iterator["ZooKeeperService"]:
-    """Return a ZooKeeper ensemble. Clients connect to ``zookeeper.hosts``."""
+    """Return a ZooKeeper ensemble. Clients connect to ``zookeeper.hosts``.
+
+    Examples:
+        >>> from kazoo.client import KazooClient
+        >>> def test_create(zookeeper):
+        ...     client = KazooClient(zookeeper.hosts)
+        ...     client.start()
+        ...     assert client.create("/app") == "/app"
+        ...     client.stop()
+        ...     client.close()
+    """
     with _cluster(request, "zookeeper") as cluster:
         yield cluster.zookeeper
 
 
 @pytest.fixture
 def redis_sentinel(request: pytest.FixtureRequest) -> Iterator["SentinelService"]:
-    """Return sentinels that monitor a real Redis or Valkey master and its replicas."""
+    """Return sentinels that monitor a real Redis or Valkey master and its replicas.
+
+    Examples:
+        >>> from redis import Sentinel
+        >>> def test_counter(redis_sentinel):
+        ...     sentinels = Sentinel(**redis_sentinel.redis_py_config())
+        ...     assert sentinels.master_for(redis_sentinel.master_name).incr("logins") == 1
+    """
     with _cluster(request, "sentinel") as cluster:
         yield cluster.sentinel
 
 
 @pytest.fixture
 def kv(request: pytest.FixtureRequest) -> Iterator["KvService"]:
-    """Return the key-value store. ``kv.hosts`` are the addresses for ``quorate.kv.client``."""
+    """Return the key-value store. ``kv.hosts`` are the addresses for ``quorate.kv.client``.
+
+    Examples:
+        >>> from quorate.kv.client.sync import Client
+        >>> def test_missing_key(kv):
+        ...     with Client(kv.hosts) as store:
+        ...         assert store.get("missing") is None
+    """
     with _cluster(request, "kv") as cluster:
         yield cluster.kv
 
 
 @pytest.fixture
 def registry(request: pytest.FixtureRequest) -> Iterator["RegistryService"]:
-    """Return Consul's server agents. Clients connect to ``registry.consul`` or ``registry.eureka``."""
+    """Return Consul's server agents. Clients connect to ``registry.consul`` or ``registry.eureka``.
+
+    Examples:
+        >>> from consul import Consul
+        >>> def test_setting(registry):
+        ...     assert Consul(**registry.py_consul_config()).kv.put("app/mode", "debug")
+    """
     with _cluster(request, "registry") as cluster:
         yield cluster.registry
 
 
 @pytest.fixture
 def redis(request: pytest.FixtureRequest) -> Iterator["RedisService"]:
-    """Return one real Redis or Valkey server. ``redis.hosts[0]`` is its host and port."""
+    """Return one real Redis or Valkey server. ``redis.hosts[0]`` is its host and port.
+
+    Examples:
+        >>> from redis import Redis
+        >>> def test_counter(redis):
+        ...     assert Redis.from_url(redis.url).incr("visits") == 1
+    """
     with _cluster(request, "redis") as cluster:
         yield cluster.redis
 
 
 @pytest.fixture
 def postgres(request: pytest.FixtureRequest) -> Iterator["PostgresService"]:
-    """Return one real PostgreSQL server. ``postgres.url`` leads to an empty database."""
+    """Return one real PostgreSQL server. ``postgres.url`` is the URL of an empty database.
+
+    Examples:
+        >>> import psycopg
+        >>> def test_query(postgres):
+        ...     with psycopg.connect(postgres.url) as database:
+        ...         assert database.execute("select 1").fetchone() == (1,)
+    """
     with _cluster(request, "postgres") as cluster:
         yield cluster.postgres
 
 
 @pytest.fixture
 def mysql(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
-    """Return one real MySQL server, or else MariaDB. ``mysql.url`` leads to an empty database."""
+    """Return one real MySQL server, or MariaDB as a fallback. ``mysql.url`` is the URL of an empty database.
+
+    Examples:
+        >>> from sqlalchemy import NullPool, create_engine, text
+        >>> def test_query(mysql):
+        ...     url = mysql.url.replace("mysql:", "mysql+pymysql:", 1)
+        ...     with create_engine(url, poolclass=NullPool).connect() as database:
+        ...         assert database.scalar(text("select 1")) == 1
+    """
     with _cluster(request, "mysql") as cluster:
         yield cluster.mysql
 
 
 @pytest.fixture
 def mariadb(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
-    """Return one real MariaDB server. ``mariadb.url`` leads to an empty database."""
+    """Return one real MariaDB server. ``mariadb.url`` is the URL of an empty database.
+
+    Examples:
+        >>> from sqlalchemy import NullPool, create_engine, text
+        >>> def test_version(mariadb):
+        ...     url = mariadb.url.replace("mysql:", "mysql+pymysql:", 1)
+        ...     with create_engine(url, poolclass=NullPool).connect() as database:
+        ...         assert "MariaDB" in database.scalar(text("select version()"))
+    """
     with _cluster(request, "mariadb") as cluster:
         yield cluster.mysql
 
@@ -257,34 +323,71 @@ def http_service(request: pytest.FixtureRequest) -> Iterator["RecordedHttpServic
 
 @pytest.fixture(scope="session")
 def session_kafka(request: pytest.FixtureRequest) -> Iterator["KafkaService"]:
-    """Return a separate cluster like ``kafka`` that keeps its addresses and data for the whole session."""
+    """Return a separate cluster like ``kafka`` that keeps its addresses and data for the whole session.
+
+    Examples:
+        >>> def test_new_topic(session_kafka):
+        ...     session_kafka.create_topic("audit")  # Later tests see this topic too.
+        ...     assert session_kafka.records("audit") == []
+    """
     with _cluster(request, "kafka") as cluster:
         yield cluster.kafka
 
 
 @pytest.fixture(scope="session")
 def session_zookeeper(request: pytest.FixtureRequest) -> Iterator["ZooKeeperService"]:
-    """Return a separate cluster like ``zookeeper`` that keeps its addresses and data for the whole session."""
+    """Return a separate cluster like ``zookeeper`` that keeps its addresses and data for the whole session.
+
+    Examples:
+        >>> from kazoo.client import KazooClient
+        >>> def test_create(session_zookeeper):
+        ...     client = KazooClient(session_zookeeper.hosts)
+        ...     client.start()
+        ...     assert client.ensure_path("/shared")  # Later tests see this znode too.
+        ...     client.stop()
+        ...     client.close()
+    """
     with _cluster(request, "zookeeper") as cluster:
         yield cluster.zookeeper
 
 
 @pytest.fixture(scope="session")
 def session_redis_sentinel(request: pytest.FixtureRequest) -> Iterator["SentinelService"]:
-    """Return a separate cluster like ``redis_sentinel`` that keeps its addresses and data for the whole session."""
+    """Return a separate cluster like ``redis_sentinel`` that keeps its addresses and data for the whole session.
+
+    Examples:
+        >>> from redis import Sentinel
+        >>> def test_master(session_redis_sentinel):
+        ...     sentinels = Sentinel(**session_redis_sentinel.redis_py_config())
+        ...     assert sentinels.master_for(session_redis_sentinel.master_name).ping()
+    """
     with _cluster(request, "sentinel") as cluster:
         yield cluster.sentinel
 
 
 @pytest.fixture(scope="session")
 def session_kv(request: pytest.FixtureRequest) -> Iterator["KvService"]:
-    """Return a separate cluster like ``kv`` that keeps its addresses and data for the whole session."""
+    """Return a separate cluster like ``kv`` that keeps its addresses and data for the whole session.
+
+    Examples:
+        >>> from quorate.kv.client.sync import Client
+        >>> def test_setting(session_kv):
+        ...     with Client(session_kv.hosts) as store:
+        ...         store.put("shared", b"yes")  # Later tests see this key too.
+        ...         assert store.get("shared").value == b"yes"
+    """
     with _cluster(request, "kv") as cluster:
         yield cluster.kv
 
 
 @pytest.fixture(scope="session")
 def session_registry(request: pytest.FixtureRequest) -> Iterator["RegistryService"]:
-    """Return a separate cluster like ``registry`` that keeps its addresses and data for the whole session."""
+    """Return a separate cluster like ``registry`` that keeps its addresses and data for the whole session.
+
+    Examples:
+        >>> from consul import Consul
+        >>> def test_leader(session_registry):
+        ...     assert Consul(**session_registry.py_consul_config()).status.leader()
+    """
     with _cluster(request, "registry") as cluster:
         yield cluster.registry

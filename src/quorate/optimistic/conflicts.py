@@ -36,12 +36,20 @@ _DEPTH = 8
 def is_conflict(error: BaseException, *, lock_wait_timeout: bool = False) -> bool:
     """Return True if an exception, or one that it wraps, is an optimistic locking conflict.
 
-    To mark your own exception as a conflict, set ``__optimistic_conflict__ = True`` in its class. With ``False``, it
-    is none, whatever caused it. An unknown outcome is never a conflict.
+    To mark your own exception as a conflict, set ``__optimistic_conflict__ = True`` in its class. If you set it to
+    ``False``, the exception is not a conflict even if it wraps one. An unknown outcome is never a conflict.
 
     Args:
         error: The exception. Its ``orig`` and ``__cause__`` are inspected too. A group must hold only conflicts.
         lock_wait_timeout: If true, MariaDB's error 1205 also counts as a conflict.
+
+    Examples:
+        >>> class StaleCartError(Exception):
+        ...     __optimistic_conflict__ = True
+        >>> optimistic.is_conflict(StaleCartError())
+        True
+        >>> optimistic.is_conflict(ValueError())
+        False
     """
     codes = MYSQL_CODES | {LOCK_WAIT_TIMEOUT} if lock_wait_timeout else MYSQL_CODES
     return _is_conflict(error, codes, _DEPTH)

@@ -64,6 +64,13 @@ class ConsulKey(Key):
         client: A ``consul.Consul`` or ``consul.aio.Consul`` of py-consul. Its token and datacenter apply.
         key: The key.
         default: The value that the change gets if the key is missing. The key is then created.
+
+    Examples:
+        >>> from consul import Consul
+        >>> client = Consul(**cluster.registry.py_consul_config())
+        >>> guests = optimistic.ConsulKey(client, "guests", default=b"alice")
+        >>> optimistic.update(guests, lambda names: names + b",bob").value
+        b'alice,bob'
     """
 
     _kind = "the Consul key"

@@ -83,10 +83,17 @@ def read(resource: Resource[Value]) -> Versioned[Value]:
 
 
 async def aread(resource: Resource[Value]) -> Versioned[Value]:
-    """Like ``read``, for an asyncio client.
+    """Return a value with its version. This is the asyncio variant of ``read``.
 
     Args:
         resource: The row or key.
+
+    Examples:
+        >>> import psycopg
+        >>> async with await psycopg.AsyncConnection.connect(postgres_url) as database:
+        ...     apples = await optimistic.aread(optimistic.Row(database, "stock", {"item": "apples"}))
+        >>> apples.value["units"]
+        10
     """
     _require_async(resource)
     return await resource._read()
@@ -128,22 +135,32 @@ def update(
 async def aupdate(
     resource: Resource[Value], change: Callable[[Value], Any], *, version: str | None = None, retry: Retry | None = None
 ) -> Versioned[Value]:
-    """Like ``update``, for an asyncio client. A call that is canceled may have written.
+    """Change a value without losing a concurrent update. This is the asyncio variant of ``update``.
+
+    If the call is canceled, the value may already have been written.
 
     Args:
         resource: The row or key.
         change: A plain or async function.
         version: The version that the value must have.
         retry: The policy for conflicts.
+
+    Examples:
+        >>> import psycopg
+        >>> async with await psycopg.AsyncConnection.connect(postgres_url) as database:
+        ...     apples = optimistic.Row(database, "stock", {"item": "apples"})
+        ...     sold = await optimistic.aupdate(apples, lambda row: {"units": row["units"] - 1})
+        >>> sold.value["units"]
+        9
     """
     _require_async(resource)
     return await resource._update(change, version, retry)
 
 
 def delete(resource: Resource[Value], *, version: str | None, retry: Retry | None = None) -> Versioned[Value]:
-    """Delete a row if it still has a version, and return what was deleted.
+    """Delete a row if it still has the given version, and return what was deleted.
 
-    It joins an open transaction, and raises the same errors, as ``update``.
+    Like ``update``, it joins an open transaction. It also raises the same errors.
 
     Args:
         resource: A ``Row``.
@@ -159,12 +176,20 @@ def delete(resource: Resource[Value], *, version: str | None, retry: Retry | Non
 
 
 async def adelete(resource: Resource[Value], *, version: str | None, retry: Retry | None = None) -> Versioned[Value]:
-    """Like ``delete``, for an asyncio client.
+    """Delete a row if it still has the given version. This is the asyncio variant of ``delete``.
 
     Args:
         resource: A ``Row``.
         version: The version that the row must have.
         retry: The policy for conflicts.
+
+    Examples:
+        >>> import psycopg
+        >>> async with await psycopg.AsyncConnection.connect(postgres_url) as database:
+        ...     apples = optimistic.Row(database, "stock", {"item": "apples"})
+        ...     deleted = await optimistic.adelete(apples, version="1")
+        >>> deleted.value["units"]
+        10
     """
     _require_async(resource)
     return await resource._delete(version, retry)
@@ -173,7 +198,7 @@ async def adelete(resource: Resource[Value], *, version: str | None, retry: Retr
 def check_version(current: object, expected: str | None, *, name: object = "the value") -> None:
     """Check that a version, such as that of an ORM's instance, is the one that the client saw.
 
-    RFC 9110, section 13.1.1, lets no weak ETag match. This function accepts one, because nginx and Django's
+    RFC 9110, section 13.1.1, never matches a weak ETag. This function does, because nginx and Django's
     ``GZipMiddleware`` weaken the ETag of a response that they compress, and it still names the same version.
 
     Args:

@@ -19,6 +19,11 @@ class KvKey(Key):
         client: A client of ``quorate.kv.client``, blocking or for asyncio.
         key: The key.
         default: The value that the change gets if the key is missing. The key is then created.
+
+    Examples:
+        >>> apples = optimistic.KvKey(store, "stock/apples")
+        >>> optimistic.update(apples, lambda units: b"%d" % (int(units) - 1)).value
+        b'9'
     """
 
     _kind = "the key"

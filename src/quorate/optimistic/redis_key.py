@@ -33,6 +33,12 @@ class RedisKey(Key):
 
     Raises:
         UsageError: The client is a pipeline, or a client of Redis Cluster.
+
+    Examples:
+        >>> from redis import Redis
+        >>> guests = optimistic.RedisKey(Redis.from_url(cluster.redis.url), "guests", default=b"alice")
+        >>> optimistic.update(guests, lambda names: names + b",bob").value
+        b'alice,bob'
     """
 
     _kind = "the Redis key"

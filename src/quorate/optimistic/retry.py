@@ -95,6 +95,12 @@ class Retry:
 
     Raises:
         UsageError: A limit or a pause is out of range, or a callback other than ``async_sleep`` is an async function.
+
+    Examples:
+        >>> policy = optimistic.Retry(deadline=5, attempts=10)
+        >>> apples = optimistic.Row(connection, "stock", {"item": "apples"})
+        >>> optimistic.update(apples, lambda row: {"units": row["units"] - 1}, retry=policy).value["units"]
+        9
     """
 
     def __init__(
@@ -288,7 +294,7 @@ def retry(function: Callable[..., Any] | None = None, /, **settings: Any) -> Any
     """Retry a function on conflicts. Use it as ``@retry``, or with settings as ``@retry(deadline=5, attempts=10)``.
 
     The whole function runs again, so it must roll back after an error, and must commit only once, at its end. A block
-    of ``transaction`` does both, and has an example.
+    of ``transaction`` does both.
 
     Args:
         function: The function, when the decorator is used without parentheses.
@@ -296,5 +302,14 @@ def retry(function: Callable[..., Any] | None = None, /, **settings: Any) -> Any
 
     Returns:
         The wrapped function, or a ``Retry`` if no function is given.
+
+    Examples:
+        >>> @optimistic.retry(attempts=10)
+        ... def sell(item):
+        ...     with optimistic.transaction(connection):
+        ...         stock = optimistic.Row(connection, "stock", {"item": item})
+        ...         return optimistic.update(stock, lambda row: {"units": row["units"] - 1})
+        >>> sell("apples").value["units"]
+        9
     """
     return Retry(**settings) if function is None else Retry()(function)

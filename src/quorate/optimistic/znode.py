@@ -70,13 +70,19 @@ class _KazooInterface:
 class Znode(Key):
     """The data of a znode, as bytes.
 
-    If the znode is deleted and created again between a read and its write, and has as many changes as before, ZooKeeper
-    accepts the write. The update then raises ``QuorateError``.
+    Another client may delete and recreate the znode between the read and the write. If the new znode has reached the
+    same version number, ZooKeeper accepts the write. The update detects this afterwards, and raises ``QuorateError``.
 
     Args:
         client: A started ``KazooClient``, or Quorate's ``AsyncClient``.
         path: The znode's path.
         default: The value that the change gets if the znode is missing. It is then created, but its parent is not.
+
+    Examples:
+        >>> guests = optimistic.Znode(zk, "/guests", default=b"alice")
+        >>> updated = await optimistic.aupdate(guests, lambda names: names + b",bob")
+        >>> updated.value
+        b'alice,bob'
     """
 
     _kind = "the znode"

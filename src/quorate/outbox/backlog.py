@@ -69,6 +69,13 @@ class Backlog:
 
     Raises:
         UsageError: The URL is invalid, or its driver is not installed.
+
+    Examples:
+        >>> import psycopg
+        >>> with psycopg.connect(postgres_url) as database:
+        ...     event_id = outbox.add(database, "order", "17", "created", {"item": "apples"})
+        >>> outbox.Backlog(postgres_url).status().pending
+        1
     """
 
     def __init__(self, database: DatabaseAddress) -> None:

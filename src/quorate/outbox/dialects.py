@@ -182,6 +182,12 @@ def ddl(database: str) -> list[str]:
 
     Raises:
         UsageError: The name is another one.
+
+    Examples:
+        >>> for statement in outbox.ddl("sqlite"):
+        ...     cursor = connection.execute(statement)
+        >>> connection.execute("select count(*) from quorate_outbox").fetchone()
+        (0,)
     """
     return list(dialect_of(database).ddl)
 

@@ -34,7 +34,7 @@ def add(
     *,
     headers: Mapping[str, str] | None = None,
 ) -> UUID:
-    """Add an event to the connection's transaction. A relay publishes it at least once if that commits.
+    """Add an event to the connection's transaction. A relay publishes it at least once if the transaction commits.
 
     Events with the same ``aggregate_type`` and ``aggregate_id`` keep their order, provided that the earlier one was
     added in the same transaction or had been committed. So change or lock the aggregate's row before this call.
@@ -89,6 +89,12 @@ async def aadd(
         event_type: The record's header ``type``.
         payload: The record's value.
         headers: Further headers of the record.
+
+    Examples:
+        >>> import psycopg
+        >>> async with await psycopg.AsyncConnection.connect(postgres_url) as database:
+        ...     cursor = await database.execute("update stock set units = units - 1 where item = 'apples'")
+        ...     event_id = await outbox.aadd(database, "stock", "apples", "sold", {"units": 1})
     """
     columns = _text_columns(aggregate_type, aggregate_id, event_type, headers)
     return await _insert(connection, columns, _encode_payload(payload), is_async=True)

@@ -37,7 +37,7 @@ class Relay:
     """Publishes the outbox's events from a thread, between ``start`` and ``stop`` or inside a ``with`` block.
 
     Any number of relays may run for one outbox. One of them publishes, and another takes over about five seconds after
-    it has failed. A relay logs the errors of the database and of Kafka, and never gives an event up.
+    it has failed. A relay logs the errors of the database and of Kafka, and retries each event until it is published.
 
     Args:
         database: A URL such as ``postgresql://user@host/shop`` or ``mysql://user@host/shop``, a connection string of
@@ -49,6 +49,15 @@ class Relay:
 
     Raises:
         UsageError: An argument is invalid, or the database's driver or confluent-kafka is not installed.
+
+    Examples:
+        >>> import psycopg
+        >>> cluster.kafka.create_topic("shop.order")
+        >>> with psycopg.connect(postgres_url) as database:
+        ...     event_id = outbox.add(database, "order", "17", "created", {"item": "apples"})
+        >>> with outbox.Relay(postgres_url, cluster.kafka.hosts, topic_prefix="shop."):
+        ...     print(cluster.kafka.records("shop.order", at_least=1)[0].key)
+        b'17'
     """
 
     def __init__(

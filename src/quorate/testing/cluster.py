@@ -49,6 +49,14 @@ class Cluster:
 
     It runs from ``start`` to ``close``, or inside ``with`` or ``async with``. It also ends when this process exits for
     any reason. Methods block until they have taken effect; call them through ``asyncio.to_thread`` from a coroutine.
+
+    Examples:
+        >>> from quorate.testing import Cluster
+        >>> with Cluster(kafka=1) as cluster:
+        ...     cluster.kafka.create_topic("orders")
+        ...     sent = cluster.kafka.produce("orders", b"apples")
+        ...     print([record.value for record in cluster.kafka.records("orders")])
+        [b'apples']
     """
 
     def __init__(

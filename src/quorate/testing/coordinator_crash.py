@@ -62,6 +62,24 @@ def crash_coordinator(
     Raises:
         AssertionError: The program did not reach the step.
         UsageError: An argument is invalid.
+
+    Example:
+        ```python
+        import os
+
+        from quorate.testing import crash_coordinator
+        from quorate.transactions import Postgres
+        from quorate.transactions.sync import Coordinator
+
+        def sell(watch):
+            stock = Postgres("stock", os.environ["DATABASE_URL"])
+            with Coordinator(stock, [], space="shop", watch=watch) as coordinator, coordinator.transaction() as tx:
+                tx.enlist(stock).execute("update stock set units = units - 1")
+
+        if __name__ == "__main__":
+            # A transaction with only one participant commits in one phase.
+            crash_coordinator(sell, before="stock: one phase")
+        ```
     """
     if bool(before) == bool(after) or skip < 0:
         raise UsageError("crash_coordinator expects either `before` or `after`, and a `skip` from 0 up")

@@ -40,7 +40,7 @@ class Selection(TypedDict, total=False):
 
 
 class FaultRule:
-    """A rule that is in effect. It ends with ``remove``, with its ``with`` block, or else with the test."""
+    """An active fault rule. It applies until you call ``remove``, its ``with`` block ends, or the test ends."""
 
     def __init__(self, control: ControlClient, id: int) -> None:
         self._control = control
@@ -81,7 +81,17 @@ class FaultRule:
 
 
 class RequestFaults:
-    """Adds rules for one protocol. Each method returns once all members have the rule, or raises ClusterError."""
+    """Injects faults into the requests to one service. You get it from the service's ``faults`` property.
+
+    Each method adds a rule, and returns once all members have it. If that fails, it raises ``ClusterError``.
+
+    Examples:
+        >>> from quorate.zookeeper.client import requests
+        >>> with cluster.zookeeper.faults.drop_response("delete", path="/stock"):
+        ...     reply = await zk.send(requests.delete("/stock"))
+        >>> reply.unknown
+        True
+    """
 
     def __init__(self, control: ControlClient, service: str) -> None:
         self._control = control

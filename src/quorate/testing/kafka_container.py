@@ -60,8 +60,16 @@ def _without_effect(name: str, reason: str = "there is no container") -> Callabl
 class KafkaContainer:
     """One Kafka broker, with the interface of testcontainers' ``KafkaContainer``.
 
-    An option that only a container can have gives a ``UserWarning`` if a test can work without it. Otherwise it raises
-    UsageError.
+    Some options make sense only for a real container. Such an option causes a ``UserWarning`` if a test can work
+    without it, and a ``UsageError`` otherwise.
+
+    Examples:
+        >>> from confluent_kafka.admin import AdminClient
+        >>> from quorate.testing import KafkaContainer
+        >>> with KafkaContainer() as kafka:
+        ...     settings = {"bootstrap.servers": kafka.get_bootstrap_server()}
+        ...     print(len(AdminClient(settings).list_topics().brokers))
+        1
     """
 
     def __init__(

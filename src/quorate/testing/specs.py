@@ -71,7 +71,14 @@ class Spec:
 
 @dataclass(frozen=True, kw_only=True)
 class Kafka(Spec):
-    """Kafka nodes, each a broker and a controller. ``config`` has the keys of server.properties."""
+    """Kafka nodes, each a broker and a controller. ``config`` has the keys of server.properties.
+
+    Examples:
+        >>> from quorate.testing import Cluster, Kafka
+        >>> with Cluster(kafka=Kafka(nodes=1, sasl="PLAIN")) as cluster:
+        ...     print(cluster.kafka.confluent_config()["security.protocol"])
+        SASL_PLAINTEXT
+    """
 
     name = "kafka"
     sasl: Mechanism | None = None
@@ -90,7 +97,14 @@ class Kafka(Spec):
 
 @dataclass(frozen=True, kw_only=True)
 class ZooKeeper(Spec):
-    """A ZooKeeper ensemble. ``config`` has the keys of zoo.cfg."""
+    """A ZooKeeper ensemble. ``config`` has the keys of zoo.cfg.
+
+    Examples:
+        >>> from quorate.testing import Cluster, ZooKeeper
+        >>> with Cluster(zookeeper=ZooKeeper(nodes=1, config={"maxClientCnxns": 10})) as cluster:
+        ...     print(cluster.zookeeper.hosts)
+        127.0.0.1:...
+    """
 
     name = "zookeeper"
     sasl: bool = False
@@ -105,7 +119,14 @@ class ZooKeeper(Spec):
 
 @dataclass(frozen=True, kw_only=True)
 class Kv(Spec):
-    """The key-value store. ``config`` has the keys of node.toml, such as ``kv.history``."""
+    """The key-value store. ``config`` has the keys of node.toml, such as ``kv.history``.
+
+    Examples:
+        >>> from quorate.testing import Cluster, Kv
+        >>> with Cluster(kv=Kv(nodes=3)) as cluster:
+        ...     print(len(cluster.kv.members))
+        3
+    """
 
     name = "kv"
 
@@ -115,6 +136,12 @@ class Registry(Spec):
     """Consul's server agents, beside a ZooKeeper ensemble for Curator's clients.
 
     ``config`` has the keys of Consul's configuration, such as ``session_ttl_min`` or ``limits.kv_max_value_size``.
+
+    Examples:
+        >>> from quorate.testing import Cluster, Registry
+        >>> with Cluster(registry=Registry(nodes=1, token="secret")) as cluster:
+        ...     print(cluster.registry.env()["CONSUL_HTTP_TOKEN"])
+        secret
     """
 
     name = "registry"
@@ -132,7 +159,14 @@ class Registry(Spec):
 
 @dataclass(frozen=True, kw_only=True)
 class Sentinel(Spec):
-    """Sentinels, with a real Redis or Valkey master and its replicas. ``config`` has the keys of sentinel.conf."""
+    """Sentinels, with a real Redis or Valkey master and its replicas. ``config`` has the keys of sentinel.conf.
+
+    Examples:
+        >>> from quorate.testing import Cluster, Sentinel
+        >>> with Cluster(sentinel=Sentinel(nodes=1, master_name="cache")) as cluster:
+        ...     print(cluster.sentinel.master_name)
+        cache
+    """
 
     name = "sentinel"
     master_name: str = MASTER
@@ -164,7 +198,14 @@ class Sentinel(Spec):
 
 @dataclass(frozen=True, kw_only=True)
 class Redis(Spec):
-    """A real Redis or Valkey master and its replicas, without sentinels. ``config`` has the keys of redis.conf."""
+    """A real Redis or Valkey master and its replicas, without sentinels. ``config`` has the keys of redis.conf.
+
+    Examples:
+        >>> from quorate.testing import Cluster, Redis
+        >>> with Cluster(redis=Redis(nodes=1, config={"maxmemory": "64mb"})) as cluster:
+        ...     print(cluster.redis.url)
+        redis://...
+    """
 
     name = "redis"
 
@@ -185,21 +226,42 @@ class DatabaseSpec(Spec):
 
 @dataclass(frozen=True, kw_only=True)
 class Postgres(DatabaseSpec):
-    """One real PostgreSQL server, without TLS. ``config`` has the keys of postgresql.conf."""
+    """One real PostgreSQL server, without TLS. ``config`` has the keys of postgresql.conf.
+
+    Examples:
+        >>> from quorate.testing import Cluster, Postgres
+        >>> with Cluster(postgres=Postgres(config={"default_transaction_isolation": "serializable"})) as cluster:
+        ...     print(cluster.postgres.url)
+        postgresql://...
+    """
 
     name = "postgres"
 
 
 @dataclass(frozen=True, kw_only=True)
 class MySql(DatabaseSpec):
-    """One real MySQL server without TLS, or MariaDB if only that is installed. ``config`` has the keys of my.cnf."""
+    """One real MySQL server without TLS, or MariaDB if only that is installed. ``config`` has the keys of my.cnf.
+
+    Examples:
+        >>> from quorate.testing import Cluster, MySql
+        >>> with Cluster(mysql=MySql(config={"max_connections": 50})) as cluster:
+        ...     print(cluster.mysql.url)
+        mysql://...
+    """
 
     name = "mysql"
 
 
 @dataclass(frozen=True, kw_only=True)
 class MariaDb(DatabaseSpec):
-    """One real MariaDB server, without TLS. ``config`` has the keys of my.cnf."""
+    """One real MariaDB server, without TLS. ``config`` has the keys of my.cnf.
+
+    Examples:
+        >>> from quorate.testing import Cluster, MariaDb
+        >>> with Cluster(mariadb=MariaDb(config={"max_connections": 50})) as cluster:
+        ...     print(cluster.mysql.url)
+        mysql://...
+    """
 
     name = "mariadb"
 

@@ -54,6 +54,17 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
 
     Use it with ``async with``, which calls ``start`` and ``close``. The arguments of the constructor are described in
     ``coordinator.BaseCoordinator``.
+
+    Examples:
+        >>> from quorate.transactions import Coordinator, Postgres
+        >>> stock = Postgres("stock", postgres_url)
+        >>> async with Coordinator(cluster.kv.hosts, [stock], space="pears") as coordinator:
+        ...     async with coordinator.transaction() as tx:
+        ...         database = await tx.enlist(stock)
+        ...         cursor = await database.execute("update stock set units = units - 1 where item = 'pears'")
+        ...         tx.kv.put("last-sale", b"pears")
+        >>> store.get("last-sale").value
+        b'pears'
     """
 
     _asynchronous = True

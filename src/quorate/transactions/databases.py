@@ -52,6 +52,14 @@ class Postgres(PostgresParticipant):
     """A PostgreSQL database (version 13 or later) as a participant.
 
     It needs ``max_prepared_transactions`` above 0, unless it holds the decision log.
+
+    Examples:
+        >>> from quorate.transactions import Postgres
+        >>> from quorate.transactions.sync import Coordinator
+        >>> stock = Postgres("stock", postgres_url)
+        >>> with Coordinator(stock, [], space="shop") as coordinator, coordinator.transaction() as tx:
+        ...     print(tx.enlist(stock).execute("select units from stock where item = 'apples'").fetchone())
+        (10,)
     """
 
     def __init__(
@@ -201,6 +209,15 @@ class MariaDB(XaDatabase, MariaDBParticipant):
     """A MariaDB database (version 10.5.2 or later) as a participant, through XA.
 
     The table ``quorate_txn`` is created in the database, to record the outcomes of branches.
+
+    Examples:
+        >>> from quorate.transactions import MariaDB
+        >>> from quorate.transactions.sync import Coordinator
+        >>> billing = MariaDB("billing", cluster.mysql.url)
+        >>> with Coordinator(billing, [], space="shop") as coordinator, coordinator.transaction() as tx:
+        ...     with tx.enlist(billing).cursor() as cursor:
+        ...         cursor.execute("select 1")
+        1
     """
 
 
@@ -208,6 +225,15 @@ class MySQL(XaDatabase, MySQLParticipant):
     """A MySQL database (version 8.4 or later) as a participant, through XA. Its user needs ``XA_RECOVER_ADMIN``.
 
     The table ``quorate_txn`` is created in the database, to record the outcomes of branches.
+
+    Examples:
+        >>> from quorate.transactions import MySQL
+        >>> from quorate.transactions.sync import Coordinator
+        >>> billing = MySQL("billing", mysql_url)
+        >>> with Coordinator(billing, [], space="shop") as coordinator, coordinator.transaction() as tx:
+        ...     with tx.enlist(billing).cursor() as cursor:
+        ...         cursor.execute("select 1")
+        1
     """
 
     def open(self, asynchronous: bool) -> None:

@@ -49,10 +49,27 @@ def participant(alias: str = "default", name: str = "", kind: str = "mariadb", *
         alias: The database's alias.
         name: The participant's name, by which recovery finds its branches. The default is the alias.
         kind: "mariadb" or "mysql", for Django's MySQL backend, which serves both.
-        direct: The address of the PostgreSQL server itself, if the settings lead to a pooler. See ``Postgres``.
+        direct: The address of the PostgreSQL server itself, if the settings point to a pooler. See ``Postgres``.
 
     Raises:
         UsageError: The database is not PostgreSQL, MariaDB or MySQL, or an argument is invalid.
+
+    Example:
+        ```python
+        import os
+
+        from django.conf import settings
+        from django.db import connections
+
+        from quorate.transactions.django import participant
+        from quorate.transactions.sync import Coordinator
+
+        database = {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"]}
+        settings.configure(DATABASES={"default": database})
+
+        with Coordinator(participant("default"), [], space="shop") as coordinator, coordinator.transaction() as tx:
+            tx.enlist(connections["default"]).cursor().execute("update stock set units = units - 1")
+        ```
     """
     wrapper = connections[alias]
     parameters = {key: value for key, value in wrapper.get_connection_params().items() if value not in (None, "")}

@@ -55,6 +55,24 @@ def transactional(coordinator: aio.Coordinator | sync.Coordinator, timeout: floa
             request to the other kind raises ``UsageError``.
         timeout: The time limit in seconds, or None for the coordinator's. With the blocking coordinator, a request may
             first wait as long for one of FastAPI's threads.
+
+    Examples:
+        >>> from typing import Annotated
+        >>> from fastapi import FastAPI
+        >>> from httpx import ASGITransport, AsyncClient
+        >>> from quorate.transactions import Postgres
+        >>> from quorate.transactions.fastapi import transactional
+        >>> from quorate.transactions.sync import Coordinator, Transaction
+        >>> coordinator = Coordinator(Postgres("stock", postgres_url), [], space="shop")
+        >>> app = FastAPI()
+        >>> @app.post("/sales/{item}")
+        ... def sell(item: str, tx: Annotated[Transaction, transactional(coordinator)]):
+        ...     tx.enlist("stock").execute("update stock set units = units - 1 where item = %s", [item])
+        >>> with coordinator:
+        ...     async with AsyncClient(transport=ASGITransport(app)) as client:
+        ...         response = await client.post("http://shop/sales/apples")
+        >>> response.status_code
+        200
     """
 
     async def transaction(request: HTTPConnection) -> AsyncIterator[Any]:

@@ -56,6 +56,18 @@ class Kafka(KafkaParticipant):
 
     ``enlist`` returns a producer, whose events and offsets commit with the transaction for ``read_committed``
     consumers.
+
+    Examples:
+        >>> from quorate.transactions import Kafka, Postgres
+        >>> from quorate.transactions.sync import Coordinator
+        >>> cluster.kafka.create_topic("sales")
+        >>> stock = Postgres("stock", postgres_url)
+        >>> events = Kafka("events", cluster.kafka.hosts)
+        >>> with Coordinator(stock, [events], space="shop") as coordinator, coordinator.transaction() as tx:
+        ...     cursor = tx.enlist(stock).execute("update stock set units = units - 1 where item = 'apples'")
+        ...     tx.enlist(events).send("sales", b"apples")
+        >>> cluster.kafka.records("sales", at_least=1)[0].value
+        b'apples'
     """
 
     def __init__(

@@ -62,6 +62,17 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
 
     Use it with ``with``, which calls ``start`` and ``close``. The arguments of the constructor are described in
     ``coordinator.BaseCoordinator``.
+
+    Examples:
+        >>> from quorate.transactions import Postgres
+        >>> from quorate.transactions.sync import Coordinator
+        >>> stock = Postgres("stock", postgres_url)
+        >>> with Coordinator(cluster.kv.hosts, [stock], space="apples") as coordinator:
+        ...     with coordinator.transaction() as tx:
+        ...         cursor = tx.enlist(stock).execute("update stock set units = units - 1 where item = 'apples'")
+        ...         tx.kv.put("last-sale", b"apples")
+        >>> store.get("last-sale").value
+        b'apples'
     """
 
     _asynchronous = False

@@ -1,7 +1,6 @@
 """The command reference is current, and the pages that the code names exist."""
 
 import re
-import textwrap
 from pathlib import Path
 
 from scripts import command_reference
@@ -25,9 +24,10 @@ def test_the_command_reference_is_current() -> None:
 
 def test_the_guide_for_contributors_quotes_the_current_code() -> None:
     fault = snippet("internals/extending.md", "class DropRequest")
-    store = textwrap.indent(snippet("internals/extending.md", "def read"), "    ")
     assert fault in (ROOT / "src/quorate/faults/kinds.py").read_text(encoding="utf-8")
-    assert store in (ROOT / "src/quorate/explore/stores/consul.py").read_text(encoding="utf-8")
+    store = snippet("internals/extending.md", "def read")
+    source = (ROOT / "src/quorate/explore/stores/consul.py").read_text(encoding="utf-8")
+    assert "".join(store.split()) in "".join(source.split())  # ruff wraps the two differently.
 
 
 def test_the_pages_and_anchors_that_messages_name_exist() -> None:

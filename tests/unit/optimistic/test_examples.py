@@ -1,6 +1,5 @@
-"""The examples in the libraries' docstrings and in the guide, each on a new SQLite database."""
+"""The example in the guide, on a new SQLite database."""
 
-import doctest
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
@@ -11,14 +10,6 @@ from tests.support import snippets
 
 from quorate import optimistic, outbox
 
-EXAMPLES = [
-    example
-    for package in (optimistic, outbox)
-    for name in package.__all__
-    for example in doctest.DocTestFinder().find(getattr(package, name))
-    if example.examples
-]
-
 
 @pytest.fixture
 def names() -> Iterator[dict[str, Any]]:
@@ -28,12 +19,6 @@ def names() -> Iterator[dict[str, Any]]:
             "insert into stock values ('apples', 10, 1), ('pears', 10, 1);" + ";".join(outbox.ddl("sqlite"))
         )
         yield {"connection": connection, "optimistic": optimistic, "outbox": outbox}
-
-
-@pytest.mark.parametrize("example", EXAMPLES, ids=lambda example: example.name)
-def test_docstring(example: doctest.DocTest, names: dict[str, Any]) -> None:
-    example.globs = names
-    assert doctest.DocTestRunner().run(example).failed == 0
 
 
 def test_the_guide_sells_and_deletes_a_row(names: dict[str, Any]) -> None:

@@ -87,6 +87,14 @@ class Client:
     Attributes:
         timeout: The default time limit of a call, in seconds.
         coordinator: The requests of transaction coordinators. Applications need it only for manual recovery.
+
+    Examples:
+        >>> from quorate.kv.client.aio import Client
+        >>> async with Client(cluster.kv.hosts) as client:
+        ...     result = await client.put("greeting", b"hello")
+        ...     item = await client.get("greeting")
+        >>> item.value
+        b'hello'
     """
 
     def __init__(

@@ -129,27 +129,56 @@ class PreparedIntent:
 
 
 def version_is(key: Key, version: int) -> Condition:
-    """Return the condition that the key has this version. Version 0 means that the key does not exist."""
+    """Return the condition that the key has this version. Version 0 means that the key does not exist.
+
+    Examples:
+        >>> from quorate.kv.client import put, version_is
+        >>> apples = store.get("stock/apples")
+        >>> result = store.commit([version_is("stock/apples", apples.version)], [put("stock/apples", b"9")])
+    """
     return Condition(commands.VERSION, key_bytes(key), version)
 
 
 def modified_at(key: Key, revision: int) -> Condition:
-    """Return the condition that the key was last modified at this revision. 0 means that it does not exist."""
+    """Return the condition that the key was last modified at this revision. 0 means that it does not exist.
+
+    Examples:
+        >>> from quorate.kv.client import modified_at, put
+        >>> first = store.commit([], [put("stock/apples", b"9")])
+        >>> second = store.commit([modified_at("stock/apples", first.revision)], [put("stock/apples", b"8")])
+    """
     return Condition(commands.MODIFIED, key_bytes(key), revision)
 
 
 def exists(key: Key) -> Condition:
-    """Return the condition that the key exists."""
+    """Return the condition that the key exists.
+
+    Examples:
+        >>> from quorate.kv.client import exists, put
+        >>> result = store.commit([exists("stock/apples")], [put("price/apples", b"3")])
+    """
     return Condition(commands.EXISTS, key_bytes(key))
 
 
 def absent(key: Key) -> Condition:
-    """Return the condition that the key does not exist."""
+    """Return the condition that the key does not exist.
+
+    Examples:
+        >>> from quorate.kv.client import absent, put
+        >>> result = store.commit([absent("owner")], [put("owner", b"alice")])
+        >>> store.get("owner").value
+        b'alice'
+    """
     return Condition(commands.ABSENT, key_bytes(key))
 
 
 def value_is(key: Key, value: bytes) -> Condition:
-    """Return the condition that the key exists and has this value."""
+    """Return the condition that the key exists and has this value.
+
+    Examples:
+        >>> from quorate.kv.client import put, value_is
+        >>> result = store.commit([value_is("stock/apples", b"10")], [put("stock/apples", b"9")])
+    """
     return Condition(commands.VALUE, key_bytes(key), 0, value_bytes(value))
 
 
@@ -160,17 +189,37 @@ def put(key: Key, value: bytes, *, lease: int = 0) -> Write:
         key: The key, 1 to 4,096 bytes. Text is encoded as UTF-8.
         value: The value, at most 1 MiB.
         lease: The id of the lease to attach the key to, or 0 for none.
+
+    Examples:
+        >>> from quorate.kv.client import put
+        >>> result = store.commit([], [put("stock/apples", b"9"), put("sold/apples", b"1")])
+        >>> store.get("sold/apples").value
+        b'1'
     """
     return Write(commands.PUT, key_bytes(key), value_bytes(value), lease=lease, options=commands.KEEP_FLAGS)
 
 
 def delete(key: Key) -> Write:
-    """Return a write that deletes the key, if it exists."""
+    """Return a write that deletes the key, if it exists.
+
+    Examples:
+        >>> from quorate.kv.client import delete
+        >>> result = store.commit([], [delete("stock/apples")])
+        >>> store.get("stock/apples") is None
+        True
+    """
     return Write(commands.DELETE, key_bytes(key))
 
 
 def delete_prefix(prefix: Key) -> Write:
-    """Return a write that deletes all keys with this prefix."""
+    """Return a write that deletes all keys with this prefix.
+
+    Examples:
+        >>> from quorate.kv.client import delete_prefix
+        >>> result = store.commit([], [delete_prefix("stock/")])
+        >>> list(store.list("stock/"))
+        []
+    """
     start = key_bytes(prefix)
     return Write(commands.DELETE_RANGE, start, prefix_end(start))
 

@@ -33,7 +33,16 @@ Value = TypeVar("Value")
 
 
 class Transaction:
-    """The transaction that ``Client.transact`` passes to its function. See ``transaction.AsyncTransaction``."""
+    """The transaction that ``Client.transact`` passes to its function. See ``transaction.AsyncTransaction``.
+
+    Examples:
+        >>> def sell(tx):
+        ...     units = int(tx.get("stock/apples").value)
+        ...     tx.put("stock/apples", b"%d" % (units - 1))
+        >>> store.transact(sell)
+        >>> store.get("stock/apples").value
+        b'9'
+    """
 
     def __init__(self, thread: LoopThread, inner: AsyncTransaction) -> None:
         self._thread = thread
@@ -65,6 +74,12 @@ class Lease:
     """A lease: its keys exist for as long as the client keeps it alive. See ``aio.Lease``.
 
     Use it with ``with`` to revoke it at the end of the block.
+
+    Examples:
+        >>> with store.lease(ttl=30) as lease:
+        ...     result = store.put("workers/1", b"ready", lease=lease)
+        >>> store.get("workers/1") is None
+        True
     """
 
     def __init__(self, thread: LoopThread, inner: aio.Lease) -> None:
@@ -93,6 +108,13 @@ class Client:
     """A blocking client of the key-value store. Use it with ``with``, or call ``close``.
 
     See ``aio.Client`` for the arguments, results and errors of the constructor and of all methods.
+
+    Examples:
+        >>> from quorate.kv.client.sync import Client
+        >>> with Client(cluster.kv.hosts) as client:
+        ...     result = client.put("greeting", b"hello")
+        ...     print(client.get("greeting").value)
+        b'hello'
     """
 
     def __init__(

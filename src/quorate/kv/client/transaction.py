@@ -29,7 +29,7 @@ UNBOUNDED = 10**9 * SECOND
 
 
 class AsyncTransaction:
-    """The transaction that ``Client.transact`` passes to its function. Nothing is written until that returns."""
+    """The transaction that ``Client.transact`` passes to its function. Writes apply after the function returns."""
 
     def __init__(self, requests: Requests, deadline: float, seconds: float, local: bool = False) -> None:
         """Create a transaction.

@@ -18,7 +18,7 @@ _FOLDED_HEADERS: Final = "outbox.headers"
 
 @dataclass(frozen=True, kw_only=True)
 class Event:
-    """A record for a consumer's handler. In its texts, bytes that are not UTF-8 are decoded with ``surrogateescape``.
+    """A record for a consumer's handler. Invalid UTF-8 in its strings is decoded with ``surrogateescape``.
 
     Attributes:
         id: The UUID in the header ``id``, or else ``topic/partition/offset/timestamp``.

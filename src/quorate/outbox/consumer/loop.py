@@ -217,6 +217,19 @@ class Consumer(_Loop):
         TypeError: The database or the handler is of another kind.
         UsageError: The URL is invalid, or a setting could lose events.
         ValueError: Another argument is out of range.
+
+    Examples:
+        >>> def restock(database, event):
+        ...     database.execute("update stock set units = units + 1 where item = %s", [event.json()["item"]])
+        ...     print("restocked", event.json()["item"])
+        ...     consumer.stop()  # A real consumer keeps running.
+        >>> cluster.kafka.create_topic("returns")
+        >>> sent = cluster.kafka.produce("returns", b'{"item": "apples"}', headers={"id": b"return-1"})
+        >>> consumer = outbox.Consumer(
+        ...     postgres_url, cluster.kafka.hosts, group="returns", topics=["returns"], handler=restock
+        ... )
+        >>> consumer.run()
+        restocked apples
     """
 
     _is_async = False
@@ -262,6 +275,19 @@ class AsyncConsumer(_Loop):
         attempts: The number of the handler's failures that make an event a dead letter, or None for no limit.
         retry_pause: The seconds before the first retry.
         retention: How long the inbox keeps an id.
+
+    Examples:
+        >>> async def restock(database, event):
+        ...     await database.execute("update stock set units = units + 1 where item = %s", [event.json()["item"]])
+        ...     print("restocked", event.json()["item"])
+        ...     consumer.stop()  # A real consumer keeps running.
+        >>> cluster.kafka.create_topic("deliveries")
+        >>> sent = cluster.kafka.produce("deliveries", b'{"item": "apples"}', headers={"id": b"delivery-1"})
+        >>> consumer = outbox.AsyncConsumer(
+        ...     postgres_url, cluster.kafka.hosts, group="deliveries", topics=["deliveries"], handler=restock
+        ... )
+        >>> await consumer.run()
+        restocked apples
     """
 
     _is_async = True

@@ -32,6 +32,13 @@ class Client:
 
     Every call that sends a request raises ``UnreachableError`` if no member responds in time, and
     ``RequestRejectedError`` if a member rejects the request.
+
+    Examples:
+        >>> from quorate.registry.client.aio import Client
+        >>> async with Client(cluster.registry.hosts) as registry:
+        ...     async with await registry.register("billing", port=8080, address="10.0.0.6"):
+        ...         print([instance.address for instance in await registry.instances("billing")])
+        ['10.0.0.6']
     """
 
     def __init__(

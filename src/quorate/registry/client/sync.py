@@ -50,7 +50,14 @@ class Registration:
 
 
 class Lock:
-    """The blocking form of ``locks.Lock``. ``token`` is the fencing token."""
+    """The blocking form of ``locks.Lock``. ``token`` is the fencing token.
+
+    Examples:
+        >>> from quorate.registry.client.sync import Client
+        >>> with Client(cluster.registry.hosts) as registry, registry.lock("nightly-report", wait=60):
+        ...     print(len(registry.holders("nightly-report")))
+        1
+    """
 
     def __init__(self, client: "Client", inner: locks.Lock) -> None:
         self.name = inner.name
@@ -75,7 +82,14 @@ class Lock:
 
 
 class Client:
-    """The blocking client. See ``aio.Client`` for the arguments and errors of each call."""
+    """The blocking client. See ``aio.Client`` for the arguments and errors of each call.
+
+    Examples:
+        >>> from quorate.registry.client.sync import Client
+        >>> with Client(cluster.registry.hosts) as registry, registry.register("web", port=80, address="10.0.0.5"):
+        ...     print([instance.address for instance in registry.instances("web")])
+        ['10.0.0.5']
+    """
 
     def __init__(
         self,

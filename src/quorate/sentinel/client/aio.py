@@ -34,6 +34,13 @@ async def execute_confirmed(
         replicas: The number of replicas that must acknowledge the writes.
         timeout: The seconds to wait for the replicas. It must be less than the client's ``socket_timeout``.
         raise_on_error: If False, the error of a command that failed is returned as its result.
+
+    Examples:
+        >>> from redis.asyncio import Redis
+        >>> from quorate.sentinel.client.aio import execute_confirmed
+        >>> async with Redis.from_url(cluster.redis.url, socket_timeout=30) as master:
+        ...     print(await execute_confirmed(master.pipeline().sadd("orders", "order-18"), replicas=1, timeout=20))
+        [1]
     """
     _check_type(pipeline)
     try:

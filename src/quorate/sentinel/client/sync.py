@@ -41,6 +41,13 @@ def execute_confirmed(
         redis.ConnectionError: The client could not connect, and nothing was sent. ``redis.TimeoutError`` means the
             same.
         ValueError: The pipeline is empty, or an argument is out of range. Nothing was sent.
+
+    Examples:
+        >>> from redis import Sentinel
+        >>> from quorate.sentinel.client import execute_confirmed
+        >>> master = Sentinel(cluster.sentinel.hosts).master_for("mymaster", socket_timeout=30)
+        >>> execute_confirmed(master.pipeline().sadd("orders", "order-17"), replicas=1, timeout=20)
+        [1]
     """
     _check_type(pipeline)
     try:

@@ -50,7 +50,16 @@ _RECORD_PREFIX = f'{{"v":{VERSION},"gtid":"'.encode()
 
 
 class LocalLog:
-    """A ``DecisionLog`` in a local file. It is safe for several threads and processes."""
+    """A ``DecisionLog`` in a local file. It is safe for several threads and processes.
+
+    Examples:
+        >>> from quorate.transactions import Postgres
+        >>> from quorate.transactions.sync import Coordinator
+        >>> stock = Postgres("stock", postgres_url)
+        >>> log = tmp_path / "decisions"  # The coordinator opens a LocalLog for a Path.
+        >>> with Coordinator(log, [stock], space="local") as coordinator, coordinator.transaction() as tx:
+        ...     cursor = tx.enlist(stock).execute("update stock set units = units - 1")
+    """
 
     blocks = True
     """The methods block on the disk."""

@@ -113,6 +113,15 @@ class ZooKeeperLog:
 
     Raises:
         UsageError: The address, the space or the root is invalid.
+
+    Examples:
+        >>> from quorate.transactions import Postgres
+        >>> from quorate.transactions.sync import Coordinator
+        >>> stock = Postgres("stock", postgres_url)
+        >>> log = f"zookeeper://{cluster.zookeeper.hosts}"  # The coordinator opens a ZooKeeperLog for this URL.
+        >>> with Coordinator(log, [stock], space="sales") as coordinator, coordinator.transaction() as tx:
+        ...     cursor = tx.enlist(stock).execute("update stock set units = units - 1 where item = 'apples'")
+        ...     tx.znodes.create("/last-sale", b"apples")
     """
 
     last_resource = None

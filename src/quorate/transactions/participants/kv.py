@@ -64,6 +64,17 @@ class Kv(Participant):
 
     Raises:
         UsageError: The name is invalid.
+
+    Examples:
+        >>> from quorate.transactions import Kv, Postgres
+        >>> from quorate.transactions.sync import Coordinator
+        >>> stock = Postgres("stock", postgres_url)
+        >>> cache = Kv("cache", cluster.kv.hosts)
+        >>> with Coordinator(stock, [cache], space="cache") as coordinator, coordinator.transaction() as tx:
+        ...     cursor = tx.enlist(stock).execute("update stock set units = 9 where item = 'apples'")
+        ...     tx.enlist(cache).put("stock/apples", b"9")
+        >>> store.get("stock/apples").value
+        b'9'
     """
 
     def __init__(

@@ -279,6 +279,20 @@ def bind(coordinator: CoordinatorApi, engine: Any, participant: Any = None, *, t
 
     Raises:
         UsageError: The engine does not match the coordinator or a participant, or is bound to another one.
+
+    Examples:
+        >>> from sqlalchemy import create_engine, text
+        >>> from sqlalchemy.orm import Session
+        >>> from quorate.transactions import Postgres
+        >>> from quorate.transactions.sqlalchemy import bind
+        >>> from quorate.transactions.sync import Coordinator
+        >>> engine = create_engine(postgres_url.replace("postgresql:", "postgresql+psycopg:", 1))
+        >>> with Coordinator(Postgres("stock", postgres_url), [], space="shop") as coordinator:
+        ...     engine = bind(coordinator, engine, "stock")
+        ...     with Session(engine, twophase=True) as session:
+        ...         result = session.execute(text("update stock set units = units - 1"))
+        ...         session.commit()
+        >>> engine.dispose()
     """
     blocking: Engine = getattr(engine, "sync_engine", engine)
     coordinator.engine.check_kind("engine", blocking.dialect.is_async)

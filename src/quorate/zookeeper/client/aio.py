@@ -48,6 +48,15 @@ class AsyncClient:
         resume: The id and password of an existing session to take over, or None for a new session.
         fail_fast: If false, requests wait for the servers instead of raising NoServerError.
         xid: The number after which the xids of the requests start.
+
+    Examples:
+        >>> from quorate.zookeeper.client import requests
+        >>> from quorate.zookeeper.client.aio import AsyncClient
+        >>> async with AsyncClient(cluster.zookeeper.hosts) as client:
+        ...     created = await client.send(requests.create("/greeting", b"hello"))
+        ...     data, stat = (await client.send(requests.get_data("/greeting"))).value
+        >>> data
+        b'hello'
     """
 
     def __init__(

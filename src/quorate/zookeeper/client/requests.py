@@ -170,6 +170,12 @@ def create(
         sequential: Append a sequence number to the path. Ignored for container nodes.
         container: Delete the node after its last child is deleted. Ignored for TTL nodes.
         ttl_ms: If not 0, delete the node when it has no children and was not modified for this long.
+
+    Examples:
+        >>> from quorate.zookeeper.client import requests
+        >>> reply = await zk.send(requests.create("/worker", b"ready", ephemeral=True))
+        >>> reply.code
+        0
     """
     head = pack_string(path) + pack_buffer(data) + pack_acl(acl)
     if ttl_ms:
@@ -187,7 +193,14 @@ def create2(path: str, data: bytes = b"", acl: Acl = OPEN_ACL) -> Request:
 
 
 def delete(path: str, version: int = -1) -> Request:
-    """Delete a znode that has no children, if it has this version. Version -1 matches any version."""
+    """Delete a znode that has no children, if it has this version. Version -1 matches any version.
+
+    Examples:
+        >>> from quorate.zookeeper.client import requests
+        >>> reply = await zk.send(requests.delete("/stock", version=0))
+        >>> reply.code
+        0
+    """
     return Request(Op.DELETE, path, pack_string(path) + INT.pack(version))
 
 
@@ -198,6 +211,12 @@ def set_data(path: str, data: bytes | None, version: int = -1) -> Request:
         path: The znode's path.
         data: The new data.
         version: The version that the znode must have, or -1 for any.
+
+    Examples:
+        >>> from quorate.zookeeper.client import requests
+        >>> reply = await zk.send(requests.set_data("/stock", b"9", version=0))
+        >>> reply.value.version
+        1
     """
     return Request(Op.SET_DATA, path, pack_string(path) + pack_buffer(data) + INT.pack(version))
 
@@ -213,18 +232,39 @@ def reconfig(joining: str | None, leaving: str | None, members: str | None = Non
 
 
 def check(path: str, version: int = -1) -> Request:
-    """Make the enclosing multi fail unless the node exists and has this version. It is valid only in a multi."""
+    """Make the enclosing multi fail unless the node exists and has this version. It is valid only in a multi.
+
+    Examples:
+        >>> from quorate.zookeeper.client import Code, requests
+        >>> reply = await zk.send(requests.multi([requests.check("/stock", 7), requests.create("/offer")]))
+        >>> reply.code == Code.BAD_VERSION
+        True
+    """
     return Request(Op.CHECK, path, pack_string(path) + INT.pack(version))
 
 
 def multi(operations: Sequence[Request]) -> Request:
-    """Execute these create, delete, set_data and check requests atomically."""
+    """Execute these create, delete, set_data and check requests atomically.
+
+    Examples:
+        >>> from quorate.zookeeper.client import requests
+        >>> reply = await zk.send(requests.multi([requests.set_data("/stock", b"9"), requests.create("/sold", b"1")]))
+        >>> reply.code
+        0
+    """
     parts = [_PART.pack(operation.op, False, -1) + operation.body for operation in operations]
     return Request(Op.MULTI, "", b"".join(parts) + _END_OF_PARTS)
 
 
 def get_data(path: str, watch: bool = False) -> Request:
-    """Read a znode's data and Stat. With ``watch``, also watch for its next change or its deletion."""
+    """Read a znode's data and Stat. With ``watch``, also watch for its next change or its deletion.
+
+    Examples:
+        >>> from quorate.zookeeper.client import requests
+        >>> data, stat = (await zk.send(requests.get_data("/stock"))).value
+        >>> data, stat.version
+        (b'10', 0)
+    """
     return Request(Op.GET_DATA, path, pack_string(path) + BOOL.pack(watch), watch)
 
 
@@ -234,12 +274,26 @@ def get_nullable_data(path: str) -> Request:
 
 
 def exists(path: str, watch: bool = False) -> Request:
-    """Read a znode's Stat, if it exists. With ``watch``, also watch for its creation, next change or deletion."""
+    """Read a znode's Stat, if it exists. With ``watch``, also watch for its creation, next change or deletion.
+
+    Examples:
+        >>> from quorate.zookeeper.client import requests
+        >>> reply = await zk.send(requests.exists("/stock"))
+        >>> reply.value.version
+        0
+    """
     return Request(Op.EXISTS, path, pack_string(path) + BOOL.pack(watch), watch)
 
 
 def get_children(path: str, watch: bool = False) -> Request:
-    """List a znode's children. With ``watch``, also watch for the next change of the list, or the node's deletion."""
+    """List a znode's children. With ``watch``, also watch for the next change of the list, or the node's deletion.
+
+    Examples:
+        >>> from quorate.zookeeper.client import requests
+        >>> children, stat = (await zk.send(requests.get_children("/"))).value
+        >>> "stock" in children
+        True
+    """
     return Request(Op.GET_CHILDREN2, path, pack_string(path) + BOOL.pack(watch), watch)
 
 
@@ -253,12 +307,26 @@ def add_watch(path: str, recursive: bool = False) -> Request:
 
     With ``recursive``, the watch reports every node that is created, changed or deleted at or below the path, but no
     changes of child lists. Changes that happen while the session is disconnected are not reported.
+
+    Examples:
+        >>> from quorate.zookeeper.client import requests
+        >>> reply = await zk.send(requests.add_watch("/stock", recursive=True))  # Events go to the client's watcher.
+        >>> reply.code
+        0
     """
     return Request(Op.ADD_WATCH, path, pack_string(path) + INT.pack(recursive), True, recursive)
 
 
 def sync(path: str) -> Request:
-    """Make later reads see every write that was acknowledged before this request."""
+    """Make later reads see every write that was acknowledged before this request.
+
+    Examples:
+        >>> from quorate.zookeeper.client import requests
+        >>> reply = await zk.send(requests.sync("/stock"))
+        >>> data, stat = (await zk.send(requests.get_data("/stock"))).value
+        >>> data
+        b'10'
+    """
     return Request(Op.SYNC, path, pack_string(path))
 
 
