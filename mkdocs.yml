@@ -50,60 +50,56 @@ plugins:
             show_source: false
 
 nav:
-  - Home:
-      - index.md
-      - consistency.md
-      - consistency.zh-CN.md
-  - Tutorial:
+  - Home: index.md
+  - Learn:
       - tutorial.md
-      - tutorial.zh-CN.md
-  - Testing:
-      - testing/index.md
-      - testing/first-search.md
-      - testing/first-search.zh-CN.md
-      - testing/python.md
-      - testing/java.md
-      - testing/go.md
-      - testing/node.md
-      - testing/run.md
-      - testing/compose.md
-      - testing/mysql.md
-      - testing/faults.md
-      - testing/recipes.md
-      - testing/traffic.md
-      - testing/explore.md
-      - testing/findings.md
-      - testing/limits.md
-      - testing/lost-responses.md
-  - Guides:
-      - Keeping data consistent:
-          - guides/choosing.md
-          - guides/outbox.md
-          - guides/outbox.zh-CN.md
-          - guides/consumer.md
-          - guides/debezium.md
-          - guides/optimistic.md
+      - consistency.md
+      - guides/console.md
+      - 中文:
+          - tutorial.zh-CN.md
+          - consistency.zh-CN.md
+          - testing/first-search.zh-CN.md
           - guides/optimistic.zh-CN.md
-          - guides/orms-and-queues.md
-          - guides/locks.md
-          - guides/sentinel-writes.md
-      - Transactions:
+          - guides/outbox.zh-CN.md
+  - Test:
+      - testing/index.md
+      - Search for bugs:
+          - testing/first-search.md
+          - testing/traffic.md
+          - testing/findings.md
+          - testing/limits.md
+      - Give your tests a cluster:
+          - testing/python.md
+          - testing/java.md
+          - testing/go.md
+          - testing/node.md
+          - testing/run.md
+          - testing/compose.md
+          - testing/mysql.md
+      - Inject faults:
+          - testing/faults.md
+          - testing/lost-responses.md
+  - Fix:
+      - guides/choosing.md
+      - testing/recipes.md
+      - guides/optimistic.md
+      - guides/outbox.md
+      - guides/consumer.md
+      - guides/debezium.md
+      - guides/locks.md
+      - guides/sentinel-writes.md
+      - guides/orms-and-queues.md
+      - Two-phase commit:
           - guides/transactions/index.md
           - guides/transactions/frameworks.md
           - guides/transactions/kafka.md
           - guides/transactions/participants.md
           - guides/transactions/operating.md
           - guides/transactions/recovery.md
-      - Running servers:
-          - guides/command-line.md
-          - guides/console.md
-          - guides/operations.md
-          - guides/containers.md
-          - guides/security.md
-          - guides/capacity.md
-          - guides/zookeeper-membership.md
   - Reference:
+      - guides/command-line.md
       - reference/commands.md
+      - testing/explore.md
       - reference/compatibility.md
       - Services:
           - ZooKeeper: reference/zookeeper.md
@@ -129,7 +125,13 @@ nav:
           - reference/api/transactions.md
       - reference/glossary.md
       - Changelog: repository/CHANGELOG.md
-  - Runbook: runbook.md
+  - Operate (experimental):
+      - guides/operations.md
+      - guides/containers.md
+      - guides/security.md
+      - guides/capacity.md
+      - guides/zookeeper-membership.md
+      - runbook.md
   - Internals:
       - internals/architecture.md
       - internals/formats.md

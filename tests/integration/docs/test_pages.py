@@ -7,6 +7,7 @@ from scripts import command_reference
 from tests.support.processes import ROOT
 from tests.support.snippets import snippet
 
+_TOPICS_MAX = 40
 _FENCE = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
 _REFERENCE = re.compile(r"\b(docs/[\w/.-]+\.md)(?:#(\w[\w-]*))?")
 
@@ -15,6 +16,12 @@ def anchors(page: Path) -> set[str]:
     """Return the anchors of the page's headings, which are the same on GitHub and on the site."""
     headings = re.findall(r"^#+ (.*)", _FENCE.sub("", page.read_text(encoding="utf-8")), re.MULTILINE)
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_the_number_of_topics_stays_small() -> None:
+    """A page may be as long as its task needs, but a reader must be able to scan the list of tasks."""
+    pages = [page for folder in ("testing", "guides") for page in (ROOT / "docs" / folder).rglob("*.md")]
+    assert len([page for page in pages if ".zh-CN" not in page.name]) <= _TOPICS_MAX, "merge two pages"
 
 
 def test_the_command_reference_is_current() -> None:
