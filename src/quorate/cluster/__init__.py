@@ -1,3 +1,8 @@
-"""A local cluster of all services (``quorate up``): its supervisor, data directory and status probes."""
+"""A local cluster of all services (``quorate up``): its supervisor, data directory and status probes.
+
+A *service* is a kind of server, such as Kafka or ZooKeeper. A *member* is one server of a service, such as ``kafka/1``.
+The *supervisor* is the process that starts the members, restarts them when they die, and injects faults on request. To
+see how a cluster is started, read ``cluster.description`` first.
+"""
 
 from quorate import builds as builds  # This selects the compiled code, so it precedes the imports of the servers.

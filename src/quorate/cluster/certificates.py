@@ -16,10 +16,10 @@ _PEM = serialization.Encoding.PEM
 
 
 def generate(host: str, host_ip: str) -> dict[str, str]:
-    """Return PEM files by name: a new CA's certificate, and one certificate and key that it has signed.
+    """Create a certificate authority (CA), a key and a signed certificate. Return the PEM files by name.
 
-    Servers and clients share that certificate. It names the loopback interface, ``host`` and ``host_ip``, and its
-    subject is ``CN=admin``. The CA's key is discarded, so it can never sign another certificate.
+    Servers and clients share the signed certificate. It is valid for the loopback interface, ``host`` and ``host_ip``,
+    and its subject is ``CN=admin``. The CA's key is discarded, so it can never sign another certificate.
     """
     signer, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     issuer = _name("Quorate local CA")

@@ -19,7 +19,7 @@ NOT_SERVING = frozenset((STARTING, ELECTING, SILENT, DOWN))
 
 
 class RoleProbe(NamedTuple):
-    """The way to poll the role of an external program, which does not report it itself."""
+    """Describes how to poll an external program, such as Redis, which does not report its role to the supervisor."""
 
     host: str
     port: int
@@ -35,7 +35,7 @@ def _role_probe(member: MemberSpec) -> RoleProbe:
 
     def role(response: bytes) -> str:
         if member.container and (b"-NOAUTH" in response or b"-NOPERM" in response):
-            return "running"  # The users of a compose file need not include one that may ask for the role.
+            return "running"  # A compose file may define no Redis user that is allowed to query the role.
         status = service.status([response])
         return status[0] if status else ""
 
@@ -57,7 +57,7 @@ class Child:
         self.role_probe = _role_probe(member) if member.polled_at else None
         self.probe_at = 0.0
         self.after: list[Child] = []
-        """The children of ``MemberSpec.after``."""
+        """The children that must have responded before this one is started (``MemberSpec.after``)."""
         self.waits_because = ""
         self.paused_process: Process | None = None
         """The process that was paused last and has not been resumed."""

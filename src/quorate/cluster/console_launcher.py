@@ -23,7 +23,10 @@ _LOG: Final = "console.log"
 
 
 def listen(host: str, port: int | None) -> socket.socket:
-    """Listen on ``port``. None means the usual one, or a free one if that is in use. Raises UsageError."""
+    """Listen on ``port``. Raises UsageError.
+
+    If ``port`` is None, this uses ``USUAL_PORT``, or a free port if ``USUAL_PORT`` is in use.
+    """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     if port is None:
         with suppress(OSError):
@@ -68,10 +71,13 @@ class ConsoleLauncher:
         self.url = url_of(listener, self._token)
         variables = {"QUORATE_FAULTS_URL": f"{url_of(listener, '')}ui/faults", "QUORATE_FAULTS_TOKEN": self._token}
         self.faults_api = variables if faults else {}
-        """The environment variables with which a test in any language reaches the rules over HTTP."""
+        """The environment variables that let a test in any language manage fault rules over HTTP."""
 
     def poll(self, selector: selectors.BaseSelector, preexec: Callable[[], None]) -> None:
-        """Wait for a connection on ``selector``, unless the console is running. Call this before each wait."""
+        """Register the listening socket with ``selector`` if the console is not running.
+
+        The supervisor calls this each time before it waits on the selector.
+        """
         if self._process is not None:
             if (status := self._process.poll()) is None:
                 return
@@ -99,7 +105,10 @@ class ConsoleLauncher:
             self._reject(str(error))
 
     def _reject(self, reason: str) -> None:
-        """Close the waiting connections, which would otherwise restart a console that cannot start, without end."""
+        """Close the waiting connections, and report why the console failed.
+
+        Otherwise those connections would trigger endless attempts to start the console.
+        """
         self._listener.setblocking(False)
         with suppress(OSError):
             for _ in range(socket.SOMAXCONN):

@@ -1,7 +1,8 @@
 """Executes the requests of ``quorate fault``, the console and ``quorate.testing`` in the supervisor.
 
-``cluster.messages`` defines them. No method waits: each returns a ``Completion``, which ``cluster.control_socket``
-sends once the request has taken effect. An invalid request raises UsageError, and changes nothing.
+``cluster.messages`` defines the requests. No method blocks: each returns a ``Completion``, which
+``cluster.control_socket`` sends once the request has taken effect. An invalid request raises UsageError, and changes
+nothing.
 """
 
 import os
@@ -159,7 +160,7 @@ class ControlServer:
         )
 
     def _has_settled(self, child: Child) -> bool:
-        """Return whether the member is serving, or the injected faults keep it from that."""
+        """Return whether the member is serving, or cannot serve because of an injected fault."""
         ensemble = self._services[child.member.service]
         running = {other for other in ensemble if not other.off and not other.paused}
         reached = running - self.faults.unreachable[child]

@@ -17,7 +17,10 @@ from quorate.faults.request_log import LoggedRequest
 from quorate.faults.rule_text import never_fired
 
 _TIMEOUT = 30 * SECOND
-"""The socket timeout. The supervisor responds sooner, if only to report its own timeout."""
+"""The socket timeout.
+
+It is longer than the supervisor's timeout for a request, so a live supervisor always responds.
+"""
 _POLL_INTERVAL = 10 * MILLISECOND
 
 
@@ -42,9 +45,9 @@ class ControlClient:
         self.faults: list[tuple[float, str]] = []
         """The injected faults: the time in seconds since the Unix epoch, and a description."""
         self.own_rules: set[int] = set()
-        """The ids of the rules that end with the current test."""
+        """The ids of the fault rules that are removed when the current test ends."""
         self.unreported: list[str] = []
-        """The messages about rules that never fired, and whose blocks ended with an exception."""
+        """Messages about rules that never fired, kept for later because their ``with`` blocks raised an exception."""
         try:
             with open(os.path.join(data_dir, CONTROL), encoding="utf-8") as file:
                 self.path = file.read()
@@ -60,11 +63,14 @@ class ControlClient:
             ) from None
 
     def send(self, command: messages.Command) -> None:
-        """Return once a command has taken effect. Like all requests, this raises ClusterError."""
+        """Send a command, and wait until it has taken effect.
+
+        Like all requests, this raises ClusterError on failure.
+        """
         self._exchange(command)
 
     def members(self, service: str | None = None) -> list[messages.MemberStatus]:
-        """Return the members of a service, or all."""
+        """Return the members of ``service``, or of all services if it is None."""
         everyone = map(messages.MemberStatus._make, self._exchange(messages.Members()))
         return [member for member in everyone if service in (None, member.service)]
 
@@ -124,7 +130,9 @@ class ControlClient:
         return "\n".join(failures) or None
 
     def wait_for_rule(self, id_: object, timeout: float) -> str | None:
-        """Wait until a rule has fired. Return the message of ``never_fired`` after ``timeout`` seconds.
+        """Wait until a rule has fired, and return None.
+
+        If the rule has not fired after ``timeout`` seconds, return the message from ``never_fired``.
 
         Raises:
             ClusterError: There is no such rule.
@@ -139,7 +147,10 @@ class ControlClient:
             time.sleep(_POLL_INTERVAL / SECOND)
 
     def remove_own_rules(self, only: int | None = None) -> list[dict[str, Any]]:
-        """Remove ``own_rules``, or ``only`` one of them, and return their descriptions. Raises ClusterError."""
+        """Remove the rules in ``own_rules``, and return their descriptions. Raises ClusterError.
+
+        If ``only`` is given, only the rule with that id is removed.
+        """
         ids = {id_ for id_ in self.own_rules if only in (None, id_)}
         self.own_rules -= ids
         listed = [row["id"] for row in self.rules() if row["id"] in ids] if ids else []

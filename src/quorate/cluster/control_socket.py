@@ -31,7 +31,7 @@ class Completion(NamedTuple):
 
     is_done: Callable[[], bool] = lambda: True
     awaited: str = ""
-    """A description of that condition, for the timeout's message."""
+    """A description of what ``is_done`` waits for. It appears in the error message after a timeout."""
     result: object = True
 
 
@@ -62,7 +62,10 @@ class _Client:
 
 
 class ControlSocket:
-    """Listens at ``path``, which it writes to ``path_file``. ``execute`` refuses a request with UsageError."""
+    """Listens on the unix socket ``path``, and passes each request to ``execute``.
+
+    The path is written to ``path_file`` so that clients can find it. ``execute`` raises UsageError to refuse a request.
+    """
 
     def __init__(
         self,

@@ -124,7 +124,7 @@ class DataFolder:
         return folder
 
     def write_file(self, name: str, text: str) -> None:
-        """Replace a file of a producer. Raises UsageError."""
+        """Atomically write a file in the data directory on behalf of a ``Producer``. Raises UsageError."""
         self._claim()
         try:
             _replace(os.path.join(self.path, name), text)
@@ -149,7 +149,10 @@ class DataFolder:
             raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
 
     def reserve_port(self) -> int:
-        """Return a free port that is not among ``self.ports``, and is not kept for later starts. Raises UsageError."""
+        """Return a free port that is not in ``self.ports``.
+
+        The port is not saved for later starts. Raises UsageError.
+        """
         taken = set(_all_ports(self.ports))
         for port in self._spare_ports:
             if port not in taken and not unavailable_reason(port, HOST):
@@ -203,7 +206,7 @@ class DataFolder:
         return []
 
     def _counts(self, nodes: int | None, sizes: Mapping[str, int | None]) -> dict[str, int]:
-        """Return the number of members of every service. Raises UsageError if it does not fit the kept data."""
+        """Return the number of members of each service. Raises UsageError if a number conflicts with existing data."""
         recorded = {name: len(members) for name, members in self.ports.items()}
         usual = nodes or max(recorded.values(), default=_USUAL_NODES)
         counts = {}
@@ -229,12 +232,12 @@ class DataFolder:
         return seats.conflict(service, by_folder, removed)
 
     def _pinned(self, fixed: Mapping[str, int], counts: Mapping[str, int]) -> _Pinned:
-        """Expand the first ports of endpoints to all members. Raises UsageError if one is unavailable."""
+        """Assign the ports that the user chose to the members. Raises UsageError if a port is unavailable."""
         pinned: _Pinned = {}
         unused = {key for key in fixed if "/" in key}
         for name, service in SERVICES.items():
             for endpoint, key in service.endpoints.items():
-                # Of the endpoints that share a port, the first keeps it.
+                # If several endpoints share a port by default, the first one keeps that port's name.
                 owner = next(other for other, shared in service.endpoints.items() if shared == key)
                 for number in range(counts.get(name, 0)):
                     port = fixed.get(f"{endpoint}/{number + 1}") or (endpoint in fixed and fixed[endpoint] + number)
@@ -289,7 +292,8 @@ class DataFolder:
             # Generate all files before writing any, because some depend on what other members have written.
             for name, service in SERVICES.items():
                 if (self.options.temporary or service.optional) and name not in started:
-                    continue  # No later start needs its files to learn the ports that have moved.
+                    # Other stopped services still get files, so that changed ports are recorded for a later start.
+                    continue
                 for number in range(1, len(self.ports[name]) + 1):
                     folder = self.member(name, number)
                     os.makedirs(folder, exist_ok=True)
@@ -385,7 +389,7 @@ def refuse_foreign(path: str) -> None:
 
 
 def adopt(path: str) -> None:
-    """Make ``path`` the user's own, if it is a data directory. Raises UsageError."""
+    """Mark ``path`` as trusted by the user (``--adopt``), if it is a data directory. Raises UsageError."""
     try:
         if _was_used(path):
             ownership.adopt(path)
@@ -403,7 +407,7 @@ def container_folder(path: str, service: str, container: str) -> str:
 
 
 def member_folder(path: str, name: str, container: str) -> str:
-    """Return the directory of a member such as ``kafka/1``, whose container may be ""."""
+    """Return the directory of a member such as ``kafka/1``. ``container`` is "" unless it comes from a container."""
     return container_folder(path, name.partition("/")[0], container) if container else os.path.join(path, name)
 
 
@@ -432,7 +436,7 @@ def recorded_members(path: str) -> Mapping[str, str]:
 
 
 def log_files(path: str) -> dict[str, str]:
-    """Return the logs of ``recorded_members``, by member, and as ``up`` that of a detached supervisor."""
+    """Return the path of each member's log, by member name. The log of a detached supervisor has the key ``up``."""
     own = os.path.join(path, SUPERVISOR_LOG)
     members = recorded_members(path)
     logs = {name: os.path.join(member_folder(path, name, container), LOG) for name, container in members.items()}
@@ -504,9 +508,10 @@ def _from_base(base: int, counts: Mapping[str, int]) -> Ports:
 
 
 def _free_ports(counts: Mapping[str, int], first: int | None, bind: str) -> tuple[Ports, list[str]]:
-    """Return ports that follow one base, and a message if that is not ``first``.
+    """Find a free range of ports, preferably starting at ``first``. Return the ports, and messages for the user.
 
-    If no base is free, there are no ports, so that they are chosen one by one.
+    There is a message if the range at ``first`` is unavailable. If no range is free, the returned ports are empty, and
+    the caller chooses them one by one.
     """
     messages: list[str] = []
     for base in ([] if first is None else [first]) + random.SystemRandom().sample(_BASES, len(_BASES)):
@@ -523,7 +528,7 @@ def _free_ports(counts: Mapping[str, int], first: int | None, bind: str) -> tupl
 
 
 def reserved_ports() -> Iterator[int]:
-    """Yield the ports of one range after another, each of which is first reserved for this process."""
+    """Reserve a range of ports for this process and yield its ports, then continue with another range."""
     for base in random.SystemRandom().sample(_BASES, len(_BASES)):
         if not _reserve(base, {}, HOST):
             yield from range(base, base + PORTS_SPANNED)

@@ -4,8 +4,8 @@ The one entry point is ``cluster.start.run(description, ready)``. ``quorate up``
 ``testing.supervisor_process.SupervisorProcess(description)`` calls it in a child, for ``run``, ``explore`` and tests.
 
 Folders and free ports are known only once the supervisor has locked the data folder. A description therefore holds
-producers, which the supervisor asks for their members. There are two: ``quorate.uniform_cluster`` for the options of
-``up`` and the fixtures, and ``quorate.compose`` for containers.
+*producers*: objects that create the members when the supervisor asks for them. Two packages provide producers:
+``quorate.uniform_cluster`` for the options of ``up`` and the fixtures, and ``quorate.compose`` for containers.
 """
 
 import math
@@ -24,7 +24,7 @@ class Producer(Protocol):
 
     @property
     def services(self) -> Collection[str]:
-        """The services of its members, whose servers are imported ahead."""
+        """The services to which its members belong. Their server modules are imported in advance."""
 
     def members(self, site: "Site") -> Sequence[MemberSpec]:
         """Return the members. This is called once, in the supervisor's process. Raises UsageError."""
@@ -49,11 +49,14 @@ class ClusterDescription(NamedTuple):
     """The seconds after which the start fails, unless all members are serving."""
     console: bool = False
     console_port: int | None = None
-    """The web console's port. 0 means a free one, and None the usual one if that is free."""
+    """The web console's port. 0 chooses a free port, and None chooses the default port if it is free."""
     parent: int | None = None
-    """The supervisor's parent, if its exit stops the cluster. Such a cluster is a test's, and is never discovered."""
+    """The PID of the supervisor's parent, if the cluster must stop when that process exits.
+
+    Such a cluster belongs to a test, so it is not recorded for ``cluster.discovery``.
+    """
     owner: int = 0
-    """The process for which ``parent`` has started the cluster, if that is another one."""
+    """The PID of the process on whose behalf ``parent`` started the cluster, or 0 if that is ``parent`` itself."""
 
     @property
     def services(self) -> list[str]:
@@ -61,7 +64,10 @@ class ClusterDescription(NamedTuple):
 
 
 class Site:
-    """Gives folders and ports to the producers of one cluster. Raises UsageError for a stranger's data folder."""
+    """Allocates folders and ports for the producers of one cluster.
+
+    The constructor raises UsageError if the user has neither created nor adopted the data folder.
+    """
 
     def __init__(self, description: ClusterDescription) -> None:
         refuse_foreign(description.data_dir)

@@ -54,8 +54,8 @@ class RunningCluster(NamedTuple):
 def find(data_dir: str | None = None) -> RunningCluster:
     """Return the running cluster.
 
-    The first of these decides: ``data_dir``, the variable ``QUORATE_DATA_DIR``, ``./data`` if it is a data directory,
-    and the user's record of running clusters.
+    The cluster is taken from the first of these that is present: ``data_dir``, the variable ``QUORATE_DATA_DIR``,
+    ``./data`` if it is a data directory, and the user's record of running clusters.
 
     Raises:
         NotRunningError: That cluster is not running.

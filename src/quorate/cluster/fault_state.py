@@ -1,7 +1,8 @@
-"""The faults that the members apply themselves (``runtime.net.faults``), and their delivery.
+"""The faults that members apply to themselves (``runtime.net.faults``), and the code that sends them to the members.
 
-A member always gets its whole state, never a change. So a member that was paused or restarted misses nothing. The state
-is in a file, whose path is sent on the member's channel. The member confirms it with its checksum.
+A member always gets its whole state, never an incremental update, so a member that was paused or restarted misses
+nothing. The supervisor writes the state to a file, and sends the file's path over a socket, the member's *channel*. The
+member confirms by sending back the checksum of the state.
 """
 
 import json
@@ -30,7 +31,8 @@ class _Channel:
         """The checksum of the state that the process has applied."""
 
     def send(self, state: bytes, path: str) -> None:
-        # Without the file, the request times out. If the channel is full, the member reads the file anyway.
+        # Errors can be ignored. If the file cannot be written, the request times out. If the channel is full, the
+        # member reads the new file when it handles an earlier message.
         with suppress(OSError):
             with open(f"{path}.new", "wb") as file:
                 file.write(state)
@@ -109,7 +111,7 @@ class FaultState:
         return lambda: all(map(has_confirmed, states))
 
     def open_channel(self, child: Child) -> tuple[socket.socket, bytes]:
-        """Return the child's end of a new channel for its next process, and the state with which that starts."""
+        """Open a channel for a child that is about to start. Return the child's socket and its initial fault state."""
         self._close_channel(child)
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
         ours.setblocking(False)
@@ -133,7 +135,8 @@ class FaultState:
             network = other.member.network
             destinations += [network.address, *network.published] if network else other.member.ports.values()
         service = child.member.service
-        # The proxy of the sentinels also leads to the Redis servers that they announce.
+        # The proxy for upstream sentinels also forwards to the Redis servers that they announce, so it needs the rules
+        # for Redis.
         ruled = "redis" if service == "sentinel" and child.member.upstream else service
         state = {
             "ports": sorted(destinations, key=str),

@@ -1,12 +1,12 @@
-"""The process that starts the supervisors of one test process, so that the servers are imported only once.
+"""The fork server, which starts the supervisors of one test process so that the servers are imported only once.
 
-``testing.fork_client`` runs it, and sends it one message for each supervisor, with four descriptors: a channel, the
-standard error, the working directory and the cluster's description. The channel is a socket. The client writes lines to
-it: a ``Request``, and then the numbers of signals to send. The supervisor has it as its standard output. The server
-shuts it down when the supervisor has ended.
+``testing.fork_client`` starts the fork server, and sends it one message for each supervisor. The message carries four
+file descriptors: a socket (the *channel*), the standard error, the working directory and the cluster's description. The
+client writes lines to the channel: first a ``Request``, and then the numbers of signals to send to the supervisor. The
+supervisor uses the channel as its standard output. The fork server shuts the channel down when the supervisor ends.
 
-The server ends when it has neither a client nor a supervisor. If the client dies, the server stops its supervisors. If
-the server dies, they stop by themselves.
+The fork server exits when it has neither a client nor a supervisor. If the client dies, the fork server stops the
+supervisors. If the fork server dies, the supervisors stop by themselves.
 """
 
 import json
@@ -31,7 +31,11 @@ from quorate.errors import QuorateError
 from quorate.runtime.process import pdeathsig
 
 _PARENT_POLL_INTERVAL: Final = 200 * MILLISECOND
-"""A forked child of the client can keep its sockets open. PDEATHSIG would follow the thread that started the server."""
+"""The interval for checking whether the client is still alive.
+
+Waiting for its sockets to close is not enough, because a forked child of the client can keep them open. PDEATHSIG is
+not suitable either, because it fires as soon as the thread that started the fork server ends.
+"""
 _UNLOCK_TIMEOUT: Final = 10 * SECOND
 _READ_BYTES: Final = 1 << 16
 _MODULES: Final = {
@@ -46,11 +50,11 @@ class Request(NamedTuple):
     """A supervisor to start."""
 
     modules: list[str]
-    """The modules of the producers, which are imported ahead like the servers of ``services``."""
+    """The modules that define the producers. They are imported before the fork, like the servers of ``services``."""
     services: list[str]
     environment: dict[str, str]
     temporary_dir: str
-    """The data directory, or "" if that is kept."""
+    """The data directory if it is temporary, and otherwise ""."""
 
 
 def remove_remains(data_dir: str) -> None:
@@ -62,7 +66,10 @@ def remove_remains(data_dir: str) -> None:
 
 
 class _KafkaCodecs:
-    """Compiles the codecs that earlier brokers have needed. Compiling all versions of all messages takes seconds."""
+    """Precompiles the message codecs that earlier brokers used, so that brokers forked later inherit them.
+
+    Compiling every version of every message would take seconds.
+    """
 
     def __init__(self) -> None:
         from quorate.kafka.config import definitions

@@ -46,7 +46,7 @@ _SERVERS = {
         ),
     ),
 }
-"""The modules and the subcommands that are forked, and the modules that each imports while it starts."""
+"""For each module or subcommand that can be forked, the modules that it imports at start-up."""
 _CODECS = ("encodings.idna", "encodings.utf_8_sig")
 _SIGNALS = signal.valid_signals()
 
@@ -74,7 +74,7 @@ def quorate(*arguments: str) -> list[str]:
 
 
 def _split(command: Sequence[str]) -> tuple[str, Sequence[str]]:
-    """Return the module and the arguments of a command from ``python``. Another program has the module ""."""
+    """Return the module and the arguments of a command built by ``python()``. For other commands, the module is ""."""
     prefix = python("")[:-1]
     if list(command[: len(prefix)]) != prefix:
         return "", ()
@@ -114,7 +114,7 @@ def launch(
             process_group=0,
         )
     _flush()
-    # Signals wait until the child has dropped the supervisor's handlers.
+    # Block signals until the child has removed the supervisor's handlers.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
     try:
         pid = os.fork()
@@ -128,7 +128,7 @@ def launch(
                 sys.excepthook(type(error), error, error.__traceback__)
                 _flush()
             finally:
-                # Never unwind: the stack and the exit handlers are the supervisor's.
+                # Exit immediately, so that the child never runs the supervisor's cleanup code or exit handlers.
                 os._exit(1)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
@@ -146,7 +146,7 @@ def preload(server: str) -> bool:
             import_module(f"quorate.{name}")
         for name in _CODECS:
             import_module(name)
-        # A collection in the child would copy the shared pages.
+        # Without this, garbage collection in the child would write to shared memory pages, which copies them.
         gc.freeze()
     except ImportError:
         return False  # the executed server reports the error in its log
@@ -200,7 +200,7 @@ def _flush() -> None:
 
 
 class Proxied:
-    """An external server and the process that holds its port, as one ``Process``. If either ends, both do."""
+    """An external server and the proxy in front of it, as one ``Process``. If one of them ends, the other is killed."""
 
     def __init__(self, server: Process, proxy: Process) -> None:
         self.pid = server.pid

@@ -1,7 +1,7 @@
 """One member of a cluster: everything that the supervisor and its clients know about one server.
 
-A cluster is a list of members. They may differ in everything, also within a service. ``cluster.description`` explains
-how a list is produced and started.
+A cluster is a list of members. Each has its own configuration, which may differ even within one service.
+``cluster.description`` explains how a list is produced and started.
 """
 
 import os
@@ -21,7 +21,10 @@ class MemberSpec(NamedTuple):
     service: str
     """Its key in the service table."""
     number: int
-    """Its number, which is unique in the service. A Kafka broker's should be its id, by which the helpers find it."""
+    """Its number, which is unique within the service.
+
+    For a Kafka broker this should be the broker id, because the test helpers look brokers up by id.
+    """
     folder: str
     """Its own directory, from ``Site.folder``."""
     command: Sequence[str]
@@ -31,7 +34,7 @@ class MemberSpec(NamedTuple):
     files: Mapping[str, str] = {}
     """The texts that are written before the cluster starts, by their paths relative to ``folder``."""
     prepare: Callable[[], str] = lambda: ""
-    """Called before each start, for example to format a directory. It returns the reason to wait, or ""."""
+    """Called before each start, for example to format a directory. It returns why the start must wait, or ""."""
     after: Sequence[str] = ()
     """The names of the members that must have responded before this one is started."""
 
@@ -47,20 +50,23 @@ class MemberSpec(NamedTuple):
     """The URL of its status page."""
 
     container: str = ""
-    """The name of the container for which it stands. Commands accept that in place of ``name``."""
+    """The name of the container that this member replaces. Commands accept it in place of ``name``."""
     network: "ContainerNetwork | None" = None
-    """Its own address and names. The supervisor passes them to ``command`` and ``proxy`` as variables."""
+    """Its container's network. The supervisor passes this to ``command`` and ``proxy`` in environment variables."""
     names: Sequence[str] = ()
     """The host names of its container."""
     named: Mapping[str, str] = {}
-    """Its own address for each address that it has under ``names``. Those share one host."""
+    """Maps each address that clients reach through ``names`` to the address on which the member really listens.
+
+    All keys have the same host, which is the container's IP address.
+    """
     published: Mapping[str, str] = {}
-    """Its own address for each published one that it leaves to the cluster's owner, which is a search."""
+    """Maps each published address on which ``quorate explore`` listens in the member's place to the member's address."""
 
     polled_at: str = ""
-    """For an external program, which cannot report its role: the address at which the supervisor asks for it."""
+    """The address at which the supervisor polls the role of an external program. It is "" for Quorate's own servers."""
     proxy: Sequence[str] = ()
-    """For Redis and the databases: the process that holds its port and applies the fault rules."""
+    """For Redis and the databases: the command of the proxy that listens on the client port and applies fault rules."""
     upstream: Sequence[str] = ()
     """If the member is only a proxy: the addresses of the servers behind it."""
     master_name: str = ""

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, get_args, get_origin
 
 
 class MemberStatus(NamedTuple):
-    """The present state of a member. The other fields are those of ``MemberSpec``."""
+    """The current state of a member. Fields that also exist in ``MemberSpec`` are described there."""
 
     name: str
     service: str
@@ -41,7 +41,7 @@ class MemberStatus(NamedTuple):
 
 
 class Event(NamedTuple):
-    """A new role, a fault or a partition's election."""
+    """An entry in the console's timeline: a role change, an injected fault, or a leader election for a partition."""
 
     time: float
     member: str
@@ -58,7 +58,10 @@ class Access(NamedTuple):
     endpoints: Mapping[str, Sequence[str]]
     """The members' addresses, by endpoint."""
     credentials: Mapping[str, Mapping[str, str]]
-    """The credentials by address, and by service those of its first address. Empty ones are omitted."""
+    """The credentials, keyed both by address and by service.
+
+    A service has the credentials of its first address. Empty credentials are omitted.
+    """
     upstream: Mapping[str, Sequence[str]]
     """The addresses of the servers behind a proxy, by service."""
     master_name: str
@@ -105,7 +108,7 @@ class Serve(NamedTuple):
 
 
 class MayReset(NamedTuple):
-    """Fails unless the data of a service, or with "" of all, may be deleted."""
+    """Fails unless the data of ``service`` may be deleted. An empty name means all services."""
 
     service: str = ""
 
@@ -121,7 +124,7 @@ class ResetCaches(NamedTuple):
 
 
 class TestProcess(NamedTuple):
-    """Names the process that runs the tests. By default, kill_client kills only below it."""
+    """Names the process that runs the tests. By default, a kill_client fault kills only descendants of this process."""
 
     pid: int
 
@@ -161,7 +164,7 @@ class Resume(NamedTuple):
 
 
 class Cut(NamedTuple):
-    """Partitions a member from ``others``, or from all, and optionally from its clients."""
+    """Partitions a member from ``others`` (by default from all other members), and optionally from its clients."""
 
     member: str
     others: Sequence[str] = ()
@@ -212,7 +215,7 @@ MEMBER_FAULTS: Final[Mapping[str, type[Kill | Stop | Start | Pause | Resume | Cu
     "resume": Resume,
     "cut": Cut,
 }
-"""The faults that need only a member, by the names that users give."""
+"""The faults whose only required argument is a member, by the name that users type."""
 
 
 def name_of(kind: type[Request]) -> str:

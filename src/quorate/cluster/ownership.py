@@ -1,19 +1,22 @@
-"""The one rule for data folders: a command uses only a folder that its user has created or adopted.
+"""Ensures that a command uses only a data folder that the user has created or adopted (``quorate up --adopt``).
 
-A folder's content cannot be made harmless. It has settings, links, the addresses of peers, health checks and whole
-databases, and each of them can run a program or reach beyond the folder. So nothing in a stranger's folder is read,
-and everything in the user's own is trusted.
+The content of a data folder cannot be sanitized. It includes settings, links, the addresses of peers, health checks and
+whole databases, and each of these can run a program or reach outside the folder. Quorate therefore reads nothing from
+someone else's folder, and trusts everything in the user's own.
 
-File ownership does not tell them apart, because a clone or an unpacked archive belongs to the user too. A folder
-therefore has a seal with two proofs, either of which is enough:
+File ownership cannot distinguish the two, because the user also owns a cloned repository or an unpacked archive. Each
+folder therefore contains a *seal*: a subdirectory with two proofs that the folder is the user's own. Either proof is
+sufficient.
 
-- The inode and the change time of one of the seal's files. The kernel chooses them, so no repository or archive can
-  bring them along. They outlast a move, and need no home directory, which a container may lack.
-- The user's secret from ``$XDG_STATE_HOME/quorate``. It outlasts a copy and a restore. Git ignores the seal, so a
-  folder that is committed does not publish the secret.
+The first proof is the inode number and the change time of a file in the seal. The kernel chooses these values, so a
+repository or an archive cannot forge them. This proof stays valid when the folder is moved, and it needs no home
+directory, which a container may lack.
 
-A checkout or a pull can put a stranger's files into a sealed folder, even an ignored one. So a folder is also refused
-while Git tracks a file in it.
+The second proof is the user's secret from ``$XDG_STATE_HOME/quorate``. It stays valid when the folder is copied or
+restored. Git ignores the seal, so committing the folder does not publish the secret.
+
+A Git checkout or pull can put someone else's files into a sealed folder, even if the folder is ignored. A folder is
+therefore also refused while Git tracks a file in it.
 """
 
 import fcntl
@@ -38,12 +41,12 @@ _PLACEHOLDERS: Final = (".gitignore", ".gitkeep")
 
 
 def state_folder() -> Path:
-    """Return the user's folder for what Quorate keeps outside all data folders."""
+    """Return the per-user directory for the state that Quorate stores outside data folders."""
     return Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"), "quorate")
 
 
 def require(folder: str) -> None:
-    """Raise UsageError unless the user has created or adopted an existing folder, and Git has added nothing."""
+    """Raise UsageError unless the user has created or adopted an existing folder, and Git tracks no file in it."""
     _require_private(folder)
     if not _is_sealed(Path(folder, SEAL)):
         raise UsageError(
@@ -54,10 +57,11 @@ def require(folder: str) -> None:
 
 
 def claim(folder: str, temporary: bool) -> None:
-    """Seal a folder if it is empty, and otherwise ``require`` it. Raises UsageError or OSError."""
+    """Seal a folder if it is empty, and then check it with ``require``. Raises UsageError or OSError."""
     descriptor = os.open(folder, os.O_RDONLY)
     try:
-        # Two starts may find the same empty folder. NFS cannot lock a directory, and one of them may then be refused.
+        # Lock the folder, because two commands may find it empty at the same time. NFS cannot lock a directory, so on
+        # NFS one of the commands may be refused.
         with suppress(OSError):
             fcntl.flock(descriptor, fcntl.LOCK_EX)
         is_empty = set(os.listdir(folder)) <= {SEAL, "lost+found"}
@@ -69,7 +73,10 @@ def claim(folder: str, temporary: bool) -> None:
 
 
 def adopt(folder: str, temporary: bool = False) -> None:
-    """Give a folder a new seal. A temporary one needs no proof for copies. Raises UsageError or OSError."""
+    """Give a folder a new seal. Raises UsageError or OSError.
+
+    The seal of a temporary folder omits the user's secret, which is needed only to recognize copies.
+    """
     _require_private(folder)
     seal = Path(folder, SEAL)
     if seal.is_dir() and not seal.is_symlink():
@@ -87,7 +94,10 @@ def adopt(folder: str, temporary: bool = False) -> None:
 
 
 def _require_private(folder: str) -> None:
-    """Raise UsageError if another user could replace a folder's entries. Root, who owns most volumes, always can."""
+    """Raise UsageError if another user could replace a folder's entries.
+
+    A folder that root owns is accepted, because root owns most mounted volumes and can change any folder anyway.
+    """
     try:
         status = os.stat(folder)
     except OSError as error:
@@ -107,7 +117,8 @@ def _require_private(folder: str) -> None:
 def _require_untracked(folder: str) -> None:
     """Raise UsageError if a repository around the folder tracks a file in it."""
     path = Path(folder).resolve()
-    # Git's own search would stop at files that look like a bare repository, which a branch can add.
+    # Find the repositories without Git's help. Git would stop searching at files that look like a bare repository, and
+    # an untrusted branch can add such files.
     work_trees = [parent for parent in (path, *path.parents) if os.path.exists(parent / ".git")]
     for work_tree in work_trees:
         for name in _tracked_files(work_tree, path):
@@ -123,7 +134,7 @@ def _tracked_files(work_tree: Path, folder: Path) -> list[str]:
     """Return the files of ``folder`` in Git's index. There are none if Git is missing or refuses the repository."""
     import subprocess  # Imported here, so that commands start faster.
 
-    # In a hook, Git's variables name another index.
+    # Inside a Git hook, the GIT_* variables would point to a different index.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
     # The repository's configuration must run no program, either as a transport or as a file monitor.
     environment["GIT_ALLOW_PROTOCOL"] = ""
@@ -145,7 +156,7 @@ def _is_same(path: Path, folder: Path) -> bool:
 
 def _is_sealed(seal: Path) -> bool:
     try:
-        # A link could borrow the seal of another folder, or the secret itself.
+        # Refuse symbolic links, which could point to the seal of another folder, or to the secret itself.
         for path, has_type in ((seal, stat.S_ISDIR), (seal / _PROOFS, stat.S_ISREG)):
             status = path.lstat()
             if not has_type(status.st_mode) or status.st_uid != os.geteuid():

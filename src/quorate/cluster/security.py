@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 _SASL = ("kafka", "zookeeper")
 _USER = re.compile(r"[\w.-]+", re.ASCII)
 _PASSWORD = re.compile(r"(?!.*\$\{)[ -~]+")
-"""Java would expand ``${…}``, and its SASL mechanisms disagree about other characters."""
+"""Printable ASCII without ``${``. Java expands ``${…}``, and its SASL mechanisms treat other characters differently."""
 
 
 def read(file: str, started: Collection[str]) -> dict[str, Security]:
@@ -46,7 +46,7 @@ def read(file: str, started: Collection[str]) -> dict[str, Security]:
 
 
 def table_of(security: Security) -> dict[str, Any]:
-    """Return a service's table, in which form a data folder keeps it."""
+    """Convert a service's security settings to the table that is stored in the data folder."""
     table: dict[str, Any] = {"tls": security.tls, "mutual": security.mutual}
     if security.users:
         table["password"] = security.password

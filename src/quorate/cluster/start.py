@@ -48,7 +48,8 @@ def run(description: ClusterDescription, ready: Ready, *, repeat_table: bool = F
             members,
             site.data.lock,
             lambda: ready(members, console.url if console else None),
-            # A clean shutdown saves data, and waits for members that a fault has removed.
+            # Kill the members of a temporary cluster at once. A clean shutdown would save data that is about to be
+            # deleted, and would wait for members that a fault has removed.
             0 if description.temporary else STOP_TIMEOUT / SECOND,
             control=os.path.join(description.data_dir, CONTROL),
             network=description.faults,
@@ -77,14 +78,16 @@ def _produce(site: Site) -> list[MemberSpec]:
 @contextmanager
 def _temporary(path: str) -> Iterator[None]:
     """Create a directory, and delete it at the end of the block. Raises UsageError if it exists."""
-    # These signals wait for the supervisor's handlers, because they would skip the deletion.
+    # Block these signals until the supervisor has installed its handlers. Otherwise they could end the process without
+    # deleting the directory.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
     try:
         try:
             os.makedirs(path, 0o700)
         except FileExistsError:
             raise UsageError(f"--temporary: {path} exists, expected a new name in --data-dir") from None
-        # While it is open, a directory that takes its place cannot get the same inode.
+        # Keep the directory open, so that another directory at the same path cannot reuse its inode and be deleted by
+        # mistake.
         created = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             yield

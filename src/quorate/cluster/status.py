@@ -74,7 +74,7 @@ class Prober:
                 self._hosts[host] = [(int(family), str(where[0])) for family, _, _, _, where in found]
             except OSError as error:
                 self._hosts[host] = error
-            # No socket was served meanwhile, so this time must not count against the other servers.
+            # The lookup has blocked the other probes, so extend their deadlines by the time that it took.
             for pending_probe in self._pending:
                 pending_probe.deadline += time.monotonic() - began
         return self._hosts[host]

@@ -58,7 +58,10 @@ _PROBE_INTERVAL = 1 * SECOND
 _PROBE_INTERVAL_FAST = 50 * MILLISECOND
 """The probe interval while the child is not serving yet."""
 _PROBE_INTERVAL_START = 5 * MILLISECOND
-"""The same until the cluster is first ready. A master, its replicas and the sentinels start one after another."""
+"""The probe interval during start-up.
+
+It is short because Redis's master, replicas and sentinels wait for each other.
+"""
 _USAGE_ERROR = 2
 _IMAGE_PREFIXES = ("KAFKA_", "ZOO", "CONSUL_", "REDIS_")
 """The prefixes of the variables that configure a server in a container."""
@@ -99,7 +102,7 @@ class Supervisor:
             control: The file to which the control socket's path is written. If empty, there is no control socket.
             network: Whether to enable network and clock faults.
             parent: The PID of the parent process, if its exit is to stop the cluster.
-            owner: The process for which ``parent`` has started the cluster, if that is another one.
+            owner: The PID of the process on whose behalf ``parent`` started the cluster, or 0.
             console: Starts the web console on demand.
             repeat_table: Whether to show the table after each change. Otherwise it is shown once, when all children are
                 serving, and each later change is one line.
@@ -417,7 +420,7 @@ class Supervisor:
 
 
 def _environment(member: MemberSpec) -> dict[str, str]:
-    """Return a member's variables. Those that the caller has for its own programs must not reconfigure it."""
+    """Return a member's environment, without the inherited variables that would reconfigure it by accident."""
     hidden = _IMAGE_PREFIXES if member.container else ()
     inherited = {
         name: value for name, value in os.environ.items() if name not in JAVA_OPTIONS and not name.startswith(hidden)

@@ -12,7 +12,7 @@ from quorate.common.time_units import MILLISECOND, SECOND
 
 _POLL_INTERVAL: Final = 500 * MILLISECOND
 _MAX_LINES: Final = 10
-"""An application may give each of its clients another ID."""
+"""The maximum number of explanations to report. There could be many if each client uses a different ID."""
 
 
 def explanations(lines: Iterable[str]) -> list[str]:
@@ -22,7 +22,10 @@ def explanations(lines: Iterable[str]) -> list[str]:
 
 @contextmanager
 def reported(data_dir: str, report: Callable[[str], None]) -> Iterator[None]:
-    """Report each explanation that is logged during the block once, and soon, because its client may never give up."""
+    """Call ``report`` once for each distinct explanation that a broker logs during the block.
+
+    A thread polls the logs while the block runs, because the client may retry forever and never let the block end.
+    """
     offsets = {path: path.stat().st_size for path in Path(data_dir).glob(f"kafka/*/{LOG}")}
     shown: set[str] = set()
     ended = threading.Event()

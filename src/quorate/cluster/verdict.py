@@ -1,4 +1,4 @@
-"""The verdict on a cluster, from the evidence of its members (decision 51, rule 5). It does no I/O."""
+"""Decides from the members' health reports whether a cluster is healthy (decision 51, rule 5). It does no I/O."""
 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
@@ -21,12 +21,12 @@ class Verdict(NamedTuple):
     states: Mapping[str, str]
     """For each member: SERVING, NOT_SERVING, UNREACHABLE, DISAGREES, or a text that begins with "failing"."""
     problems: Mapping[str, Sequence[str]]
-    """The problems, each with its remedy, and with the members that have it or report it."""
+    """Maps the text of each problem, which includes its remedy, to the members that have or report it."""
     green: bool
-    """True if a write through each member would succeed, and the members agree on who belongs and who leads."""
+    """True if a write through each member would succeed, and the members agree on the membership and the leader."""
 
     def with_problem(self, member: str, text: str) -> "Verdict":
-        """Return this verdict with a further problem, which makes it red."""
+        """Return a copy of this verdict with one more problem, and with ``green`` set to False."""
         return Verdict(self.states, {**self.problems, text: [*self.problems.get(text, ()), member]}, False)
 
     def label(self, member: str, role: str) -> str:
@@ -36,11 +36,11 @@ class Verdict(NamedTuple):
 
 
 def verdict_of(members: Mapping[str, Health | None], *, members_only: bool = False) -> Verdict:
-    """Return the verdict. Members that are not among ``members`` matter only through the evidence of the others.
+    """Return the verdict. Members that are not among ``members`` matter only through the reports of the others.
 
     Args:
-        members: The evidence of members of one service, by address. It is None for one that did not respond.
-        members_only: Whether ``Health.cluster_problems`` are listed, but leave the verdict green.
+        members: The health of members of one service, by address. It is None for one that did not respond.
+        members_only: If True, ``Health.cluster_problems`` are still listed, but do not affect ``Verdict.green``.
     """
     states = dict.fromkeys(members, SERVING)
     problems: dict[str, list[str]] = {}
@@ -55,7 +55,7 @@ def verdict_of(members: Mapping[str, Health | None], *, members_only: bool = Fal
         else:
             continue
         problems[f"{name}: {text}"] = [name]
-    # The knowledge of a member that no quorum confirms may be outdated.
+    # Compare only the members that are serving, because a member without a quorum may have outdated information.
     confirmed = {name: health for name, health in members.items() if health is not None and not health.problem}
     if disagreement := _disagreement(confirmed):
         text, dissenters = disagreement
@@ -69,7 +69,7 @@ def verdict_of(members: Mapping[str, Health | None], *, members_only: bool = Fal
 
 
 def _disagreement(members: Mapping[str, Health]) -> tuple[str, list[str]] | None:
-    """Describe the first fact on which the members differ, and return those that are not in the majority."""
+    """Return a description of the first disagreement and the members outside the majority, or None if all agree."""
     keys = [key for health in members.values() for key in health.view]
     for key in dict.fromkeys((*_IDENTITY, *keys)):
         sides: dict[str, list[str]] = {}

@@ -1,7 +1,8 @@
 """Keeps each container's address from one start of a data folder to the next.
 
-Servers store the addresses of their peers. So an address must not depend on the order of the file or on the path of
-the folder, and it passes to another container only with the data, when a container and its folder are renamed.
+Servers store the addresses of their peers. So an address must not depend on the order of the file or on the path of the
+data folder. An address moves to another container only together with the data, that is, when a container and its folder
+are renamed.
 """
 
 import json
@@ -25,7 +26,7 @@ OWN: Final = "address"
 def assign(site: Site, names: Sequence[str], *, can_share: bool) -> dict[str, str]:
     """Reserve and return the address of each container that the folder has ever had. Raises UsageError.
 
-    Containers that ``can_share`` an address all get 127.0.0.1 on a system that has no other.
+    If ``can_share`` is true and the system has only one loopback address, all containers get 127.0.0.1.
     """
     folder = site.data.path
     if site.description.temporary:

@@ -26,17 +26,20 @@ from quorate.errors import ConfigError, UsageError
 from quorate.runtime.net.container import CONTAINERS_MAX, MACHINE
 
 _INSTALLERS: Final = r"wget|curl|tar|unzip|pip3?|confluent-hub|(user|group)(add|mod)|add(user|group)|ln|locale-gen"
-"""The commands with which Dockerfiles add tools. If a server needs one of their files, that is an error later."""
+"""The Dockerfile commands that install tools.
+
+They are skipped, and a file that is missing as a result is reported later.
+"""
 _CREATION: Final = re.compile(r"--create\b|SCRAM-SHA-\d+=")
-"""The signs of an init job that creates Kafka's topics or users."""
+"""Matches the commands of an init job (a container that runs once, for setup) that create Kafka topics or users."""
 _JVM_SETTING: Final = re.compile(r"(?i)jmx|log4j|\b(num\.[\w.]+|background)\.threads")
-"""The settings that only tune or monitor a JVM. Warnings about them would bury the others."""
+"""The settings that only tune or monitor a JVM. Warnings about them would distract from more important warnings."""
 _NO_TOPICS: Final = "its topics and users are not created; create the topics with --topic, and the users in your tests"
 _MALFORMED: Final = "its keys or its command have an unexpected form; check them with `docker compose config`"
 
 
 class Composition:
-    """A ``cluster.description.Producer``.
+    """Produces the members for the containers in compose files. It implements ``cluster.description.Producer``.
 
     Addresses and folders are known only in the supervisor. The constructor first makes all members in a dry run, so a
     wrong file is refused before anything has started.
@@ -111,7 +114,10 @@ class Composition:
         return members
 
     def _seats(self, servers: Sequence[Server], known: Collection[str], data_dir: str) -> dict[Server, seats.Seat]:
-        """Return the seats. Raises ConfigError unless they fit the data of all ``known`` containers."""
+        """Return each server's ``Seat``.
+
+        Raises ConfigError if it conflicts with the data of the ``known`` containers.
+        """
         seated: dict[Server, seats.Seat] = {}
         absent = set(known) - {server.container.replica for server in servers}
         skipped = {name for name in absent if not self._left_out.keys().isdisjoint((name, name.rpartition("-")[0]))}
@@ -169,7 +175,7 @@ class Composition:
                     )
                 elif _CREATION.search(" ".join(call.arguments)):
                     self._job_warnings[definition.name] = f"it names no broker that starts, so {_NO_TOPICS}"
-        # Generated ids follow this order. Unlike that of the file, it is the same at each start.
+        # Ids are generated in the order of the addresses, which stays the same even if the file is reordered.
         oldest_first = sorted(servers, key=lambda server: IPv4Address(server.container.network.address))
         for server in oldest_first:
             with self._refusing(server):
@@ -257,7 +263,7 @@ class Composition:
 
 @contextmanager
 def _refusing(definition: Definition, container: Container | None = None) -> Iterator[None]:
-    """Give any error about a service its file, its line and a way out."""
+    """Re-raise an error about a service as a ConfigError with the file, the line and a hint to use --compose-skip."""
     try:
         yield
     except ConfigError as error:
@@ -303,7 +309,11 @@ def _build(container: Container, build: Build, instruction: Instruction) -> None
 
 
 def _start_despite(errors: Sequence[ConfigError], container: Container, kind: type[Server]) -> list[Server]:
-    """Like ``_start``. The first of the ``errors`` is raised for a server, and is only a warning for a job."""
+    """Call ``_start`` for a container whose configuration may have ``errors``.
+
+    If the container is a server, the first error is raised. If it is a client or an init job, that error becomes a
+    warning.
+    """
     if not errors:
         return _start(container, kind)
     try:
@@ -326,7 +336,8 @@ def _start(container: Container, kind: type[Server]) -> list[Server]:
     try:
         shell.run(words)
     except UnsupportedError as what:
-        # No server, topic or user may be missing silently, but other jobs may do anything.
+        # A script that cannot be evaluated is an error if it seems to start a server, and gets a warning if it creates
+        # topics or users. Any other script is skipped.
         if container.network.published or container.relayed_ports or re.search(kind.SIGNATURE, shell.text):
             way_out = "mount the finished configuration, and set a plain `command` in a second --compose file"
             raise what.config_error(origin, way_out) from None
@@ -347,14 +358,14 @@ def _start(container: Container, kind: type[Server]) -> list[Server]:
 
 
 def _can_share_address(members: Sequence[MemberSpec]) -> bool:
-    """Return whether the members work on one address: no two have the same port, and none can have a peer."""
+    """Return whether the members can share one IP address, because they differ in both their services and their ports."""
     services = [member.service for member in members if member.network]
     ports = [port for member in members for port in {port for _, port in _listening(member)}]
     return len(set(services)) == len(services) and len(set(ports)) == len(ports)
 
 
 def _number(server: Server, members: Sequence[MemberSpec]) -> int:
-    """Return the server's id, or else a number that no server of its service has or wants."""
+    """Return the member number: the server's id if that is free, or else a number that is not another server's id."""
     taken = {member.number for member in members if member.service == server.service}
     if server.id is not None and server.id not in taken:
         return server.id

@@ -34,7 +34,7 @@ _SHARED_FOLDERS: Final = {"configs": "/", "secrets": "/run/secrets"}
 
 
 class Container:
-    """The state from which an image's rules produce a member.
+    """A container's environment, command, files and network, from which a ``Server`` produces a member.
 
     Attributes:
         replica: The name that all servers of the container share. Each has its own ``name``.
@@ -48,7 +48,7 @@ class Container:
         self.image = image
         self.network = network
         self.relayed_ports: Mapping[int, int] = {}
-        """The published ports on which a search listens. They are not in ``network``."""
+        """The published ports on which ``quorate explore`` listens instead of the member. ``network`` omits them."""
         self.host_names: list[str] = []
         self.project = project
         self.files = Files(project)
@@ -65,7 +65,7 @@ class Container:
         return view
 
     def origin_of(self, text: object) -> Origin:
-        """Return the line of a value from the compose file, or else that of the service."""
+        """Return where a value was written in the compose file. If that is unknown, return the line of the service."""
         return text.origin if isinstance(text, Text) else self.origin
 
     @property
@@ -73,7 +73,7 @@ class Container:
         return self.origin_of(next(iter(self.command + self.entrypoint), None))
 
     def published(self, port: int) -> int:
-        """Return this machine's port for one of the container's, or 0."""
+        """Return the port of this machine on which a container port is published, or 0 if it is not published."""
         ports = (outside for outside, inside in self.network.published.items() if inside == port)
         return next(ports, port if self.network.address == MACHINE else 0)
 
@@ -87,9 +87,10 @@ class Container:
             raise origin.error(f"{what}; {permission.hint}")
 
     def require_inside(self, host: str, setting: ConfigError) -> None:
-        """Raise ConfigError, at the place of ``setting``, for a host that is neither in the file nor allowed.
+        """Raise ConfigError if ``host`` is not in the compose file and the user has not allowed network access.
 
-        This only reports the problem early. ``runtime.net.container`` is what confines the server.
+        The error points to the line of ``setting``. This check only reports the problem early.
+        ``runtime.net.container`` is what confines the server.
         """
         if host not in self.project.services and self.network.address_of(host) not in self.network.hosts.values():
             origin, _ = self.locate(setting)
@@ -112,7 +113,7 @@ class Container:
         return self.origin, str(error)
 
     def build(self, instruction: Instruction, context: Path, arguments: Mapping[str, str]) -> None:
-        """Apply an instruction of a Dockerfile other than ``RUN``. The others concern only Docker."""
+        """Apply a Dockerfile instruction other than ``RUN``. Instructions that matter only to Docker are ignored."""
         keyword, origin = instruction.keyword, instruction.text.origin
         text = Interpolation({**arguments, **self.environment}).apply(instruction.text)
         if keyword == "CMD":

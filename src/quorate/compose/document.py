@@ -1,7 +1,7 @@
 """Reads compose files, and merges them into one definition for each service.
 
-Each service is first brought into one form, in which lists are mappings and paths are absolute. After that, ``extends``
-and a second file are the same merge, whichever syntax and folder their sides had.
+Each service is first normalized: lists become mappings, and paths become absolute. One merge function can then handle
+both ``extends`` and override files, regardless of the syntax and the folder of each file.
 
 Source: the Compose Specification ("Services", "Merge", "Include", "Profiles").
 """
@@ -24,7 +24,7 @@ _MAX_DEPTH: Final = 20
 
 
 class EnvFile(NamedTuple):
-    """An entry of ``env_file``, with the variables that its references see."""
+    """An entry of ``env_file``, with the variables that ``${NAME}`` references in that file can use."""
 
     path: Path
     origin: Origin
@@ -47,7 +47,7 @@ class Definition:
 
 
 class _Scope(NamedTuple):
-    """The folder of a file's relative paths, its variables, and the number of files that have led to it."""
+    """The context for reading a file: its base folder, its variables, and the depth of ``include`` and ``extends``."""
 
     folder: Path
     variables: Mapping[str, str]
@@ -200,7 +200,10 @@ def _normalized(key: Text, value: Any, scope: _Scope) -> Any:
 
 
 def _assignments(value: Any, scope: _Scope) -> dict[str, Any]:
-    """Return variables from a mapping or a list. One without a value has that of the user's environment, or None."""
+    """Return variables from a mapping or a list.
+
+    A variable without a value takes it from the user's environment, or is None if it is not set there.
+    """
     if isinstance(value, list):
         entries, value = value, {}
         for entry in entries:
@@ -216,7 +219,7 @@ def _env_file(entry: Any, scope: _Scope) -> EnvFile:
 
 
 def _volume(entry: Any, scope: _Scope) -> tuple[str, Mount | None]:
-    """Return a volume's path in the container and its origin, which is None for Docker's own, empty volumes."""
+    """Return a volume's path in the container and its ``Mount``. The mount is None unless it is a bind mount."""
     if isinstance(entry, dict):
         source, target, origin = entry.get("source", ""), entry["target"], entry["target"].origin
         is_bind = entry.get("type") == "bind"

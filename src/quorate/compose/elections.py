@@ -1,8 +1,9 @@
-"""The Redis failovers that the sentinels of a data folder have stored.
+"""Reads the results of Redis failovers from the sentinels' files in a data folder.
 
-After a failover, the compose file's master may lack writes, which its replicas would drop if they followed it again.
-So a start reads the files of all sentinels, including those that it leaves out. A group of servers is identified by
-the address of the master that the compose file gives it.
+After a failover, the master named in the compose file may lack recent writes. If it became the master again, its
+replicas would discard those writes. Each start therefore reads the files of all sentinels, including sentinels that are
+not started this time. A *group* is a master with its replicas. It is identified by the master's address in the compose
+file.
 """
 
 import json
@@ -14,7 +15,7 @@ from quorate.sentinel.protocol import split_args
 
 SENTINEL_FILE: Final = "sentinel.conf"
 GROUPS_FILE: Final = "groups.json"
-"""The file beside it that has the group of each master's name."""
+"""The file next to ``SENTINEL_FILE`` that maps each master name to its group."""
 
 
 class Election(NamedTuple):

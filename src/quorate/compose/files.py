@@ -1,4 +1,4 @@
-"""A container's files, and the boundary around the project from which they come.
+"""A container's virtual file system, and the checks that keep a compose file from reading outside its project.
 
 A path in a compose file never reaches a server as it is. It is looked up here, among the mounts and the files that the
 container's script has written, and the server gets a copy. So nothing writes to the project, a mount that no server
@@ -70,9 +70,12 @@ class Project(NamedTuple):
 
 
 def project_folder(file: Path) -> Path:
-    """Return a compose file's repository. Without one, return the working directory above it, or its own folder."""
+    """Return the project folder of a compose file, which is the Git repository that contains it.
+
+    Outside a repository, it is the working directory if the file is below it, and otherwise the file's own folder.
+    """
     own = file.parent.resolve()
-    # The home directory is no project, even if it is a repository.
+    # The home directory does not count as a project, even if it is a repository.
     candidates = [folder for folder in (own, *own.parents) if not Path.home().resolve().is_relative_to(folder)]
     for folder in candidates:
         if (folder / ".git").exists():
@@ -111,7 +114,7 @@ class Files:
         self._mounts[self.absolute(path)] = mount
 
     def copy_into(self, target: str, name: str, mount: Mount) -> None:
-        """Do as ``cp`` and ``COPY`` do with a file ``name``.
+        """Copy the file ``name`` to ``target``, as ``cp`` and ``COPY`` do.
 
         The image's folders are unknown, so the file appears both as ``target`` and inside of it.
         """
@@ -137,7 +140,7 @@ class Files:
         return os.path.isfile(source) if isinstance(source, Path) else source is not None
 
     def is_folder(self, path: str) -> bool:
-        """Return whether a path is known to be a folder. Those of the image are not."""
+        """Return whether a path is known to be a folder. Folders that exist only in the image are not known."""
         source, prefix = self.find(path).source, posixpath.join(self.absolute(path), "")
         if isinstance(source, Path) and os.path.isdir(source):
             return True
@@ -166,6 +169,6 @@ class Files:
         return self.read(path).decode("utf-8-sig", "replace")
 
     def origin(self, path: str, line: int | None) -> Origin:
-        """Return the line at which the user can edit a line of a file."""
+        """Map a line of a file in the container to the place on this machine where the user can edit it."""
         source, origin = self.find(path)
         return Origin(os.path.normpath(source), line) if isinstance(source, Path) else origin

@@ -42,7 +42,7 @@ class Network:
         """The host names of each container."""
 
     def add_names(self, replica: ServiceReplica) -> None:
-        """Register a container's names. A name that several replicas share is that of the first."""
+        """Register a container's host names. A name that several replicas share resolves to the first replica."""
         service, keys = replica.definition.name, replica.definition.keys
         names = [replica.name, service, keys.get("hostname"), keys.get("container_name")]
         names += [separator.join((self._project, service, str(replica.number))) for separator in "-_"]
@@ -84,7 +84,7 @@ class Network:
 
 
 def _published(replica: ServiceReplica) -> dict[int, int]:
-    """Return the container's port for each fixed port of this machine."""
+    """Return the published ports, as a mapping from this machine's port to the container's port."""
     found: dict[int, int] = {}
     for entry in replica.definition.keys.get("ports") or ():
         origin = entry["target"].origin if isinstance(entry, Mapping) else entry.origin

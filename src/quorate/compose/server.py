@@ -25,7 +25,7 @@ _ROOT: Final = "root"
 
 
 class NotAServerError(Exception):
-    """A container of a known image is left out. ``calls`` are those of an init job."""
+    """Raised for a container that is not started. For an init job, ``calls`` contains the programs that it calls."""
 
     def __init__(self, reason: str, calls: Sequence[Call] = (), warning: str = "") -> None:
         super().__init__(reason)
@@ -34,7 +34,7 @@ class NotAServerError(Exception):
 
 
 class Stage(NamedTuple):
-    """The part of ``cluster.description.Site`` that containers need. A dry run has its own."""
+    """Provides folders, ports and options for new members, either from ``cluster.description.Site`` or for a dry run."""
 
     folder: Callable[[str, int, str], str]
     free_port: Callable[[], int]
@@ -75,7 +75,11 @@ class Home:
         return str(path)
 
     def write_properties(self, name: str, settings: Mapping[str, str]) -> str:
-        """Write a Java properties file. No setting has an odd key, which the server could read as another one."""
+        """Write a Java properties file, and return its path.
+
+        Keys with unusual characters are dropped. No real setting has such a key, and the server could parse it as a
+        different key.
+        """
         plain = {key: value for key, value in settings.items() if re.fullmatch(r"[\w.-]+", key, re.ASCII)}
         return self.write(name, properties_file(plain))
 
@@ -95,12 +99,15 @@ class Home:
         for path, content in self._written.items():
             if not os.path.lexists(path):
                 path.parent.mkdir(0o700, parents=True, exist_ok=True)
-                path.touch(0o700, exist_ok=False)  # It may be a script that the user has allowed.
+                path.touch(0o700, exist_ok=False)  # Executable, because it may be a permitted script.
                 path.write_bytes(content)
         return ""
 
     def member(self, command: Sequence[str], ports: dict[str, int], client_port: int) -> MemberSpec:
-        """Return the member. Its variables are not the container's, some of which would make Python run code."""
+        """Return the ``MemberSpec`` that runs ``command``.
+
+        The member does not get the container's environment variables, because some variables make Python run code.
+        """
         service, container = self._server.service, self._server.container
         own = [f"{container.network.address}:{port}" for port in ports.values()]
         return MemberSpec(
@@ -124,7 +131,8 @@ class Home:
         service, container = self._server.service, self._server.container
         port = container.published(inside) or self.stage.free_port()
         address, host = f"{MACHINE}:{port}", container.network.address
-        # A server of the user's that listens on all addresses has this one too. The name must not lead there.
+        # If the user's own database listens on this port on all interfaces, it also answers at the container's address.
+        # The container's name must not lead clients to that database.
         named = {} if unavailable_reason(inside, host) else {f"{host}:{inside}": address}
         if not self.stage.proxies:
             return make(port)._replace(named=named)
@@ -140,7 +148,10 @@ class Home:
 
 
 class Server(ABC):
-    """The rules of one family of images. The constructor and all methods raise ConfigError."""
+    """The base class that turns a container into a member. Each family of images has a subclass.
+
+    The constructor and all methods raise ConfigError for an invalid configuration.
+    """
 
     STARTS: ClassVar[str]
     """A pattern for the image's programs that start the server."""
@@ -156,29 +167,29 @@ class Server(ABC):
     """The server's id, which becomes the member's number unless another member has it."""
 
     def __init__(self, container: Container, start: Call, tools: Sequence[Call]) -> None:
-        """Read the configuration. Raises NotAServerError too."""
+        """Read the configuration. Raises NotAServerError if the container must be skipped."""
         self.container = container
 
     @classmethod
     def is_start(cls, call: Call) -> bool:
-        """Return whether a call of one of the programs ``STARTS`` starts the server, by its arguments."""
+        """Return whether the arguments of a call start the server. The call's program matches ``STARTS``."""
         return True
 
     def accept(self, call: Call) -> bool:
-        """Take over a call of an init job, if that is possible and it is meant for this server."""
+        """Apply an init job's call if it is supported and addressed to this server. Return whether it was applied."""
         return False
 
     def meet(self, servers: Sequence["Server"]) -> None:
-        """Learn of all servers of the file, including this one, before any member is made."""
+        """Receive all servers of the compose file, including this one. This is called before any member is created."""
         self.servers = servers
 
     def contacts(self) -> set[str]:
-        """Return the peers that it names, in any form. Servers with a common one belong to one cluster."""
+        """Return identifiers of this server's peers. Servers that share an identifier belong to the same cluster."""
         return set()
 
     @cached_property
     def cluster(self) -> list[Self]:
-        """This server, and those of its kind that ``contacts`` link to it, also indirectly. It needs ``meet``."""
+        """This server and the servers linked to it by ``contacts``, directly or indirectly. Call ``meet`` first."""
         others = {each: each.contacts() for each in self.servers if isinstance(each, type(self))}
         found = [self]
         for server in found:
@@ -186,7 +197,10 @@ class Server(ABC):
         return found
 
     def seat(self, skipped: Collection[Seat]) -> Seat:
-        """Return its place in its cluster, once all have met. ``skipped`` are those of the servers left out."""
+        """Return this server's ``Seat``. Call ``meet`` on all servers first.
+
+        ``skipped`` contains the recorded seats of the servers that are not started this time.
+        """
         return Seat()
 
     def recall(self, data_dir: str) -> None:

@@ -8,7 +8,7 @@ two on random scripts. Do not extend the subset, because users can always mount 
 keep it small:
 
 * Outside a condition, no command may fail. So ``set -e`` changes nothing.
-* A command that is not evaluated is taken to succeed, so ``&&`` goes on. Nothing else may depend on its status, and
+* A command that is not evaluated is assumed to succeed, so ``&&`` continues. Nothing else may use its status, and
   its output may only go to the log.
 """
 
@@ -44,7 +44,7 @@ _SKIPPED: Final = re.compile(
     r"(sleep|wait|umask|ulimit|sysctl|chmod|chown|chgrp|mkdir|cub|apk|apt|apt-get|yum|microdnf|localedef"
     r"|update-ca-certificates)( .*)?|tail -f /dev/null|rm -rf( /var/(lib/apt|cache)/[\w/*]+)+"
 )
-"""The commands that wait, or that change only what a member does not have, such as owners and packages."""
+"""The commands that are skipped, because they only wait, or change irrelevant things such as file owners and packages."""
 _PROBE: Final = re.compile(
     r"\b(nc|ping|curl|getent|nslookup|pg_isready|cub|kafka-broker-api-versions|kafka-topics(?=.*--list)"
     r"|(redis|valkey)-cli(?=.*\b(?i:ping|info)\b))\b"
@@ -87,7 +87,11 @@ class Call(NamedTuple):
 
 
 class _Result(NamedTuple):
-    """A command's output, and whether it has succeeded. An unknown part is the error for depending on it."""
+    """A command's output, and whether it succeeded.
+
+    If the output or the status is unknown, that field contains an exception, which is raised if the script uses the
+    value.
+    """
 
     output: str | Exception = ""
     status: bool | Exception = True
@@ -142,10 +146,16 @@ class Shell:
         """The files to which the commands in progress print."""
         self._calls_folder = files.working_dir
         self._files_in_use: set[str] = set()
-        """The files that the calls name. Their programs read them only after the whole script."""
+        """The files that were passed to recorded calls.
+
+        They must not change, because they are read after the script.
+        """
 
     def run(self, words: Sequence[str]) -> None:
-        """Evaluate a command that is already split into words. The working directory becomes that of its calls."""
+        """Evaluate a command that is already split into words.
+
+        Afterwards, the container's working directory is the one in which the recorded calls were made.
+        """
         try:
             self._execute(list(words), None)
         except RecursionError:
@@ -178,7 +188,10 @@ class Shell:
         return result.text()
 
     def _source(self, text: str, path: str = "", is_inline: bool = False) -> _Result:
-        """Evaluate the text of a script. An inline one is part of another script's line, which errors then name."""
+        """Evaluate the text of a script.
+
+        ``is_inline`` means that the text is embedded in a line of another script. Errors then point to that line.
+        """
         self.text = bounded(f"{self.text}\n{text}")
         try:
             return self._script(parse(text))
@@ -261,7 +274,7 @@ class Shell:
             raise UnsupportedError(f"more than {_MAX_COMMANDS} commands")
         result = before.then(self._node(command))
         if operator == "&&" and result.exits and result.status is True:
-            before.holds()  # An `exit` shows that the command before it is a question.
+            before.holds()  # In `COMMAND && exit`, the command is a condition, so its status must be known.
         if not may_fail:
             result.checked()
         return result._replace(status=before.status) if operator == "&&" and result.status is True else result
@@ -365,7 +378,7 @@ class Shell:
         with self._printing_to([target]):
             result = evaluate()
         if command.redirections and isinstance(result.status, MissingFileError):
-            raise result.status  # A `cat` that does not simply print to the log depends on its file.
+            raise result.status  # A missing file is an error if `cat` has a redirection.
         errors = _Result.unknown("2>&1").output if "2>&" in command.redirections else ""
         if target not in ("", _NULL):
             self._write(target, result.then(_Result(errors)).text(), append=">>" in command.redirections)
@@ -482,7 +495,7 @@ class Shell:
             case ["echo", *words] if re.search(r"^-[neE]+( |$)|\\", " ".join(words)):
                 return _Result(UnsupportedError("`echo` with an option or a backslash (shells differ; use `printf`)"))
             case ["cat", path] if not self._files.is_file(self._path(path)):
-                # Only the image has the file. That is harmless as long as it only goes to the log.
+                # The file may exist only in the image. That is harmless if its content is only printed to the log.
                 return _Result(MissingFileError(path), MissingFileError(path))
             case ["cp" | "rm" | "touch", *_] | ["sed", "-i", *_]:
                 self._change(name, arguments)

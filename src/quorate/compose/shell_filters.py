@@ -1,4 +1,4 @@
-"""The commands of ``shell`` that only turn text into text. Each raises UnsupportedError beyond its simplest form."""
+"""The text filters for ``shell``. Each supports only its simplest form, and otherwise raises UnsupportedError."""
 
 import re
 from collections.abc import Callable

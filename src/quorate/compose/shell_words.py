@@ -13,7 +13,7 @@ _EXPANSION: Final = rf"{SUBSTITUTION}|\$(?:{NAME}|[\d@*!?#$({{\[-])|`"
 _WORD_PART: Final = re.compile(rf"""\\.|'[^']*'|{DOUBLE_QUOTED}|{_EXPANSION}|\$['"]|.""", re.DOTALL)
 _PARAMETER: Final = re.compile(rf"\$({NAME}|[1-9])|\$\{{({NAME}|[1-9])(?::-([\w.,:/=@ -]*))?\}}")
 _PATTERN: Final = re.compile(r"[*?]|(?<!=)\[.*\]|\{.*(,|\.\.).*\}|(^|[=:])~", re.DOTALL)
-"""Unquoted text that a shell may replace by paths or lists. Kafka's ``NAME=[...]`` is taken to match no file."""
+"""Unquoted text that a shell may replace by paths or lists. Kafka's ``NAME=[...]`` is assumed to match no file."""
 _MAX_TEXT: Final = 1 << 22
 
 
@@ -70,7 +70,7 @@ class Expansion:
         return bounded("".join(map(self._part, parts)))
 
     def text(self, text: str, quote: str = "") -> str:
-        """Return a here-document, or with ``quote`` the text between double quotes."""
+        """Expand the text of a here-document or, if ``quote`` is given, the text between double quotes."""
         pattern = rf"\\([$`\\\n{quote}])|{_EXPANSION}"
         return re.sub(pattern, lambda match: match[1].strip("\n") if match[1] else self._substitute(match[0]), text)
 

@@ -14,7 +14,7 @@ from quorate.runtime.net.container import MACHINE, ContainerNetwork
 
 
 class SingleBroker:
-    """A ``cluster.description.Producer``. The constructor raises ConfigError.
+    """A ``cluster.description.Producer`` of one Kafka broker. The constructor raises ConfigError.
 
     The broker has this machine's network, as with ``network_mode: host``, so it needs no further loopback address.
     """

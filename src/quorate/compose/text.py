@@ -1,4 +1,4 @@
-"""Text that knows where it was written, and the three syntaxes that produce it: YAML, ``${NAME}`` and env files.
+"""Strings that record their file and line, and the parsers for YAML, ``${NAME}`` references and env files.
 
 Source: the Compose Specification ("Interpolation", "Env_file format").
 """
@@ -126,7 +126,7 @@ class Interpolation:
 
 
 def parse_env_file(content: str, file: str, variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the assignments of an env file. Its references see ``variables``, and then its earlier lines."""
+    """Return the assignments of an env file. References are looked up in ``variables``, and then in earlier lines."""
     found: dict[str, str] = {}
     for match in _ASSIGNMENT.finditer(content):
         name, operator, literal, quoted, plain = match.groups()

@@ -1,7 +1,7 @@
-"""Formats the members of ``quorate up`` (decision 51).
+"""Initializes (formats) the data directories of the members of ``quorate up`` (decision 51).
 
-All members of a service are in one data folder. If none of them has data, they are founders. Otherwise a member whose
-directory was deleted is a joiner, or for Redis a replica.
+All members of a service are in one data folder. If none of them has data, they form a new cluster. Otherwise, a member
+whose directory was deleted joins the existing cluster. For Redis, it becomes a replica.
 """
 
 import os

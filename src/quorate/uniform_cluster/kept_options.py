@@ -1,7 +1,7 @@
 """The values of ``--set`` and ``--security`` that a data folder keeps for its later starts.
 
-A start without them could delete data or open a port. ``--bind``, ``--faults`` and ``--no-safeguards`` are not kept,
-because a start without them is the safer one.
+They are kept because a restart without them could delete data or leave a port unprotected. ``--bind``, ``--faults`` and
+``--no-safeguards`` are not kept, because a start without them is the safer one.
 """
 
 import json
@@ -66,7 +66,7 @@ class KeptOptions:
         return warnings
 
     def update(self, settings: Mapping[str, Mapping[str, str]], security: Mapping[str, Any]) -> str:
-        """Add the options of this start. Return a line that lists the older ones, if there are any."""
+        """Add the options of this start. Return a message that lists the earlier options that still apply, or ""."""
         overrides = {f"{service}.{key}": value for service, values in settings.items() for key, value in values.items()}
         older = [shown(name, value) for name, value in self.settings.items() if name not in overrides]
         older += [_SECURITY + name for name in self.security if name not in security]

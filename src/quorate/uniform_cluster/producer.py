@@ -1,4 +1,4 @@
-"""One ensemble for each service, whose members differ only in their numbers and ports."""
+"""Produces the members of a uniform cluster. The members of a service differ only in their numbers and ports."""
 
 import os
 import sys
@@ -26,13 +26,13 @@ class UniformCluster(NamedTuple):
     sizes: Mapping[str, int | None] = {}
     """The services to start, each with its number of members, or None for ``nodes``."""
     nodes: int | None = None
-    """The default number of members. None means as before, or three."""
+    """The default number of members. None means the number from the last start, or three in a new data folder."""
     upstream: Mapping[str, Sequence[str]] = {}
     """The addresses of running servers, by service. Each such service gets one proxy in place of an ensemble."""
     ports: Mapping[str, int] = {}
     """The first member's port by endpoint, or one member's under a name such as ``kafka/2``."""
     port_base: int | None = None
-    """The port from which all others are derived. None means as before, or free ones."""
+    """The port from which all others are derived. None means the ports from the last start, or else free ports."""
     settings: Mapping[str, Mapping[str, str]] = {}
     """The user's settings, by service and key."""
     unset: Sequence[str] = ()
@@ -45,7 +45,7 @@ class UniformCluster(NamedTuple):
     host: str = HOST
     host_ip: str = HOST
     mariadb: bool = False
-    """These four are as in ``ClusterOptions``."""
+    """``bind``, ``host``, ``host_ip`` and ``mariadb`` are described in ``ClusterOptions``."""
 
     @property
     def services(self) -> list[str]:
@@ -54,7 +54,8 @@ class UniformCluster(NamedTuple):
     def members(self, site: Site) -> list[MemberSpec]:
         """Choose the ports, write the configuration files, and return the members. Raises UsageError."""
         description = site.description
-        # The members must not know of an upstream service, or Consul's would register its instances in that ZooKeeper.
+        # Hide upstream services from the members. Otherwise Consul's agents would register their instances in an
+        # upstream ZooKeeper.
         started = [name for name in self.services if name not in self.upstream]
         kept = KeptOptions(description.data_dir)
         options = self._options(description, kept, started)
@@ -172,7 +173,10 @@ def _member(folder: DataFolder, service: Service, layout: MemberLayout, program:
 
 
 def _predecessors(service: str, layout: MemberLayout) -> list[str]:
-    """Return ``MemberSpec.after``. A replica or a sentinel that finds no Redis server retries a second later."""
+    """Return the members that must start before this one (``MemberSpec.after``).
+
+    The order saves time, because a replica or a sentinel that cannot reach Redis waits a second before it retries.
+    """
     if service == "sentinel" and "redis" in layout.started:
         return [f"redis/{number}" for number in range(1, len(layout.platform["redis"]) + 1)]
     return ["redis/1"] if service == "redis" and layout.number > 1 else []

@@ -1,4 +1,4 @@
-"""The names of the user's settings: their one spelling, and which of them are refused or secret."""
+"""Normalizes the names of the user's settings, and decides which settings are refused or secret."""
 
 import re
 from typing import Final
@@ -26,7 +26,7 @@ def checked(service: str, key: str, value: str) -> tuple[str, str]:
 
 
 def canonical(name: str, key: str) -> tuple[str, str]:
-    """Return the one spelling of a setting's service and key."""
+    """Return the canonical spelling of a setting's service and key."""
     if name == "eureka":
         key = f"eureka.{key}"
     name = ALIASES.get(name, name)

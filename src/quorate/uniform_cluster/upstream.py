@@ -32,7 +32,7 @@ _QUESTIONS: Final = {
     "mysql": (b"", mysql.GREETING),
     "http": (http.PROBE, rb"\AHTTP/1\."),
 }
-"""For each service, a request, and a pattern that its response has."""
+"""For each service, a read-only request and a pattern that the response must match."""
 _RESP_LOGIN: Final = {"password": "REDIS_PASSWORD"}
 _LOGINS: Final = {
     "kafka": {"mechanism": "KAFKA_SASL_MECHANISM", "user": "KAFKA_SASL_USERNAME", "password": "KAFKA_SASL_PASSWORD"},
@@ -49,7 +49,10 @@ _MASTER: Final = re.compile(rb"^master\d+:name=([^,]*),status=[^,]*,address=([^,
 
 
 class Upstream:
-    """Servers that have responded as expected. ``servers`` has their addresses by service. Raises UsageError."""
+    """The upstream servers. ``servers`` contains their addresses by service.
+
+    The constructor contacts each server, and raises UsageError if one does not respond as expected.
+    """
 
     def __init__(self, servers: Mapping[str, Sequence[str]]) -> None:
         self._addresses = dict(servers)
@@ -131,7 +134,7 @@ def _request(service: str, address: str, request: bytes, expected: bytes, source
 
 
 def _uses_tls(address: str) -> bool:
-    """Return whether a handshake gets as far as the server's certificate. No authority is trusted, so it ends there."""
+    """Return whether the server presents a TLS certificate. No CA is trusted, so a verification error means yes."""
     try:
         with socket.create_connection(split_host_port(address), _TIMEOUT / SECOND) as connection:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_socket(connection, server_hostname="upstream").close()

@@ -78,13 +78,16 @@ def _consul(path: str) -> None:
     from quorate.consul.config.keys import ONLY_TLS
 
     for warning in load([f"-config-file={path}"]).warnings:
-        # These two are about what `quorate up` has written itself.
+        # Ignore the warnings about settings that `quorate up` has generated itself.
         if not warning.endswith((f"authenticates: {ONLY_TLS}", "failures than 1", "failures than 3")):
             raise ConfigError(warning)
 
 
 def _redis(program: str, path: str) -> None:
-    """Let Redis read the file. It has no option for that, so an unknown directive at the end keeps it from starting."""
+    """Let Redis validate the configuration file.
+
+    Redis has no option to only check a file, so this appends an unknown directive that keeps it from starting.
+    """
     with open(path, "a", encoding="utf-8") as file:
         file.write(f"{_END}\n")
     try:

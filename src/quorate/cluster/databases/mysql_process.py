@@ -1,7 +1,8 @@
 """The wrapper of MySQL and MariaDB. ``cluster.databases.wrapper`` explains its task.
 
 Creating the system tables takes seconds, so each installation does it once, and new members copy the result from the
-user's cache. Under root, the server runs as root: it resolves its paths, so no other account could reach its folder.
+user's cache. If Quorate runs as root, the server does too. The server converts its paths to real absolute paths, so
+under another account it could not reach a folder inside root's private directories.
 """
 
 import hashlib
@@ -27,7 +28,7 @@ from quorate.errors import UsageError
 from quorate.runtime.process import syscalls
 
 _ACCOUNTS: Final = "accounts.sql"
-"""The file among the data that the server runs before it accepts clients. That saves a second start."""
+"""The SQL file that creates the accounts. The server runs it before accepting clients, which saves a restart."""
 _FIXED_AT_CREATION: Final = ("lower_case_table_names", "innodb_page_size")
 _DEFAULTS: Final = {
     "MySQL": {
@@ -36,7 +37,7 @@ _DEFAULTS: Final = {
         "auto_generate_certs": "OFF",
         "secure_file_priv": "NULL",
     },
-    # With more warnings, MariaDB logs each status probe.
+    # At a higher ``log_warnings`` level, MariaDB would log every status probe.
     "MariaDB": {"innodb_log_file_size": "16M", "log_warnings": "1"},
 }
 
@@ -65,7 +66,7 @@ class _MySqlWrapper(Wrapper):
         self._program = program
         self._product = product(str(program))
         self._own: dict[str, str | None] = json.loads(file.read_bytes())
-        # The program may be a wrapper, so only this output tells where the server is.
+        # The program may be a wrapper script, so the server's real path is taken from the --version output.
         self._banner = subprocess.check_output([program, "--no-defaults", "--version"], text=True)
         path, _, version = self._banner.partition("  Ver ")
         self._base = Path(path).resolve().parent.parent
@@ -79,7 +80,7 @@ class _MySqlWrapper(Wrapper):
         (new / _ACCOUNTS).write_text(_creation_script(database), encoding="utf-8")
         if database.init_files:
             self._run_init_files(database)
-            (new / _ACCOUNTS).unlink()  # It must not undo what the files have done.
+            (new / _ACCOUNTS).unlink()  # Running it again could undo changes made by the init files.
         sync = self._own.get("innodb_flush_log_at_trx_commit", "1") == "1"
         if sync:
             _sync_tree(new)
@@ -114,7 +115,8 @@ class _MySqlWrapper(Wrapper):
         script = shutil.which("mariadb-install-db", path=folders)
         if script is None:
             raise UsageError(f"mariadb-install-db was not found in {folders}; install MariaDB's whole server package")
-        # The script fails in a path with a space. With --user, it would change the owner of an installed plugin.
+        # The script fails if a path contains a space, so it gets symbolic links. It does not get --user, because it
+        # would then change the owner of an installed plugin.
         with tempfile.TemporaryDirectory(prefix="quorate-", dir="/tmp") as links:
             Path(links, "base").symlink_to(self._base)
             Path(links, DATA).symlink_to(data)
@@ -124,7 +126,7 @@ class _MySqlWrapper(Wrapper):
             self._wait(self._start(script, "--no-defaults", *options))
 
     def _run_init_files(self, database: InitialData) -> None:
-        """Run each file as the image does: as root, on a server that no client can reach yet."""
+        """Run the init files as the Docker image does: as root, on a server that clients cannot reach yet."""
         from quorate.cluster.databases.mysql_script import is_listening, run_files
 
         with tempfile.TemporaryDirectory(prefix="quorate-", dir="/tmp") as sockets:
@@ -157,7 +159,8 @@ class _MySqlWrapper(Wrapper):
         if self._product == "MariaDB":
             found["secure_file_priv"] = str(self._folder / "files")
             Path(found["secure_file_priv"]).mkdir(exist_ok=True)
-        # Without TLS, Connector/J refuses caching_sha2_password by default. MySQL 9 has nothing else.
+        # Use mysql_native_password where possible, because Connector/J by default refuses caching_sha2_password without
+        # TLS. MySQL 9 has removed mysql_native_password.
         elif self._version < (8, 4):
             found["default_authentication_plugin"] = "mysql_native_password"
         elif self._version < (9, 0):
@@ -166,7 +169,7 @@ class _MySqlWrapper(Wrapper):
 
 
 def _creation_script(database: InitialData) -> str:
-    """Return the statements that complete a new server, one per line. Repeating them changes nothing."""
+    """Return idempotent statements, one per line, that create the accounts and the database of a new server."""
     lines = ["set names utf8mb4", "set sql_mode = '', sql_log_bin = 0"]
     lines.append(f"alter user {USER}@localhost identified by {_literal(database.root_password)}")
     for user, password in ((USER, database.root_password), (ADMIN, database.admin_password)):

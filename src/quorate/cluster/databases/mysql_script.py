@@ -1,6 +1,7 @@
 """Runs the init files of MySQL and MariaDB. Some server packages lack the ``mysql`` client, so this uses PyMySQL.
 
-Of the client's own commands, it has only ``DELIMITER``. The server understands ``USE``, and refuses the others.
+``DELIMITER`` is the only built-in command of the ``mysql`` client that this module implements. Other commands are sent
+to the server, which accepts ``USE`` and refuses the rest.
 """
 
 import re
@@ -22,7 +23,7 @@ _QUOTED: Final = r"""'(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*"|`[^`]*`"""
 _BLANK: Final = re.compile(rf"[\s\ufeff]+|--[^\n]*|{_COMMENT}", re.DOTALL)
 _DELIMITER: Final = re.compile(r"(?i)delimiter[ \t]+(\S+)")
 _USE: Final = re.compile(r"(?im)use[ \t]+(\w+|`[^`]+`)[ \t\r]*$")
-"""The client needs no delimiter after this command."""
+"""Matches a ``USE`` command without a delimiter, which the ``mysql`` client accepts."""
 
 
 def statements(script: str) -> Iterator[tuple[int, str]]:
@@ -66,7 +67,7 @@ def run_files(unix_socket: str, database: InitialData) -> None:
                 for start, statement in statements(script):
                     offset = start
                     with connection.cursor() as cursor:  # Closing it reads all results.
-                        # Unlike its stubs, PyMySQL takes bytes, which a dump with BLOBs needs.
+                        # A dump with BLOBs must be sent as bytes. PyMySQL accepts them, although its type stubs do not.
                         cursor.execute(statement.encode(errors="surrogateescape"))  # type: ignore[call-overload]
         except pymysql.Error as error:
             line = script.count("\n", 0, offset) + 1

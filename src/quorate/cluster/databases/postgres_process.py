@@ -27,7 +27,7 @@ from quorate.errors import UsageError
 from quorate.runtime.process import syscalls
 
 _UNPRIVILEGED: Final = 65534
-"""The ID of the user and the group that own no files on Linux."""
+"""The conventional user and group ID of the account ``nobody``, which owns no files on Linux."""
 
 
 def check_settings(layout: MemberLayout) -> None:
@@ -41,7 +41,10 @@ def check_settings(layout: MemberLayout) -> None:
 
 
 def _account() -> tuple[int, int] | None:
-    """Return the user and group IDs for PostgreSQL if this process is root's, because it refuses to run as root."""
+    """Return the user and group IDs under which PostgreSQL must run, or None to keep the current user.
+
+    Another account is needed only if this process runs as root, because PostgreSQL refuses to run as root.
+    """
     if os.geteuid() != 0:
         return None
     try:
@@ -52,10 +55,11 @@ def _account() -> tuple[int, int] | None:
 
 
 def _hand_over(data: Path, account: tuple[int, int]) -> None:
-    """Give the account a data directory that has become root's, as it does in a copy or after ``chown -R``."""
+    """Make ``account`` the owner of a data directory that root owns, for example after a copy or ``chown -R``."""
     if not data.is_dir() or data.stat().st_uid != 0:
         return
-    # The directory itself is last. So the account cannot change it meanwhile, and an interruption is harmless.
+    # Change the top directory last. Until then the account cannot modify its contents, and if this is interrupted, the
+    # next start repeats the work.
     for _, folders, files, descriptor in os.fwalk(data.resolve(), topdown=False):
         for name in (*folders, *files):
             os.chown(name, *account, dir_fd=descriptor, follow_symlinks=False)
@@ -73,7 +77,8 @@ class _PostgresWrapper(Wrapper):
         self._path = folder
         """The path at which the programs reach the folder."""
         if self._account:
-            # The account cannot pass through root's private directories, but it can start at the descriptor.
+            # The account may not traverse root's private directories, so it reaches the folder through an open file
+            # descriptor.
             self._path = Path(syscalls.DESCRIPTORS, str(self._descriptor))
             folder.chmod(0o711)
             (folder / HBA).chmod(0o644)
@@ -99,7 +104,7 @@ class _PostgresWrapper(Wrapper):
         self._publish(sync)
 
     def _run_init_files(self, database: Database, settings: Mapping[str, object]) -> None:
-        """Run each file as the image does: with psql, on a server that no client can reach yet."""
+        """Run the init files as the Docker image does: with psql, on a server that clients cannot reach yet."""
         with tempfile.TemporaryDirectory(prefix="quorate-", dir="/tmp") as sockets:
             if self._account:
                 os.chown(sockets, *self._account)
@@ -120,7 +125,7 @@ class _PostgresWrapper(Wrapper):
             raise UsageError(failure + database.init_hint)
 
     def _run_file(self, path: str, target: Sequence[str]) -> str:
-        """Give a file to psql. Return the reason if that fails, and otherwise ""."""
+        """Run a file with psql. Return an error message if that fails, and otherwise ""."""
         try:
             script = Path(path).read_bytes()
             script = gzip.decompress(script) if path.endswith(".gz") else script
@@ -152,7 +157,7 @@ class _PostgresWrapper(Wrapper):
 
 
 def _creation_script(database: Database) -> str:
-    """Return the statements that complete a new server. In single-user mode, each must be on one line."""
+    """Return the statements that set the password and create the database. Single-user mode needs one per line."""
     password = database.password.replace("\\", "\\\\").replace("'", "''").replace("\n", "\\n")
     script = f"alter role current_user password E'{password}'\n"
     if database.name != DATABASE:

@@ -1,7 +1,8 @@
 """Runs a database server's processes as one member of a cluster.
 
-The supervisor's child is a wrapper: the module ``cluster.SERVICE_process`` as a program. It creates the data if
-necessary, runs the server, and ends all of its processes on request or when the supervisor dies.
+The supervisor's child is a wrapper: it runs the module ``postgres_process`` or ``mysql_process`` of this package. The
+wrapper creates the data if necessary, runs the server, and ends all of its processes on request or when the supervisor
+dies.
 """
 
 import fcntl
@@ -28,7 +29,7 @@ _CRASH: Final = signal.SIGUSR1
 """The signal that the wrapper gets in place of SIGKILL."""
 _SIGNALS: Final = (_CRASH, signal.SIGTERM, signal.SIGCHLD)
 _GRACE: Final = 5 * SECOND
-"""The time in which a program may release its shared memory, which would remain after SIGKILL."""
+"""How long a program gets to release its shared memory before it is killed. SIGKILL would leak that memory."""
 NEW: Final = f"{DATA}.new"
 POLL_INTERVAL: Final = 20 * MILLISECOND
 
@@ -42,7 +43,11 @@ def launch(
     inherited: Sequence[int],
     preexec: Callable[[], None],
 ) -> launcher.Process:
-    """Start a wrapper, as ``launcher.launch`` starts other members. It omits ``preexec``, which asks for SIGKILL."""
+    """Start a wrapper, as ``launcher.launch`` starts other members.
+
+    ``preexec`` is ignored, because it would have the wrapper killed with SIGKILL when the supervisor dies. The wrapper
+    gets ``_CRASH`` instead, so that it can end the server's processes first.
+    """
     own = {key: value for key, value in environment.items() if key != SOCKET and not key.startswith(("PG", "MYSQL_"))}
     wrapper = launcher.python(f"quorate.cluster.databases.{service}_process", *command)
     return _ProcessTree(launcher.launch(name, wrapper, output, own, inherited, pdeathsig.die_with_parent(_CRASH)))
@@ -82,7 +87,8 @@ class Wrapper(ABC):
         self._programs = programs
         self._folder = folder
         self._account = account
-        # All processes inherit the lock, so this waits for those of a wrapper that was killed.
+        # All child processes inherit this lock. If an earlier wrapper was killed, taking the lock waits until its
+        # remaining processes have exited.
         self._descriptor = os.open(folder, os.O_RDONLY)
         fcntl.flock(self._descriptor, fcntl.LOCK_EX)
         os.set_inheritable(self._descriptor, True)
@@ -91,7 +97,7 @@ class Wrapper(ABC):
 
     @abstractmethod
     def create_data(self) -> None:
-        """Create the directory ``NEW``, and publish it. Raises UsageError."""
+        """Create the initial data in the directory ``NEW``, and then call ``_publish``. Raises UsageError."""
 
     @abstractmethod
     def serve(self) -> None:
@@ -107,7 +113,7 @@ class Wrapper(ABC):
         self.serve()
 
     def _publish(self, sync: bool) -> None:
-        """Give the data directory its name. That comes last, so an interruption is harmless."""
+        """Rename ``NEW`` to ``DATA``. This is the last step, so an interruption never leaves incomplete data there."""
         (self._folder / NEW).rename(self._folder / DATA)
         if sync:
             syscalls.fsync(self._descriptor)
@@ -119,7 +125,7 @@ class Wrapper(ABC):
 
     @contextmanager
     def _interruptible(self) -> Iterator[None]:
-        """Let the supervisor's signals end the wrapper, and with it the programs, during a call that blocks."""
+        """Unblock the supervisor's signals, so that they can end the wrapper and its programs during a blocking call."""
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
         try:
             yield
@@ -153,13 +159,13 @@ class Wrapper(ABC):
             )
 
     def _wait(self, process: "subprocess.Popen[bytes]", is_server: bool = False) -> None:
-        """Return if the program succeeds, and otherwise exit."""
+        """Wait for a program to end. If it fails, end all child processes and exit the wrapper."""
         if self._status(process, is_server):
             end_descendants()
             sys.exit(1)
 
     def _status(self, process: "subprocess.Popen[bytes]", is_server: bool = False) -> int:
-        """Obey the supervisor's signals until the program ends, and return its exit status."""
+        """Handle the supervisor's signals until the program ends, and return its exit status."""
         while process.poll() is None:
             number = signal.sigwait(_SIGNALS)
             if number == signal.SIGTERM and is_server:

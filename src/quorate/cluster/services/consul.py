@@ -66,7 +66,8 @@ def _security_settings(layout: MemberLayout) -> dict[str, object]:
         settings |= {"acl.enabled": True, "acl.default_policy": "deny"}
         settings |= {f"acl.tokens.{name}": security.password for name in ("initial_management", "agent")}
     if settings:
-        # The two ports between agents would bypass the protection. Their key derives from this start's secrets.
+        # Encrypt the two ports that agents use between themselves, which would otherwise bypass TLS and ACLs. The key
+        # is derived from the password and the private key.
         secrets = f"{security.password} {layout.tls_files('consul').get(PRIVATE_KEY, '')}"
         key = base64.b64encode(hashlib.sha256(secrets.encode()).digest()).decode()
         settings |= {"encrypt": key, "disable_keyring_file": True}
@@ -82,7 +83,7 @@ def _json_value(text: str) -> object:
 
 
 def _nested(values: Mapping[str, object]) -> dict[str, Any]:
-    """Turn dotted keys into blocks. A later key replaces a value that is in its way."""
+    """Turn dotted keys into nested dicts. If two keys conflict, the later one wins."""
     root: dict[str, Any] = {}
     for key, value in values.items():
         *names, last = key.split(".")

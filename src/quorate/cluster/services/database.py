@@ -8,7 +8,7 @@ from quorate.cluster.services.table import HOST, MemberLayout
 from quorate.errors import UsageError
 
 DATABASES = {"postgres": "PostgreSQL", "mysql": "MySQL"}
-"""The services that are one installed database server, each with its name for messages."""
+"""The services that run a single installed database server, each with the product name to use in messages."""
 ARGUMENTS = "arguments.json"
 """The file with the settings for the server's command line, which overrides its configuration files."""
 DATA, PASSWORD = "data", "password"
@@ -16,7 +16,7 @@ DATA, PASSWORD = "data", "password"
 CREATION = "creation.json"
 """The file with the member's ``Database``."""
 CLOCK_SHIFT = "clock-shift"
-"""The file with the seconds by which the server's clock is ahead after its next start. It needs libfaketime."""
+"""The file that says how many seconds ahead the server's clock runs after its next start. This needs libfaketime."""
 
 
 def server_port(layout: MemberLayout) -> int:
@@ -25,7 +25,7 @@ def server_port(layout: MemberLayout) -> int:
 
 
 def proxy(service: str, layout: MemberLayout) -> list[str]:
-    """Return the command that holds the clients' port, and applies the fault rules."""
+    """Return the command of the proxy that listens on the client port and applies fault rules, if faults are enabled."""
     if not layout.options.faults:
         return []
     ports = layout.ports

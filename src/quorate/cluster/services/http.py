@@ -1,4 +1,4 @@
-"""The service table entry for an HTTP service of the user. It is always upstream, so its one member is a proxy."""
+"""The service table entry for the user's own HTTP service. Quorate never runs it, so the only member is a proxy."""
 
 import re
 from collections.abc import Sequence

@@ -29,7 +29,11 @@ _METADATA = bytes((0, 0, 0, 14, 0, 3, 0, 2, 0, 0, 0, 1, 255, 255, 255, 255, 255,
 _QUORUM = b"\0\0\0\x27\0\x37\0\0\0\0\0\1\xff\xff\0\2\x13__cluster_metadata\2\0\0\0\0\0\0\0"
 """An encoded DescribeQuorum v0 request."""
 _PROBE = len(KAFKA_REQUEST).to_bytes(4) + KAFKA_REQUEST + _METADATA + _QUORUM
-"""The probe. A broker forwards its last request, so a response shows that it reaches the active controller."""
+"""The three requests of the status probe.
+
+A broker forwards the last one, DescribeQuorum, so the response shows whether the broker can reach the active
+controller.
+"""
 _METADATA_KEY, _DESCRIBE_QUORUM = 3, 55
 _NO_CONTROLLER = (7, 41)
 """The error codes REQUEST_TIMED_OUT and NOT_CONTROLLER."""
@@ -40,7 +44,10 @@ _AUTHENTICATE = b"\0\x24\0\0\0\0\0\1\xff\xff"
 PLAIN_MODULE = "org.apache.kafka.common.security.plain.PlainLoginModule"
 SCRAM_MODULE = "org.apache.kafka.common.security.scram.ScramLoginModule"
 _INTERNAL_PARTITIONS = ("offsets.topic.num.partitions", "transaction.state.log.num.partitions")
-"""The sizes of the internal topics. A test's first group or transaction would wait for 50 new logs on each broker."""
+"""The settings for the partition counts of the internal topics, which are lowered in a temporary cluster.
+
+With the defaults, a test's first consumer group or transaction would wait for 50 new logs on each broker.
+"""
 _I16, _I32 = Struct(">h"), Struct(">i")
 
 
@@ -239,19 +246,23 @@ def _anonymous_status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
 
 
 def _reaches_controller(frames: Sequence[bytes]) -> bool:
-    """Return whether a controller has responded to DescribeQuorum, or the broker lacks it, as in ZooKeeper mode."""
+    """Return whether a controller has responded to DescribeQuorum.
+
+    The result is also True if the broker does not support that request, as in ZooKeeper mode.
+    """
     if len(frames) > 2:
         return int.from_bytes(frames[2][9:11]) not in _NO_CONTROLLER
     return not _supports(frames[0], _DESCRIBE_QUORUM)
 
 
 def _supports(api_versions: bytes, key: int) -> bool:
-    # ApiVersions v3 has the number of APIs, plus one, in byte 10. Seven bytes follow for each, the key first.
+    # In an ApiVersions v3 response, byte 10 is the number of APIs plus one. Each API then takes seven bytes, starting
+    # with its key.
     return key in api_versions[12 : 4 + 7 * int.from_bytes(api_versions[10:11]) : 7]
 
 
 def _health(responses: Sequence[bytes]) -> Health:
-    """Return the node's evidence, or what the responses of one of Apache's brokers show."""
+    """Return the health that a Quorate node reports. For an Apache Kafka broker, derive it from the responses."""
     frames = _frames(responses[0])
     health, found = Health.find(frames[0]), _metadata(frames)
     if found is None or (health is not None and health.problem):
@@ -269,7 +280,7 @@ def _health(responses: Sequence[bytes]) -> Health:
 
 
 def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
-    # A node imports Kafka's protocol only if its console shows brokers.
+    # Imported here, so that Kafka's protocol is loaded only if the console shows brokers.
     from quorate.kafka.protocol.apis import Api
     from quorate.kafka.protocol.messages import decode_response
 

@@ -28,7 +28,7 @@ _STATUS = bytes((0, 0, 0, 5, 0, 0, 0, 1, 9))
 """An encoded STATUS request. Importing ``kv.protocol.wire`` would slow the command down."""
 _HEAD = 9
 _TABLES = ("node", "tls")
-"""The top-level tables besides ``[kv]``, to which all other keys of ``--set`` belong."""
+"""The top-level tables other than ``[kv]``. A ``--set`` key that names none of them goes into ``[kv]``."""
 
 
 def _files(layout: MemberLayout) -> dict[str, str]:

@@ -16,7 +16,7 @@ from quorate.runtime.process import syscalls
 
 USER, DATABASE = "root", "quorate"
 ADMIN = "quorate_admin"
-"""The account of Quorate's helpers. It has all rights, whatever a compose file does to root."""
+"""The account that Quorate's helpers use. It has all privileges, even if a compose file restricts root."""
 GREETING = rb"(?s)\A.\0\0\0\x0a\d+\.\d+"
 """A pattern for the packet with which a server opens each connection."""
 
@@ -31,11 +31,14 @@ _INSTALL = {
     "MariaDB": "`sudo apt-get install mariadb-server`, `sudo dnf install mariadb-server` or `brew install mariadb`",
 }
 _WITHOUT_SYNC = {"innodb_flush_log_at_trx_commit": "2", "sync_binlog": "0", "innodb_doublewrite": "OFF"}
-"""A commit still reaches the operating system, so it survives the end of the process."""
+"""The settings that turn fsync off.
+
+A commit is still written to the operating system, so it survives a process crash.
+"""
 
 
 class InitialData(NamedTuple):
-    """The content of a new server."""
+    """The accounts, the database and the init files with which a new server is set up."""
 
     admin_password: str
     root_password: str
@@ -47,7 +50,7 @@ class InitialData(NamedTuple):
     init_files: Sequence[str] = ()
     """The paths of the SQL files that root runs in the first database."""
     selected: str = ""
-    """The database that those files select. Clients get it if there is no ``name``."""
+    """The database that the init files select with ``USE``. Clients connect to it if ``name`` is empty."""
 
     @property
     def credentials(self) -> dict[str, str]:
@@ -129,7 +132,7 @@ def _is_complete(response: bytes) -> bool:
 
 
 def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
-    """A server that accepts no more connections sends an error in place of its greeting."""
+    """Parse the greeting. A server that accepts no more connections sends an error instead, and gets an empty role."""
     if re.match(GREETING, responses[0]) and _is_complete(responses[0]):
         return ("primary",)
     return ("",) if responses[0][1:5] == b"\0\0\0\xff" else None

@@ -29,7 +29,7 @@ PROGRAM_SETTINGS = {
     **{f"{name}_command": "" for name in ("archive", "restore", "archive_cleanup", "recovery_end", "ssl_passphrase")},
     **{f"{name}_preload_libraries": "" for name in ("shared", "session", "local")},
 }
-"""The defaults of the settings that run a program. A compose file may repeat them."""
+"""The default values of the settings that can run a program. A compose file may always set these values."""
 _SAFE_SETTINGS = re.compile(
     r"(max|min|log|track|enable|autovacuum|vacuum|wal|checkpoint|bgwriter|default|effective|parallel|tcp|idle|commit"
     r"|hot_standby|geqo|cpu|debug_print)(_\w+)?|\w+_(mem|buffers|timeout|cost|limit|connections)"
@@ -52,7 +52,7 @@ _STARTUP = b"\0\3\0\0user\0%b\0\0" % USER.encode()
 
 
 class Database(NamedTuple):
-    """The content of a new server. Only ``settings`` also apply to existing data."""
+    """The user, the database and the init files of a new server. Only ``settings`` also applies to existing data."""
 
     user: str = USER
     password: str = ""
@@ -66,7 +66,7 @@ class Database(NamedTuple):
 
 
 def is_safe(name: str, value: str) -> bool:
-    """Return whether a setting is known to name neither a path nor a program, so that a compose file may have it."""
+    """Return whether an untrusted compose file may use a setting, because it names neither a path nor a program."""
     if name.endswith("_preload_libraries"):
         return set(re.findall(r"[^,\s]+", value)) <= _SAFE_LIBRARIES
     names_path = _PATH_SETTINGS.fullmatch(name) and name != "search_path"
@@ -103,7 +103,8 @@ def _configuration(port: int, database: Database) -> dict[str, str]:
     return {
         ARGUMENTS: json.dumps({**defaults, **own, **managed}, indent=2) + "\n",
         CREATION: json.dumps(database._asdict(), indent=2) + "\n",
-        # Only the server that creates the data has a unix socket, in a directory that no other user can enter.
+        # Trusting local connections is safe. The server has a unix socket only while it runs the init files, and that
+        # socket is in a directory that no other user can enter.
         HBA: f"{HEADER}\nlocal all all trust\nhost all,replication all {HOST}/32 {method}\n",
     }
 
@@ -119,7 +120,10 @@ def login_hint(layout: MemberLayout) -> str:
 
 
 def find(folder: str = "") -> str:
-    """Return the directory of PostgreSQL's programs, in the version of a member's data if any. Raises UsageError."""
+    """Return the directory of PostgreSQL's programs. Raises UsageError.
+
+    If the member's ``folder`` already contains data, the programs must have the same major version as that data.
+    """
     version, problem = _data_version(folder) if folder else "", ""
     for programs in _installations():
         if os.geteuid() == 0 and not _is_public(programs):
@@ -162,7 +166,11 @@ def _is_complete(response: bytes) -> bool:
 
 
 def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
-    """A server that accepts connections begins to authenticate. One that starts or stops sends an ErrorResponse."""
+    """Parse the response to a StartupMessage.
+
+    A server that is ready sends an authentication request. A server that is starting or stopping sends an
+    ErrorResponse.
+    """
     if re.match(rb"(?s)R\0\0\0[\x08-\xff]\0\0\0[\0-\x0a]", responses[0]) and _is_complete(responses[0]):
         return ("primary",)
     return ("",) if responses[0].startswith(b"E\0\0") else None

@@ -57,12 +57,12 @@ def _directives(layout: MemberLayout) -> dict[str, object]:
     if port != master:
         directives["replicaof"] = f"{options.host_ip} {master}"
     if options.faults:
-        # The proxy holds the port. The socket's path is relative to ``dir``, because it must be short.
+        # The proxy listens on the TCP port. The socket's path is relative to ``dir``, because it must be short.
         directives.pop("tls-port", None)
         directives |= {"port": 0, "unixsocket": "redis.sock"}
         directives |= {"replica-announce-ip": options.host_ip, "replica-announce-port": port}
     own = {key: text for key, text in options.settings.get("redis", {}).items() if key != "requirepass"}
-    # Unlike the other directives that can be repeated, this one takes a single pair.
+    # Unlike other repeatable directives, rename-command takes only one pair, so each pair gets its own line.
     if re.fullmatch(r"\S+ \S+( \S+ \S+)+", own.get("rename-command", "")):
         words = own.pop("rename-command").split()
         own |= {f"rename-command {command}": new for command, new in zip(words[::2], words[1::2], strict=True)}

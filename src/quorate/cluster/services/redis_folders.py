@@ -1,7 +1,8 @@
-"""Decides from the folders of Redis servers which of them may be the master (decision 51).
+"""Reads the folders of Redis servers to decide which server may start as the master (decision 51).
 
-A replica drops whatever its master lacks. So the last master stays the master, and one that has lost its data never
-leads a server that has some. Options and compose files both describe their servers as a ``Group``.
+When a replica syncs, it discards any data that its master does not have. The last master therefore stays the master,
+unless it has lost its data while another server still has some. Both ``uniform_cluster`` and ``compose`` describe their
+servers to this module as a ``Group``.
 """
 
 import re
@@ -38,7 +39,7 @@ class Storage(NamedTuple):
             name = settings.get("appendfilename", "appendonly.aof")
             subfolder = settings.get("appenddirname", "appendonlydir")
             return [name, f"{subfolder}/{name}.*.aof", f"{subfolder}/{name}.*.rdb"]
-        # Without persistence, a replica's file is only what a full sync has left behind.
+        # If persistence is off, a replica's RDB file is only left over from a full sync, so it is ignored.
         return [] if settings.get("save") == "" else [settings.get("dbfilename", "dump.rdb")]
 
     def has_data(self) -> bool:
@@ -56,17 +57,17 @@ class Group(NamedTuple, Generic[_Server]):
     """A master and its replicas."""
 
     servers: Mapping[_Server, Storage]
-    """The first one is the master of a new group."""
+    """The storage of each server. In a new group, the first server is the master."""
     at: Callable[[str, int], _Server | None]
-    """Returns the server for a host and a port in the kept files."""
+    """Returns the server that a host and a port in the saved configuration files refer to."""
     saved: _Server | None
     """The master with the highest epoch in the sentinels' files."""
 
     def elected(self) -> _Server:
-        """Return the server that starts as the master: the last one, or else the only one with data.
+        """Return the server that starts as the master: the last master, or else the only server with data.
 
         Raises:
-            UsageError: Several servers could replace it. Their files do not show which of them has all writes.
+            UsageError: Several servers could become the master, and their files do not show which has all writes.
         """
         last, full = self._last_master(), self.with_data()
         if last is not None and not (full and self._is_emptied(last)):
@@ -81,7 +82,10 @@ class Group(NamedTuple, Generic[_Server]):
         return next(iter(full or self.servers))
 
     def prepare(self, server: _Server, configure: Callable[[], object]) -> str:
-        """Return why a server must not start yet, or "". If it needs a new file for ``elected``, call ``configure``."""
+        """Return the reason why a server must not start yet, or "" if it may start.
+
+        This calls ``configure`` if the server needs a new configuration file that names the ``elected`` master.
+        """
         masters = self.followed()
         is_followed = masters.get(server, server) == server and server in map(masters.get, self.with_data())
         would_erase_replicas = is_followed and self._is_emptied(server)
@@ -95,7 +99,10 @@ class Group(NamedTuple, Generic[_Server]):
         return [server for server, storage in self.servers.items() if storage.has_data()]
 
     def followed(self, *, rewritten: bool = False) -> dict[_Server, _Server | None]:
-        """Return the master in each server's file, or only in those that a failover has ``rewritten``."""
+        """Return the master that each server follows according to its configuration file. A master follows itself.
+
+        With ``rewritten``, only the files that a failover has rewritten are considered.
+        """
         found = {}
         for server, storage in self.servers.items():
             with suppress(OSError):
@@ -110,14 +117,15 @@ class Group(NamedTuple, Generic[_Server]):
         return bool(self.servers[server].patterns()) and not self.servers[server].has_data()
 
     def _last_master(self) -> _Server | None:
-        """Return the last master, or None if the files leave that open."""
+        """Return the last master, or None if the files do not identify it."""
         saved, rewritten = self.saved, self.followed(rewritten=True)
         if saved is None:
             files = rewritten or self.followed()
             # A replica may have replicas of its own.
             named = [each for each in self.servers if each in files.values() and files.get(each, each) == each]
             return named[0] if len(named) == 1 else None
-        # Sentinels with full disks cannot save a failover. It rewrites the files of all servers but the failed master.
+        # Sentinels with full disks cannot save a failover, so check the servers' files too. A failover rewrites the
+        # files of all servers except the failed master.
         masters = list(rewritten.values())
         last = next((each for each in (saved, *self.servers) if 2 * masters.count(each) >= len(self.servers)), saved)
         return None if rewritten.get(saved, last) != last and last != saved else last

@@ -1,9 +1,9 @@
-"""Decides whether the members of a start fit the data that earlier starts have kept (decision 51).
+"""Checks that the members about to start are compatible with the data from earlier starts (decision 51).
 
-A server's data is valid only for its id and role, and among the voters with which it was written. If all members start
-at once with other voters, the new ones can form a quorum without the old data. So each member's folder records its
-*seat*, and every producer asks ``conflict`` before it changes a member's files. The record moves with the folder, and
-is deleted with it.
+A member's *seat* is its id, its role and the set of voters in its cluster. Its data is valid only for the seat in which
+it was written. For example, if a cluster restarts with different voters, the new voters can form a quorum without the
+old data. Each member's folder therefore records its seat, and every producer calls ``conflict`` before it changes a
+member's files. The record is moved and deleted together with the folder.
 """
 
 import json
@@ -16,11 +16,11 @@ from quorate.errors import UsageError
 
 FILE: Final = "seat.json"
 _STATE: Final = {"kafka": "data/meta.properties", "zookeeper": "version-2", "consul": "data/server"}
-"""The path in a member's folder that exists once it has the state of a cluster."""
+"""For each service, a path in a member's folder that exists only if the member has stored cluster state."""
 
 
 class Seat(NamedTuple):
-    """A member's place in its cluster. The default suits a server whose data is valid anywhere."""
+    """A member's id, voters and role. The defaults are for a server whose data is valid in any cluster."""
 
     id: str = ""
     voters: frozenset[str] = frozenset()
@@ -42,7 +42,9 @@ def numbered(number: int, count: int) -> Seat:
 
 
 def conflict(service: str, seats: Mapping[str, Seat], removed: Collection[str], skipped: Collection[str] = ()) -> str:
-    """Return why a service must not start, with the way out, or "". Raises UsageError for a damaged record.
+    """Return the reason why a service must not start and how to fix it, or "" if it may start.
+
+    Raises UsageError if a seat file is damaged.
 
     Args:
         service: Its key in the service table.
@@ -77,7 +79,10 @@ def _changes(seats: Mapping[str, Seat], removed: Mapping[str, Seat]) -> Iterator
 
 
 def _lost_quorums(service: str, seats: Mapping[str, Seat], skipped: Mapping[str, Seat]) -> Iterator[str]:
-    """Yield a reason for each cluster whose empty voters would found it again, or wait forever."""
+    """Yield an error message for each cluster in which most voters have lost their data.
+
+    Those voters would either form a new, empty cluster or wait forever.
+    """
     if service not in _STATE:
         return
     for voters in {seat.voters for seat in seats.values() if seat.voters}:

@@ -126,7 +126,7 @@ def _directive(key: str, master: str) -> str:
 def _initial_state(layout: MemberLayout, master: int) -> str:
     """Return a state that lists the replicas of the master with the port ``master``.
 
-    Discovering them takes up to ten seconds, and a master that died before could not be replaced.
+    A sentinel needs up to ten seconds to discover the replicas by itself, and could not fail over during that time.
     """
     replicas = [ports["server"] for ports in layout.platform["redis"] if ports["server"] != master]
     name = master_name(layout.options)
@@ -136,7 +136,8 @@ def _initial_state(layout: MemberLayout, master: int) -> str:
 def _updated_state(layout: MemberLayout, text: str, quorum: str, master: int) -> str:
     """Return the state with the current addresses, and without the settings that ``text`` changes.
 
-    The state overrides the configuration ``text``, and holds a copy of its settings from the last start.
+    ``text`` is the new configuration. The state file contains a copy of the previous settings, which would otherwise
+    override it.
     """
     before, state = _read(layout, layout.number, _FILE), _state(layout, layout.number)
     name = re.escape(master_name(layout.options))
@@ -159,7 +160,7 @@ def _updated_state(layout: MemberLayout, text: str, quorum: str, master: int) ->
 
 
 def _state(layout: MemberLayout, number: int) -> str:
-    """Return a sentinel's state, in which the master of the last start has its present name."""
+    """Return the text of a sentinel's state file, with the previous master name replaced by the current one."""
     state, name = _read(layout, number, STATE_FILE), master_name(layout.options)
     before = re.search(_MONITOR.format(r"\S+"), _read(layout, number, _FILE))
     line = rf"(?m)^(sentinel (?:consistency )?\S+) {re.escape(before[1] if before else name)}(?!\S)"

@@ -135,7 +135,10 @@ class ProbeLogin(NamedTuple):
     skip: Callable[[bytes], bytes]
     """Removes the responses to ``request`` from the received bytes."""
     anonymous_status: Callable[[Sequence[bytes]], tuple[str, ...] | None] | None = None
-    """Replaces ``Service.status`` if the mechanism is not PLAIN. The others need responses, so no probe can log in."""
+    """Used instead of ``Service.status`` if the SASL mechanism is not PLAIN.
+
+    Other mechanisms need several round trips, so a probe cannot log in with them.
+    """
 
 
 class Progress(NamedTuple):
@@ -147,7 +150,7 @@ class Progress(NamedTuple):
     ends: Mapping[str, int] = {}
     """The end of each log, if the member knows it."""
     era: int = 0
-    """Positions from different eras cannot be compared."""
+    """The period within which ``positions`` can be compared, such as ZooKeeper's epoch."""
     master: str = ""
     """For a Redis server: its master's address, or its own."""
     masters: Mapping[str, int] = {}
@@ -200,7 +203,7 @@ class Service(NamedTuple):
     ``probes``. If this raises UsageError, the other services are started without this one.
     """
     proxy: Callable[[MemberLayout], list[str]] = lambda layout: []
-    """Returns the command of a process that holds the port of ``program`` and applies the fault rules, if any."""
+    """Returns the command of the proxy that applies fault rules in front of ``program``, or [] if there is no proxy."""
     log_levels: Mapping[str, str] = {}
     """The server's names for the values of ``--log-level``, where they differ."""
     no_clock_advance_reason: str = ""
@@ -208,7 +211,7 @@ class Service(NamedTuple):
     pause: float = 0.0
     """The delay in seconds before a member that died is restarted."""
     health: Callable[[Sequence[bytes]], Health] = lambda responses: Health()
-    """Extracts the member's evidence from responses to ``probes`` that ``status`` has accepted."""
+    """Extracts the member's health report from responses to ``probes`` that ``status`` has accepted."""
     advertised: Callable[[Sequence[bytes]], str] = lambda responses: ""
     """Extracts the member's address for clients, if that may differ from the one that was probed."""
     managed: str = ""
@@ -223,7 +226,7 @@ class Service(NamedTuple):
     login: ProbeLogin | None = None
     """None if the probes need no authentication."""
     optional: bool = False
-    """True if the service has ports and files only in a cluster that names it, and which cannot start without it."""
+    """True if the service runs only on request. If it is requested but its program is missing, the start fails."""
 
     def port(self, ports: Mapping[str, int], endpoint: str = "") -> int:
         """Return the port of an endpoint (by default the first) among a member's ports.
@@ -234,7 +237,7 @@ class Service(NamedTuple):
         return ports.get(endpoint) or ports[self.endpoints[endpoint]]
 
     def evidence(self, responses: Sequence[bytes]) -> Health | None:
-        """Return what the responses to ``probes`` give to ``verdict.verdict_of``."""
+        """Return a member's health for ``verdict.verdict_of``, or None if the responses are not from this service."""
         status = self.status(responses)
         if status is None:
             return None

@@ -43,7 +43,8 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         "initLimit": 20,
         "syncLimit": 6,
         "maxSessionTimeout": 40000,
-        # Only the words that `quorate status` and the fixtures need. Other limits stay as strict as Apache's defaults.
+        # Allow only the four-letter commands that `quorate status` and the fixtures need. Other limits stay as strict
+        # as Apache's defaults.
         "4lw.commands.whitelist": "srvr,mntr,cons",
         "autopurge.purgeInterval": 1,
         "admin.serverAddress": HOST,
@@ -75,11 +76,12 @@ def _files(layout: MemberLayout) -> dict[str, str]:
 
 
 def _reconfigured(layout: MemberLayout) -> dict[str, str]:
-    """Return the membership keys of the member's present zoo.cfg if a reconfig has written them, and else none."""
+    """Return the membership settings that a reconfig has written to the member's zoo.cfg, if there are any."""
     path = layout.path(_FILE)
     found = properties.parse(properties.read(path), path) if os.path.exists(path) else []
     kept = {key: value for key, value, _ in found if _MEMBERSHIP.fullmatch(key)}
-    # The initial configuration has counter 0 in its version, and may be replaced, for example for other ports.
+    # The version of the initial configuration ends with the counter 0. That configuration does not come from a
+    # reconfig, so it may be replaced, for example when the ports change.
     return {} if kept.get("dynamicConfigFile", _INITIAL).endswith(_INITIAL) else kept
 
 
@@ -127,7 +129,7 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
 
 
 def _health(responses: Sequence[bytes]) -> Health:
-    """Return the member's evidence. Of Apache's servers, only the mode is known."""
+    """Return the member's health report. For an Apache ZooKeeper server, only the mode is known."""
     mode = fields(responses[1].decode(errors="replace")).get("Mode")
     health = Health.find(responses[1]) or Health()
     if mode == "read-only":

@@ -37,7 +37,7 @@ IMAGES: Final = (
     Image(r"mysql(-server)?|mariadb", MySql),
 )
 _PROGRAMS: Final = {"consul": "consul", Redis.SIGNATURE: "redis"}
-"""The programs that need nothing from their images but a command line, each with its usual image."""
+"""The server programs that are recognized by their command line in an unknown image, each with its usual image."""
 
 
 def running(command: str) -> Image | None:

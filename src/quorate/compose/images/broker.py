@@ -42,7 +42,10 @@ _FIRST_QUORUM_PORT: Final = 9593
 
 
 class Broker(Server):
-    """A node in KRaft mode runs as it is written. Others have no controllers, so ``join`` makes them their own.
+    """A Kafka node.
+
+    A node in KRaft mode runs as it is configured. Brokers that have no KRaft controllers, such as a cluster in
+    ZooKeeper mode, are made controllers themselves by ``join``.
 
     Attributes:
         quorum: The brokers of its cluster, if Quorate adds the controllers.
@@ -63,7 +66,7 @@ class Broker(Server):
         return self.settings[key].value if key in self.settings else default
 
     def put(self, key: str, value: object) -> None:
-        """Change a setting, which keeps its origin for messages."""
+        """Change a setting's value. Its origin is preserved for error messages."""
         self.settings[key] = self.settings.get(key, Setting(key, "", variables.SOURCE))._replace(value=str(value))
 
     def join(self, quorum: Sequence["Broker"], first_id: int) -> None:
@@ -95,7 +98,7 @@ class Broker(Server):
         return Seat(str(self.id), frozenset(voters), " and ".join(roles))
 
     def _prepare(self, home: Home) -> str:
-        """Format an empty node. One without peers does that by itself, as its image would."""
+        """Format the node's storage if it is empty. A node without peers formats itself, as it would in its image."""
         home.restore()
         if len(self.cluster) > 1 and not Path(home.folder, "data", "meta.properties").exists():
             cluster_id = max(each.first_start.cluster_id for each in self.cluster) or variables.DEFAULT_CLUSTER_ID
@@ -118,7 +121,8 @@ class Broker(Server):
         self.put("node.id", self.id)
         self.put(CONTROLLER_NAMES, _QUORUM)
         self.put(LISTENERS, f"{self.get(LISTENERS).rstrip(', ')},{_QUORUM}://:{ports[self]}")
-        # The file does not know this port, so it must not be a way around the file's logins and ACLs.
+        # Quorate adds this listener to those in the compose file. It requires a login, so that clients cannot use it to
+        # bypass the file's authentication and ACLs.
         protocols = self.get(PROTOCOL_MAP, ",".join(f"{each}:{each}" for each in PROTOCOLS))
         self.put(PROTOCOL_MAP, f"{protocols.rstrip(', ')},{_QUORUM}:SASL_PLAINTEXT")
         password, prefix = self.quorum[0].quorum_password, f"listener.name.{_QUORUM.lower()}"
@@ -158,7 +162,10 @@ class Broker(Server):
         return member._replace(environment=environment, prepare=prepare, credentials=_credentials(config, client))
 
     def _drop_impossible_topics(self) -> None:
-        """Leave out the topics for which the start would wait forever. In Docker, only their creation fails."""
+        """Skip the topics that need more replicas than there are brokers.
+
+        The start would wait forever for such a topic. In Docker, creating it fails but the broker still runs.
+        """
         nodes = [each for each in self.quorum or self.servers if isinstance(each, Broker)]
         count = sum("broker" in each.get("process.roles", "broker") for each in nodes)
         if zookeeper_mode.is_used(self.settings):
@@ -228,7 +235,7 @@ class Broker(Server):
             self.put(ADVERTISED, ",".join(entries))
 
     def _rank(self, listener: Listener) -> tuple[bool, ...]:
-        """Order the listeners by how well they suit the variable KAFKA_BOOTSTRAP_SERVERS and Quorate's own clients."""
+        """Return a sort key that puts first the best listener for KAFKA_BOOTSTRAP_SERVERS and Quorate's own clients."""
         host, _ = listener.advertised or (listener.host, 0)
         is_published = bool(self.container.published(listener.port))
         is_unreachable = host in _LOCAL and not is_published

@@ -65,7 +65,8 @@ class Consul(Server):
         voters = self._voters()
         if self not in voters:
             return Seat(role="an agent")
-        # No setting lists the voters, so only its folder shows that a server which is left out is one.
+        # Consul has no setting that lists the voters. For a skipped server, only the seat recorded in its folder shows
+        # that it is a voter.
         own = self.container.network.address
         absent = {seat.id for seat in skipped if own in seat.voters}
         return Seat(own, frozenset(each.container.network.address for each in voters) | absent)
@@ -82,7 +83,10 @@ class Consul(Server):
         return f"{self.container.network.address}:{port}"
 
     def _found_together(self) -> None:
-        """Let a server ask all others before it founds a cluster, because it may be the only one without its data."""
+        """Make a server contact all other servers before it bootstraps a cluster.
+
+        Otherwise a server that has lost its data could start a new cluster next to the existing one.
+        """
         settings, voters = self._settings, self._voters()
         if self not in voters or len(voters) == 1:
             return
@@ -122,7 +126,7 @@ class Consul(Server):
         self._settings.values[key] = Value(key, value, "the image")
 
     def _join_patiently(self) -> None:
-        """Retry each join soon, because all members start at once, whatever ``depends_on`` says."""
+        """Make the agent retry its joins every second, because all members start at once regardless of ``depends_on``."""
         settings, network = self._settings, self.container.network
         joins = self._joins()
         known = [each for each in joins if network.address_of(each.value.partition(":")[0]).startswith("127.")]
@@ -134,7 +138,7 @@ class Consul(Server):
         self._put("retry_interval", "1s")
 
     def _confine(self, home: Home) -> None:
-        """Keep the agent's addresses, files and programs inside the member."""
+        """Restrict the settings that would let the agent contact other hosts, use outside files or run programs."""
         container, values = self.container, self._settings.values
         may_run = Permission.PROGRAMS in container.project.permissions
         for key, value in list(values.items()):
@@ -189,7 +193,7 @@ def _plain(value: Value) -> Any:
 
 
 def _fields(value: Any, names: Sequence[str]) -> Iterator[Any]:
-    """Yield the values of the fields with these names, at any depth. Metadata and headers have no fields."""
+    """Yield the values of the fields with these names, at any depth. Metadata and headers are not searched."""
     if isinstance(value, dict):
         for name, item in value.items():
             if name.lower().replace("_", "") in names:

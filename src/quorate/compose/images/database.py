@@ -24,7 +24,7 @@ class Script(NamedTuple):
 
 
 def first_variable(container: Container, names: Iterable[str]) -> str:
-    """Return the first of some variables that is set, directly or through a file."""
+    """Return the value of the first variable in ``names`` that is set, either directly or through ``NAME_FILE``."""
     for name in names:
         if path := container.environment.get(f"{name}_FILE"):
             return container.files.read_text(path).rstrip("\n")
@@ -66,7 +66,7 @@ def client_calls(container: Container, path: str, clients: str, variables: Mappi
 
 
 def write_scripts(home: Home, texts: Iterable[tuple[str, str]]) -> list[str]:
-    """Write each pair of a path in the container and its SQL, and return the paths of the copies."""
+    """Write the SQL of each ``(container path, SQL)`` pair to the member's folder, and return the new files' paths."""
     return [
         home.write(
             f"root/{number}/{posixpath.basename(path).removesuffix('.gz')}", text.encode(errors="surrogateescape")

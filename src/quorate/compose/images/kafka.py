@@ -1,7 +1,7 @@
 """Kafka's images: Apache's, Confluent's, Bitnami's, wurstmeister's and Debezium's.
 
-One broker in ZooKeeper mode runs as it is written (decision 50). Several brokers with the same ensemble and chroot
-are translated: each becomes a controller too, and they store nothing in ZooKeeper.
+One broker in ZooKeeper mode runs as it is configured (decision 50). Several brokers with the same ensemble and chroot
+are converted to KRaft mode: each becomes a controller too, and they store nothing in ZooKeeper.
 """
 
 import re
@@ -63,12 +63,14 @@ class Kafka(Broker):
         for call in tools:
             self._apply_tool(call)
         if self.get("authorizer.class.name").endswith(("auth.SimpleAclAuthorizer", "authorizer.AclAuthorizer")):
-            self.put("authorizer.class.name", security.AUTHORIZER)  # This is their successor.
+            self.put("authorizer.class.name", security.AUTHORIZER)  # It replaces those authorizers in KRaft mode.
         if not any(key.endswith(supported.URL_SETTINGS) for key in self.settings):
-            # Elsewhere, Quorate refuses these. As in Kafka, a test's broker accepts unsigned tokens in spite of them.
+            # Quorate normally refuses these settings with unsigned tokens. Here they are ignored with a warning,
+            # because Kafka accepts unsigned tokens regardless of them.
             for key in [key for key in self.settings if "sasl.oauthbearer.expected." in key]:
                 self.ignored.add(self.settings.pop(key), "has no effect on unsigned tokens")
-        # A broker cannot secure its znodes, so one that should is translated, and has none.
+        # Quorate's broker cannot secure its znodes. A broker that is configured to do so is converted to KRaft mode, in
+        # which it has no znodes.
         self._secures_znodes = False
         for key, off in zookeeper_mode.SECURITY.items():
             self._secures_znodes |= self.get(key, off).lower() != off
@@ -111,7 +113,7 @@ class Kafka(Broker):
         return True
 
     def _apply_tool(self, call: Call) -> None:
-        """Take over the cluster id, the users and the topics that the start script creates."""
+        """Record the cluster id, users and topics that a call of a Kafka tool would create, for the first start."""
         credentials = _SCRAM.findall(" ".join(call.arguments))
         if (call.program == "kafka-configs" and not credentials) or "--delete" in call.arguments:
             raise self.container.command_origin.error(f"{call.program} is not run; call it from your tests instead")
@@ -142,7 +144,8 @@ class Kafka(Broker):
         return {(address, self._zookeeper.chroot) for address in addresses}
 
     def member(self, home: Home) -> MemberSpec:
-        # An init job calls one broker, but whichever controller leads first creates the users.
+        # Every node needs all users. An init job names only one broker, but the users are created by the controller
+        # that becomes the leader first.
         users = self.first_start.scram_users
         for each in self.cluster:
             users += [user for user in each.first_start.scram_users if user not in users]
@@ -163,7 +166,8 @@ class Kafka(Broker):
         self.first_start.cluster_id = ""
         self.join(brokers, self._zookeeper.generated_id)
         if "confluent" in self.container.image:
-            # The image has Kafka's defaults, which ``variables`` has lowered for a single broker.
+            # ``variables`` has lowered the replication factors for a single broker. Restore the image's default of 3,
+            # as far as there are enough brokers.
             for key, setting in self.settings.items():
                 if key.endswith(".replication.factor") and setting.source == variables.SOURCE:
                     self.put(key, min(len(brokers), 3))

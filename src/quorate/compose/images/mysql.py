@@ -36,7 +36,7 @@ _SAFE_NAME: Final = re.compile(
     r"|enforce_gtid_consistency|expire_logs_days|(general|slow_query|back)_log|event_scheduler|external_locking)"
 )
 _SAFE_VALUE: Final = re.compile(r"[\w,=+: -]*|\d+\.\d+")
-"""It cannot be a path that leaves the data directory."""
+"""Matches only values that cannot be a path outside the data directory."""
 _SET_NAMES: Final = re.compile(r"(?i)set (names \w+( collate \w+)?|collation_connection ?= ?\w+);?")
 _ZONE: Final = re.compile(r"(?!SYSTEM)[A-Z][\w/+-]*")
 _USE: Final = re.compile(r"(?im)^\s*use\s+`?(?!mysql\b)([\w-]+)")
@@ -111,7 +111,7 @@ class MySql(Server):
                 del settings[name]
         zone = str(container.environment.get("TZ", ""))
         if _ZONE.fullmatch(named := self._settings.get("default_time_zone") or ""):
-            zone = named  # The server has no time zone tables, but the system has.
+            zone = named  # The server has no time zone tables, so it gets the zone from the system through TZ.
 
         def server(port: int) -> MemberSpec:
             return MemberSpec(

@@ -98,7 +98,7 @@ class Postgres(Server):
             database = postgres.Database(ADMIN, settings=self._checked_settings(), init_hint=hint)
         database = database._replace(init_files=write_scripts(home, texts))
         member = home.database(int(inside), lambda port: postgres.member(home.number, home.folder, port, database))
-        method = "trust" if self._trusts else "md5"  # With md5, a password that is stored for SCRAM uses SCRAM.
+        method = "trust" if self._trusts else "md5"  # The md5 method also accepts SCRAM passwords.
         rules = f"local all all trust\nhost all,replication {ADMIN} all reject\nhost all,replication all all {method}\n"
         return member._replace(
             files={**self._promotion(home), **member.files, postgres.HBA: rules},
@@ -108,7 +108,7 @@ class Postgres(Server):
         )
 
     def _promotion(self, home: Home) -> dict[str, str]:
-        """Return the file that makes the user of existing data a superuser, if this start is the first to allow it."""
+        """Return an SQL file that promotes the existing user to a superuser, if ``Permission.PROGRAMS`` is new."""
         creation = Path(home.folder, CREATION)
         if not creation.exists() or not Path(home.folder, DATA).exists():
             return {}

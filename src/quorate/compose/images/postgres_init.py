@@ -1,12 +1,12 @@
 r"""Rewrites PostgreSQL's init files, so that they can neither run programs nor touch this machine's files.
 
-Two parties could do that for them:
+An init file could do that in two ways:
 
-* The server, for a superuser. So the files run in sessions of an ordinary user, who also stays one afterwards, because
+* Through the server, as a superuser. So the files run as an ordinary user, who is not promoted afterwards, because
   the files may have left triggers behind. Before version 16, the right to create roles leads to all other rights. So
   plain statements about roles are taken out, and ``ADMIN`` runs them before any other. No role may replicate,
   because a replication slot names a library.
-* psql, through a meta-command. So psql gets each statement in hexadecimal, for ``\gexec``. If this module splits a file
+* Through a psql meta-command. So psql gets each statement in hexadecimal, for ``\gexec``. If this module splits a file
   in another way than psql would, the result is a syntax error and never a meta-command.
 
 Each statement stays on its line, so that an error has the line of the user's file.
@@ -51,7 +51,10 @@ def _opaque(statement: str) -> str:
 
 
 class RestrictedInit:
-    """The scripts for psql that create one server's content. ``user`` and all names of databases must be plain."""
+    """Builds the psql scripts that initialize a server without giving the init files superuser rights.
+
+    ``user`` and all database names must be free of quotes and backslashes, because they appear in psql meta-commands.
+    """
 
     def __init__(self, user: str, password: str, database: str) -> None:
         self.settings: dict[str, tuple[str, str, int]] = {}
@@ -116,7 +119,8 @@ class RestrictedInit:
                 self._setup.append(f"grant {role['name']} to {identifier(self._user)} with admin option")
             return "", end
         if _COPY.fullmatch(statement):
-            # Either psql stops at an error, or it sends all lines up to the first end marker as data.
+            # The data cannot run as meta-commands: psql either stops at an error, or sends all lines up to the first
+            # end marker as data.
             first = text.index("\n", end)
             marker = re.compile(r"(?m)^\\\.").search(text, first)
             last = marker.start() if marker else len(text)

@@ -1,8 +1,8 @@
 """The images of Redis and Valkey: the official ones and Bitnami's, as data servers or as sentinels.
 
-A data server is the installed program. It listens only on a unix socket, behind the proxy that holds the container's
-ports. It knows nothing of the container's network, so it gets its master's address in place of the name. Sentinels do
-too, because they pass that address on to clients on this machine.
+A data server runs the Redis or Valkey program that is installed on this machine. It listens only on a unix socket,
+behind a proxy that listens on the container's ports. It cannot resolve container names, so it is configured with its
+master's IP address. Sentinels get the IP address too, because they pass it on to clients on this machine.
 """
 
 import json
@@ -35,7 +35,7 @@ _MANAGED: Final = re.compile(
     r"bind(-source-addr)?|protected-mode|daemonize|supervised|unixsocket\w+|rdma-.*|(replica|slave)-announce-(ip|port)"
     r"|sentinel (announce-(ip|port|hostnames)|known-\w+|myid)|locale-collate|set-proc-title|oom-score-adj.*"
 )
-"""The directives about the process and its addresses, which are the member's own."""
+"""The directives about the process and its addresses. Quorate manages these, and ignores the compose file's values."""
 _SOCKET: Final = "redis.sock"
 _MAX_INCLUDES: Final = 10
 _FOLLOWS: Final = ("replicaof", "slaveof")
@@ -66,7 +66,7 @@ class Redis(Server):
         self._lines: list[_Directive] = []
         self._data_dir = ""
         self._successor: Redis | None = None
-        """For a master of the file: the server that has taken its place."""
+        """If the compose file makes this server a master: the server that has since replaced it, if any."""
         self._epoch = 0
         if "bitnami" in container.image and not re.fullmatch(self.SIGNATURE, start.program):
             for words in bitnami_redis.directives(container, is_sentinel):
@@ -132,7 +132,7 @@ class Redis(Server):
         return [self.container.network.address, str(port)]
 
     def _written_master(self) -> "Redis":
-        """Return the master that the file gives a data server's group."""
+        """Return the master of this data server's group according to the compose file."""
         return next((each for each in self.cluster if each._follows is None), self)
 
     def _is_monitored(self) -> bool:
@@ -162,7 +162,7 @@ class Redis(Server):
             return
         group, epoch = self._kept()
         master = group.elected() if epoch or group.with_data() else self
-        # A new choice must outrank the one of a sentinel that is left out.
+        # If the master changes, increase the epoch, so that it wins over the epoch that a skipped sentinel has stored.
         self._epoch = epoch if group.saved in (None, master) else epoch + 1
         if master is self:
             return
@@ -174,11 +174,12 @@ class Redis(Server):
         self._successor = master
 
     def _follow(self, master: "Redis") -> None:
-        """Give a data server another role than the file does."""
+        """Make this data server a replica of ``master``, or the master itself, regardless of the compose file."""
         self._lines = [each for each in self._lines if each.name not in _FOLLOWS]
         if master is not self:
             self._lines.append(_Directive("replicaof", master._address(), self.container.origin))
-            # Files often omit this for their first master, but the start waits until each replica is in sync.
+            # Compose files often omit masterauth for the original master. It needs the password as a replica, because
+            # the start waits until each replica is in sync.
             if password := self._get("requirepass"):
                 self._lines.insert(0, _Directive("masterauth", [password], self.container.origin))
 
@@ -259,7 +260,7 @@ class Redis(Server):
         return dict(zip((first, "tls"), filter(None, (self._port, self._tls_port)), strict=False))
 
     def _monitor_elected(self) -> dict[str, list[str]]:
-        """Give a sentinel the masters of the last failovers. Return the group of each master's name."""
+        """Point this sentinel at the most recently elected masters. Return the group for each master name."""
         groups = {}
         for line in [each for each in self._lines if each.name == "sentinel monitor"]:
             name, *group, _ = line.values
@@ -268,7 +269,7 @@ class Redis(Server):
             if written and written._successor:
                 line.values[1:-1] = written._successor._address()
             if written and written._epoch:
-                # The next failover must outrank this one, which a sentinel that is left out still has.
+                # The next failover needs a higher epoch than this one, which a skipped sentinel may still have stored.
                 self._lines.append(_Directive("sentinel config-epoch", [name, str(written._epoch)], line.origin))
         return groups
 
@@ -316,7 +317,10 @@ class Redis(Server):
 
 
 def _command_line(arguments: list[str]) -> Iterator[list[str]]:
-    """Yield the directives of the arguments: a file, and then options. An option may have its value in its own word."""
+    """Convert a command line to directives. It consists of an optional configuration file, followed by options.
+
+    An option and its value may be in the same argument.
+    """
     current = ["include"]
     for word in [*arguments, "--"]:
         if word.startswith("--"):

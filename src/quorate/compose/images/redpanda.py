@@ -36,7 +36,7 @@ _RPC: Final = "RPC"
 
 
 class Redpanda(Broker):
-    """A broker in the cluster of its seeds. It replicates on the RPC port."""
+    """A broker that forms a cluster with its seed servers. Replication uses Redpanda's RPC port."""
 
     STARTS = "redpanda|rpk|start"
     SIGNATURE = r"redpanda\s+start"
