@@ -292,7 +292,7 @@ class DataFolder:
             # Generate all files before writing any, because some depend on what other members have written.
             for name, service in SERVICES.items():
                 if (self.options.temporary or service.optional) and name not in started:
-                    # Other stopped services still get files, so that changed ports are recorded for a later start.
+                    # These files would only record changed ports, which no later start needs here.
                     continue
                 for number in range(1, len(self.ports[name]) + 1):
                     folder = self.member(name, number)

@@ -61,7 +61,7 @@ class MemberSpec(NamedTuple):
     All keys have the same host, which is the container's IP address.
     """
     published: Mapping[str, str] = {}
-    """Maps each published address on which ``quorate explore`` listens in the member's place to the member's address."""
+    """The member's real address for each published address on which ``quorate explore`` listens instead."""
 
     polled_at: str = ""
     """The address at which the supervisor polls the role of an external program. It is "" for Quorate's own servers."""

@@ -358,7 +358,7 @@ def _start(container: Container, kind: type[Server]) -> list[Server]:
 
 
 def _can_share_address(members: Sequence[MemberSpec]) -> bool:
-    """Return whether the members can share one IP address, because they differ in both their services and their ports."""
+    """Return whether the members can share one IP address, because no two have the same service or port."""
     services = [member.service for member in members if member.network]
     ports = [port for member in members for port in {port for _, port in _listening(member)}]
     return len(set(services)) == len(services) and len(set(ports)) == len(ports)

@@ -34,7 +34,7 @@ class NotAServerError(Exception):
 
 
 class Stage(NamedTuple):
-    """Provides folders, ports and options for new members, either from ``cluster.description.Site`` or for a dry run."""
+    """Provides folders, ports and options for new members, from ``cluster.description.Site`` or for a dry run."""
 
     folder: Callable[[str, int, str], str]
     free_port: Callable[[], int]

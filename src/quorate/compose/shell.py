@@ -44,7 +44,7 @@ _SKIPPED: Final = re.compile(
     r"(sleep|wait|umask|ulimit|sysctl|chmod|chown|chgrp|mkdir|cub|apk|apt|apt-get|yum|microdnf|localedef"
     r"|update-ca-certificates)( .*)?|tail -f /dev/null|rm -rf( /var/(lib/apt|cache)/[\w/*]+)+"
 )
-"""The commands that are skipped, because they only wait, or change irrelevant things such as file owners and packages."""
+"""The commands that are skipped, because they only wait, or change things such as file owners and packages."""
 _PROBE: Final = re.compile(
     r"\b(nc|ping|curl|getent|nslookup|pg_isready|cub|kafka-broker-api-versions|kafka-topics(?=.*--list)"
     r"|(redis|valkey)-cli(?=.*\b(?i:ping|info)\b))\b"

@@ -40,7 +40,8 @@ def is_conflict(error: BaseException, *, lock_wait_timeout: bool = False) -> boo
     ``False``, the exception is not a conflict even if it wraps one. An unknown outcome is never a conflict.
 
     Args:
-        error: The exception. Its ``orig`` and ``__cause__`` are inspected too. A group must hold only conflicts.
+        error: The exception. Its ``orig`` and ``__cause__`` are inspected too. An ``ExceptionGroup`` is a conflict only
+            if all its exceptions are conflicts.
         lock_wait_timeout: If true, MariaDB's error 1205 also counts as a conflict.
 
     Examples:

@@ -3,7 +3,8 @@
 The write is a transaction with one ``cas`` operation, because ``PUT /v1/kv`` does not return the new index.
 
 HTTP defines PUT as idempotent, so aiohttp repeats it after a lost response, and so does urllib3 with a ``Retry``. The
-repetition would take the first request for a rival. The request therefore has a body that can be sent only once.
+repeated request would mistake the first one for a concurrent write, and the change would be applied twice. The request
+therefore has a body that can be sent only once.
 """
 
 import base64
@@ -25,9 +26,12 @@ _REJECTIONS = frozenset(
         HTTPStatus.TOO_MANY_REQUESTS,
     )
 )
-"""The statuses after which a write has certainly had no effect. A repetition with an empty body may get 400."""
+"""The statuses that prove that a write had no effect.
+
+400 is not among them, because it may be the response to a repeated request with an empty body.
+"""
 _STALE = "index is stale"
-"""A failed comparison and a denied operation have the same status, and Consul has no error codes."""
+"""The error text that identifies a failed comparison. A denied operation has the same status, and there is no code."""
 
 
 class _Body:
@@ -63,7 +67,7 @@ class ConsulKey(Key):
     Args:
         client: A ``consul.Consul`` or ``consul.aio.Consul`` of py-consul. Its token and datacenter apply.
         key: The key.
-        default: The value that the change gets if the key is missing. The key is then created.
+        default: The value that is passed to ``change`` if the key is missing. The key is then created.
 
     Examples:
         >>> from consul import Consul

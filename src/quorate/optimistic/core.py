@@ -34,8 +34,9 @@ class Versioned(NamedTuple, Generic[Value]):
 class Resource(ABC, Generic[Value]):
     """Names a value in a store. Creating it does no I/O, and its ``str`` appears in errors.
 
-    The methods implement the functions of the same names. Each attempt sends its write at most once. It raises
-    ConflictError only if the write certainly had no effect, and OutcomeUnknownError if it may have had one.
+    Its methods implement this module's functions ``read``, ``update`` and ``delete``. Each attempt sends its write at
+    most once. It raises ConflictError only if the write certainly had no effect, and OutcomeUnknownError if it may have
+    had one.
     """
 
     is_async: bool
@@ -71,7 +72,7 @@ def read(resource: Resource[Value]) -> Versioned[Value]:
         resource: The row or key.
 
     Raises:
-        MissingValueError: It does not exist.
+        MissingValueError: The row or key does not exist.
         UsageError: The client is for asyncio, or the row has no version.
 
     Examples:
@@ -116,7 +117,7 @@ def update(
     Raises:
         ConflictError: Another writer has changed the row, and you have to repeat your transaction.
         VersionMismatchError: The value does not have ``version``.
-        MissingValueError: It does not exist.
+        MissingValueError: The row or key does not exist.
         NotWritableError: A policy or a trigger prevents the write, or ``change`` has written the row itself.
         OutcomeUnknownError: The write was sent, but not confirmed.
         AfterCommitError: The write has committed, but a hook of the session or of Django has failed.
@@ -198,8 +199,8 @@ async def adelete(resource: Resource[Value], *, version: str | None, retry: Retr
 def check_version(current: object, expected: str | None, *, name: object = "the value") -> None:
     """Check that a version, such as that of an ORM's instance, is the one that the client saw.
 
-    RFC 9110, section 13.1.1, never matches a weak ETag. This function does, because nginx and Django's
-    ``GZipMiddleware`` weaken the ETag of a response that they compress, and it still names the same version.
+    Unlike RFC 9110, section 13.1.1, this function accepts a weak ETag. The reason is that nginx and Django's
+    ``GZipMiddleware`` weaken the ETag of a response that they compress, although it still identifies the same version.
 
     Args:
         current: The stored version. It is compared as text.
@@ -207,7 +208,7 @@ def check_version(current: object, expected: str | None, *, name: object = "the 
         name: The name of the value, for the error's message.
 
     Raises:
-        VersionMismatchError: The version is another one. Respond with status 412.
+        VersionMismatchError: The version does not match. Respond with status 412.
         UsageError: ``expected`` is not a ``str``.
 
     Examples:

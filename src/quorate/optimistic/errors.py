@@ -4,7 +4,7 @@ from quorate.errors import QuorateError
 
 
 class ConflictError(QuorateError):
-    """Another writer came between the read and the write, and the update had no effect.
+    """Another writer changed the value between the read and the write, and the update had no effect.
 
     You see this error only inside your own transaction. Roll that back, and repeat it from its start.
     """

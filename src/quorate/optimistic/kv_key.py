@@ -18,7 +18,7 @@ class KvKey(Key):
     Args:
         client: A client of ``quorate.kv.client``, blocking or for asyncio.
         key: The key.
-        default: The value that the change gets if the key is missing. The key is then created.
+        default: The value that is passed to ``change`` if the key is missing. The key is then created.
 
     Examples:
         >>> apples = optimistic.KvKey(store, "stock/apples")

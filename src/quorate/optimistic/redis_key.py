@@ -4,7 +4,7 @@ Redis has no versions, so a script compares the value itself. ``WATCH`` would ho
 and is silently lost when the client reconnects.
 
 The script is sent directly on a connection of the pool. The client's ``Retry`` would send it again after a lost
-response, and the second run would take the first for a rival.
+response, and the second run would mistake the first one for a concurrent write.
 """
 
 import functools
@@ -29,7 +29,7 @@ class RedisKey(Key):
     Args:
         client: A client of redis-py or valkey-py, blocking or for asyncio, also from ``Sentinel.master_for``.
         key: The key.
-        default: The value that the change gets if the key is missing. The key is then created.
+        default: The value that is passed to ``change`` if the key is missing. The key is then created.
 
     Raises:
         UsageError: The client is a pipeline, or a client of Redis Cluster.

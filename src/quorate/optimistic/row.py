@@ -61,7 +61,7 @@ class Row(Resource[Any]):
         version_column: An integer column, which every writer must increase. ``change`` cannot set it.
 
     Raises:
-        TypeError: The connection is of another kind.
+        TypeError: The connection has an unsupported type.
         UsageError: The key is empty.
 
     Examples:
@@ -129,7 +129,7 @@ class Row(Resource[Any]):
         raise ConflictError(f"{self} no longer has the version {statements.version}")
 
     async def _select(self, adapter: Adapter, *, latest: bool = False) -> Versioned[Any]:
-        """Read the row in the caller's transaction, or else leave none open."""
+        """Read the row in the caller's transaction if there is one. Otherwise, leave no transaction open afterwards."""
         statements = Statements(adapter, self._address)
         async with nullcontext() if await adapter.in_transaction() else adapter.reading():
             row = await statements.select(latest=latest)
@@ -170,13 +170,17 @@ def _copy(value: object) -> object:
 def _differs(new: object, old: object) -> bool:
     if new is old:
         return False
-    # In Python, 1 equals True, also inside a JSON value. The comparison of two NumPy arrays is not a bool.
+    # Compare the reprs too, because 1 == True in Python but not in JSON. Use "is not True", because comparing NumPy
+    # arrays does not return a bool.
     return repr(new) != repr(old) or (new == old) is not True
 
 
 @contextmanager
 def _exclusive(connection: object) -> Iterator[None]:
-    """Refuse a second thread or task, because a rollback of the first would undo its write. ``change`` may nest."""
+    """Raise UsageError if another thread or task is using the connection.
+
+    A rollback by one of them would undo the other's write. Nested calls from inside ``change`` are allowed.
+    """
     call, enclosing_calls = object(), _enclosing_calls.get()
     user = _users.setdefault(id(connection), call)
     if user is not call and user not in enclosing_calls:

@@ -44,7 +44,11 @@ class Statements:
         self._began: int | None = None
 
     async def select(self, *, latest: bool = False) -> Columns:
-        """Return the row, with ``latest`` as a write would see it. Raises MissingValueError or UsageError."""
+        """Return the row. Raises MissingValueError or UsageError.
+
+        With ``latest``, the row is read as a write would see it, which in MySQL can be newer than the transaction's
+        snapshot.
+        """
         table, key, version_column = self._address
         columns = f"*, {_BEGAN} as quorate_began" if self._is_postgresql else "*"
         sql = f"select {columns} from {self._table} where {self._equal(key)} limit 2"
@@ -53,7 +57,8 @@ class Statements:
         try:
             rows = await self.adapter.fetch(sql, *key.values())
         except Exception as error:
-            # The driver has prepared the statement before a migration, and prepares it again after the rollback.
+            # A migration has invalidated the driver's prepared statement. Report a conflict, because the driver
+            # prepares the statement again after the rollback, and a retry then succeeds.
             if _FEATURE_NOT_SUPPORTED in map(sqlstate, causes(error)) and "cached" in str(error):
                 raise ConflictError(f"the columns of {table} have changed") from error
             raise
@@ -101,7 +106,8 @@ class Statements:
         condition = {**self._address.key, self._address.version_column: self.version}
         sql, parameters = f"{statement} where {self._equal(condition)}", [*values, *condition.values()]
         if self._is_postgresql:
-            # The write itself compares the transaction, which saves the two round trips of ``unbroken``.
+            # The write also checks that it is still in the same transaction, which saves the two round trips of
+            # ``unbroken``.
             count = await self.adapter.execute(f"{sql} and {_BEGAN} = %s", *parameters, self._began)
             if not count and await self.adapter.fetch(f"select 1 where {_BEGAN} <> %s", self._began):
                 raise ended_early(self._address)

@@ -25,7 +25,10 @@ _CONSTRAINT_ERRORS: Final = ("22", "23", "P0")
 
 _MARKS_MAX: Final = 10_000
 _conflict_marks: Final[OrderedDict[int, str]] = OrderedDict()
-"""The marks by the ``id`` of their connections. An outdated entry is harmless, because its mark no longer exists."""
+"""The conflict marks (see ``_set_mark``), by the ``id`` of the connection.
+
+An outdated entry is harmless, because the mark no longer exists in the database.
+"""
 
 
 class Transaction:
@@ -144,7 +147,7 @@ async def joining(adapter: Adapter, row: str) -> AsyncIterator[None]:
             yield
     except Exception as error:
         if is_conflict(error):
-            with suppress(Exception):  # A transaction that cannot take the mark cannot commit either.
+            with suppress(Exception):  # If setting the mark fails, the transaction cannot commit either.
                 _conflict_marks[id(adapter.connection)] = await _set_mark(adapter, "conflict")
             if len(_conflict_marks) > _MARKS_MAX:
                 _conflict_marks.popitem(last=False)
@@ -175,10 +178,14 @@ def ended_early(row: object) -> UsageError:
 
 
 async def _set_mark(adapter: Adapter, purpose: str) -> str:
-    """Set a mark that lasts until the transaction ends, or is rolled back to an earlier savepoint."""
+    """Mark the current transaction, so that ``_has_mark`` can tell later whether it is still the same one.
+
+    The mark is a local setting in PostgreSQL, and a savepoint elsewhere. It disappears when the transaction ends, or is
+    rolled back to an earlier savepoint.
+    """
     mark = savepoint_name()
     if adapter.vendor == "postgresql":
-        # The test for a missing savepoint would abort the transaction.
+        # A savepoint would not work here, because testing for a missing one aborts a PostgreSQL transaction.
         await adapter.execute(f"set local quorate.{purpose} = {mark}")
     else:
         await adapter.execute(f"savepoint {mark}")

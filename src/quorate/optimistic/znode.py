@@ -76,7 +76,8 @@ class Znode(Key):
     Args:
         client: A started ``KazooClient``, or Quorate's ``AsyncClient``.
         path: The znode's path.
-        default: The value that the change gets if the znode is missing. It is then created, but its parent is not.
+        default: The value that is passed to ``change`` if the znode is missing. The znode is then created, but its
+            parent must exist.
 
     Examples:
         >>> guests = optimistic.Znode(zk, "/guests", default=b"alice")

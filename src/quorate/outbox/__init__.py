@@ -11,7 +11,7 @@ Example::
 ``events`` and ``inbox``
     Write into the caller's transaction, through ``quorate.sql``.
 ``relay``
-    Moves the events from ``table`` to ``publisher``, as ``core`` decides.
+    Reads events from the database (``table``) and sends them to Kafka (``publisher``). Its logic is in ``core``.
 ``consumer``
     Applies each event once, with the inbox.
 ``backlog``

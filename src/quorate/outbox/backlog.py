@@ -82,7 +82,9 @@ class Backlog:
         self._database = parse_database(database)
 
     def problem(self, max_age: float = MAX_AGE / SECOND) -> str:
-        """Return "" if the database responds, and its oldest event is at most ``max_age`` seconds old, or the reason.
+        """Return a description of what is wrong with the outbox, or "" if it is healthy.
+
+        The outbox is healthy if the database responds and the oldest event is at most ``max_age`` seconds old.
 
         This is the health check. It reads one row, and raises no DatabaseError.
         """
@@ -106,7 +108,7 @@ class Backlog:
             [(pending, oldest, failing)] = table.query(
                 f"select count(*), {age('min(created_at)')}, count(error) from quorate_outbox"
             )
-            # A relay with failing events renews a lease that has no duration.
+            # Include a lease that has just expired, because a relay with failing events renews it with a duration of 0.
             recently = table.dialect.after(-LEASE / SECOND / 2)
             holders = table.query(f"select holder from quorate_outbox_lease where expires_at > {recently}")
             rows = table.query(
@@ -121,7 +123,7 @@ class Backlog:
         return Status(pending, max(float(oldest or 0), 0.0), failing, text(holders[0][0]) if holders else "", events)
 
     def discard(self, ids: Iterable[UUID | str]) -> int:
-        """Delete failing events for good, so that the later events of their keys are published. Return their number.
+        """Delete failing events permanently, so that the later events of their keys are published. Return their number.
 
         Raises:
             UsageError: An id is not that of a failing event. Nothing was changed.
@@ -132,7 +134,7 @@ class Backlog:
             chosen = list(dict.fromkeys(str(one).lower() for one in ids))
             if unknown := [one for one in chosen if one not in failing]:
                 raise UsageError(f"{unknown[0]!r} is not the id of a failing event; `quorate outbox status` lists them")
-            # After a failover, the number can belong to another event.
+            # Compare the id too, because after a failover the sequence number can belong to another event.
             sql = "delete from quorate_outbox where sequence_number = %s and lower(concat(id)) = %s"
             return sum(table.execute(sql, failing[one], one) for one in chosen)
 

@@ -12,7 +12,7 @@ class NoTransactionError(UsageError):
 
 
 async def join_transaction(connection: Any, *, is_async: bool) -> Adapter:
-    """Return an adapter whose writes commit with the caller's. Raises NoTransactionError or TypeError."""
+    """Return an adapter that writes in the caller's transaction. Raises NoTransactionError or TypeError."""
     if drivers.is_async(connection) != is_async:
         kind = type(connection).__name__
         if is_async:

@@ -1,7 +1,8 @@
 """The address of the outbox's database, as a relay or an operator gives it.
 
-The application may use any driver, but these connections use psycopg or PyMySQL. So each option is translated, or is
-known to affect only the application's driver, or is refused. An ignored one could turn TLS off, or select other tables.
+The application may use any driver, but these connections use psycopg or PyMySQL. Options are translated for these
+drivers, and those known to affect only the application's driver are dropped. Any other option is refused, because
+ignoring it could turn TLS off, or select other tables.
 """
 
 import re
@@ -126,7 +127,7 @@ def _parse_url(url: str) -> tuple[str, dict[str, Any]]:
         raise UsageError("the database's URL is invalid, expected postgresql://…, mysql://… or mariadb://…")
     backend, driver, rest = found.groups()
     if re.match(r"[^@]*[@/?#].*@", rest):
-        # The driver would take a part of the password for the host or port, and show it in its error.
+        # The driver would mistake part of the password for the host or port, and show it in an error message.
         raise UsageError("the database's URL is ambiguous, expected %40, %2F, %3F and %23 for @, /, ? and # in a value")
     location, _, query = rest.partition("?")
     # A plus sign is a space for SQLAlchemy, but not for libpq.

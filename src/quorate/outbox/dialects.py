@@ -161,7 +161,7 @@ SQLITE: Final = POSTGRESQL._replace(
     interval="{} / 86400e6",
     age="(julianday('now') - {}) * 86400",
 )
-"""For an application's unit tests. No relay runs on it, but it has all tables, so that one migration fits all."""
+"""The dialect for unit tests. The relay does not support it, but it has all tables, so the same migrations work."""
 
 DIALECTS: Final = {"postgresql": POSTGRESQL, "mysql": MYSQL, "mariadb": MYSQL, "sqlite": SQLITE}
 """The dialects by their names in SQLAlchemy and Django."""
@@ -181,7 +181,7 @@ def ddl(database: str) -> list[str]:
         database: ``postgresql``, ``mysql``, ``mariadb``, or ``sqlite`` for unit tests.
 
     Raises:
-        UsageError: The name is another one.
+        UsageError: ``database`` is not one of these names.
 
     Examples:
         >>> for statement in outbox.ddl("sqlite"):
@@ -193,7 +193,7 @@ def ddl(database: str) -> list[str]:
 
 
 def checked_name(what: str, value: object) -> str:
-    """Return a text that fits a column for names. Raises TypeError or ValueError."""
+    """Check that a value fits into a name column, and return it. Raises TypeError or ValueError."""
     if not isinstance(value, str):
         raise TypeError(f"{what} is of type {type(value).__name__}, expected str")
     if not 0 < len(value) <= NAME_MAX:

@@ -48,7 +48,7 @@ def add(
         aggregate_id: The record's key, of 1 to 255 characters.
         event_type: The record's header ``type``, of 1 to 255 characters.
         payload: The record's value. Bytes are sent unchanged, a ``str`` as UTF-8, None as a null value, and all else
-            as JSON. There, a UUID or a ``Decimal`` becomes a string, as does a date or a time, in ISO 8601.
+            as JSON. In JSON, a UUID or a ``Decimal`` becomes a string, and a date or a time an ISO 8601 string.
         headers: Further headers of the record. OpenTelemetry's current span, if any, supplies ``traceparent`` and
             ``tracestate``, unless you pass one of them.
 
@@ -57,7 +57,7 @@ def add(
 
     Raises:
         NoTransactionError: The connection is in autocommit mode, and no transaction is open.
-        TypeError: The connection is of another kind, a session can use several databases, a header is not a ``str``,
+        TypeError: The connection is not supported, a session can use several databases, a header is not a ``str``,
             or the payload has no JSON encoding.
         ValueError: A name is empty or too long, a text has no UTF-8 encoding, ``aggregate_type`` cannot be part
             of a topic's name, or a header is named ``id``, ``type`` or ``outbox.headers``.
@@ -122,7 +122,7 @@ def _text_columns(aggregate_type: str, aggregate_id: object, event_type: str, he
         *_header_columns({} if headers is None else headers),
     )
     for text in row:
-        (text or "").encode()  # Not every driver refuses a surrogate.
+        (text or "").encode()  # This raises for a lone surrogate, which some drivers would accept.
     return row
 
 

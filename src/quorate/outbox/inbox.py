@@ -24,7 +24,7 @@ class Inbox:
 
     Args:
         consumer: The name under which the ids are stored, of 1 to 255 characters. All instances of a consumer must use
-            the same name, such as their ``group.id``, and each other consumer in the database another one.
+            the same name, such as their ``group.id``, and different consumers must use different names.
         retention: How long an id is kept. An event that arrives again after this time is applied again.
 
     Raises:
@@ -55,7 +55,7 @@ class Inbox:
 
         Raises:
             NoTransactionError: The connection is in autocommit mode, and no transaction is open.
-            TypeError: The connection or the message is of another kind.
+            TypeError: The connection or the message has an unsupported type.
             ValueError: The message is an error of confluent-kafka, or an id of the wrong length.
         """
         return run_blocking(self._record(connection, id_of(message), is_async=False))
@@ -100,7 +100,8 @@ class Expiry:
             # The cast avoids bytes, which some versions of aiomysql cannot send back.
             rows = await adapter.fetch(f"select cast(id as char) as id {oldest}", self._consumer)
             count = len(rows)
-            # InnoDB would block inserts: around the rows of a statement for several keys, and after each skipped row.
+            # Lock one row at a time, and stop at the first locked row. Otherwise InnoDB would block inserts into the
+            # gaps around the rows of a multi-row statement, and after each skipped row.
             for row in rows:
                 key = (self._consumer, row["id"])
                 if not await adapter.fetch(f"select 1 {old} and id = %s for update skip locked", *key):
@@ -122,7 +123,7 @@ def id_of(message: Any) -> str:
         if message.error():
             raise ValueError(f"the message is the error {message.error().name()}, expected a record")
         headers, topic, partition, offset, timestamp = headers(), topic(), partition(), offset(), timestamp()[1]
-    # Another producer's header of this name need not identify the event, unless it is a UUID.
+    # Use the header "id" only if it is a UUID. Other producers may put values there that are not unique.
     with suppress(ValueError):
         return str(UUID((dict(headers or ()).get("id") or b"").decode()))
     # A topic that is created again reuses its offsets, but not its timestamps.

@@ -1,17 +1,19 @@
 """Sends events with confluent-kafka, as the records that Debezium's outbox event router would send.
 
-Kafka must store a prefix of each series. A producer does not promise that: if a batch is refused or times out, it goes
-on with the next one, even if it is idempotent. So a series is sent in steps, each after the last one's acknowledgment:
+A *series* is a run of consecutive events with the same key. Kafka must never store one of them without all earlier
+ones. Even an idempotent producer does not guarantee that, because it continues with the next batch if a batch is
+refused or times out. A series is therefore sent in steps, and each step waits until the previous one is acknowledged:
 
 1. The first event goes through a plain producer. A topic or partition that fails gets no further than this.
 2. The second goes through a gapless producer. The partition then knows that producer's sequence numbers. Before that,
-   Apache Kafka accepts any of them, and so a later batch after it has rejected the first (KAFKA-15591).
+   Apache Kafka accepts any sequence number, so it could store a later batch after rejecting the first (KAFKA-15591).
 3. All others follow at once. The broker rejects a gap in the sequence numbers, and the producer never skips a record:
    it has no timeout, and stops for good at an error (librdkafka's ``enable.gapless.guarantee``). It is then replaced.
 
 A short series is sent one event at a time.
 
-Only an offset is an acknowledgment. librdkafka reports a batch as delivered, without one, if a later one succeeds.
+A delivery report counts as an acknowledgment only if it contains an offset. If a later batch succeeds, librdkafka also
+reports an earlier batch as delivered, but without an offset.
 """
 
 import json
@@ -35,7 +37,7 @@ log.addFilter(lambda record: "enable.gapless.guarantee is experimental" not in r
 _DEFAULTS: Final = {
     "client.id": "quorate-outbox",
     "message.timeout.ms": 30_000,
-    # As Java's producer, so that a key stays in its partition when Kafka Connect replaces the relay.
+    # Partition like Java's producer, so that a key stays in its partition if Kafka Connect replaces the relay.
     "partitioner": "murmur2_random",
     "topic.metadata.propagation.max.ms": 5000,
     # A producer remembers that a topic is missing or forbidden until the next refresh.
@@ -43,11 +45,12 @@ _DEFAULTS: Final = {
     "metadata.max.age.ms": 900_000,
 }
 _PLAIN: Final = {"enable.idempotence": False}
-"""After an error, an idempotent producer stops all partitions until each of its requests has a response."""
+"""Idempotence is off, because after an error an idempotent producer stops all partitions until all responses arrive."""
 _GAPLESS: Final = {"enable.idempotence": True, "enable.gapless.guarantee": True, "message.timeout.ms": 0}
 _ROUTES: Final[dict[Route, dict[str, int]]] = {
     Route.SHARED: {},
-    # Records then wait in the producer, where they form batches, and not as many small requests at a slow broker.
+    # With few requests in flight, records wait in the producer and form larger batches, instead of queuing at a slow
+    # broker as many small requests.
     Route.QUARANTINE: {"max.in.flight": 5},
     Route.UNBATCHED: {"batch.num.messages": 1},
 }
@@ -55,7 +58,7 @@ _RESERVED: Final = (
     "acks", "default.topic.config", "delivery.report.only.error", "enable.gapless.guarantee",
     "message.send.max.retries", "queuing.strategy", "request.required.acks", "retries", "transactional.id",
 )  # fmt: skip
-"""With these settings, an event could be deleted before it is safe, be overtaken, or never be confirmed."""
+"""The settings that users may not change, because events could be lost, reordered or never acknowledged."""
 _TIMEOUT_NAMES: Final = ("message.timeout.ms", "delivery.timeout.ms")
 _ERRORS_OF_A_BATCH: Final = (
     "INVALID_RECORD", "MSG_SIZE_TOO_LARGE", "POLICY_VIOLATION", "RECORD_LIST_TOO_LARGE", "_GAPLESS_GUARANTEE",
@@ -63,9 +66,9 @@ _ERRORS_OF_A_BATCH: Final = (
 )  # fmt: skip
 _SHORT_SERIES: Final = 3
 _FLUSH: Final = 2 * MILLISECOND
-"""A thread can wait for only one producer at a time."""
+"""How long ``poll`` waits for one producer. It is short, because the other producers are not served meanwhile."""
 _PRODUCERS_MAX: Final = 32
-"""Each has a thread for each broker. Further topics in quarantine share their producers."""
+"""Limits the producers, because each uses a thread per broker. Beyond it, quarantined topics share producers."""
 _IDLE_MAX: Final = 60 * SECOND
 _PURGE_TIMEOUT: Final = 1 * SECOND
 
@@ -171,7 +174,7 @@ class Publisher:
     def _discard(self, kind: _Kind, failure: Failure) -> None:
         """Drop a producer, and fail the series that wait for it."""
         channel = self._channels.pop(kind)
-        # An unserved callback refers to the channel. The garbage collector cannot see that cycle.
+        # Break the reference cycle through pending delivery callbacks, which the garbage collector cannot see.
         producer, channel.producer = channel.producer, None
         with suppress(self._library.KafkaException):
             producer.poll(0)
@@ -198,7 +201,7 @@ class Publisher:
                 )
                 transfer.sent += 1
         except (BufferError, ValueError, self._library.KafkaException) as error:
-            # If a part was sent, the next step starts with this event.
+            # If some events were sent, this is not a failure yet. The next step starts with the event that raised.
             if transfer.sent == first:
                 is_kafka_error = isinstance(error, self._library.KafkaException)
                 transfer.failure = Failure(_failure(error.args[0]).text if is_kafka_error else str(error))
@@ -250,7 +253,7 @@ def _encoded(text: str) -> bytes:
 
 
 def _headers(event: Row) -> list[tuple[str, bytes]]:
-    """Return the record's headers. Raises ValueError for a row that plain SQL has filled wrongly."""
+    """Return the record's headers. Raises ValueError if the column is invalid, for example after a manual INSERT."""
     headers = {"id": event.id, "type": event.type, "traceparent": event.traceparent, "tracestate": event.tracestate}
     if event.headers is not None:
         further = None

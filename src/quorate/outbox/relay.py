@@ -30,7 +30,10 @@ _RETRY_PAUSE: Final = 1 * SECOND
 _DRAIN_TIMEOUT: Final = 2 * SECOND
 _STOP_TIMEOUT: Final = 10 * SECOND
 _CONNECTION_LIFETIME: Final = 10 * SECOND
-"""After a switchover, the address leads to another server, while an old connection may stay open and see no events."""
+"""How often the relay reconnects to the database.
+
+After a switchover, the address points to another server, but an old connection may stay open and see no new events.
+"""
 
 
 class Relay:
@@ -97,7 +100,9 @@ class Relay:
         self.stop()
 
     def start(self) -> None:
-        """Start the thread, without waiting for the database or Kafka. A relay starts once, and after any fork.
+        """Start the thread, without waiting for the database or Kafka.
+
+        A relay can be started only once. If your process forks, start the relay after the fork.
 
         Raises:
             UsageError: A setting of the producer is invalid, or the relay has been started before.
@@ -128,7 +133,10 @@ class Relay:
                 self._disconnect()
 
     def _relay(self, publisher: Publisher) -> None:
-        """Publish until the relay is stopped. Then finish the events in flight, which would become duplicates."""
+        """Publish until the relay is stopped.
+
+        Then finish the events in flight, so that they are not sent again later.
+        """
         core = Dispatcher(Limits(), self._poll_interval, table_type(self._database).INSERT_TIME)
         while not self._stopping.is_set():
             try:
@@ -177,7 +185,10 @@ class Relay:
         return outcomes
 
     def _reconnect(self) -> None:
-        """Open the next connections. The old one may work while that hangs or fails, so this has its own thread."""
+        """Periodically open a replacement connection.
+
+        This runs in its own thread, so that the relay can keep using the old connection if connecting hangs or fails.
+        """
         while not self._stopping.wait(_CONNECTION_LIFETIME / SECOND):
             if not self._replacement:
                 with suppress(DatabaseError):

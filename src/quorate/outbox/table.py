@@ -22,9 +22,9 @@ from quorate.outbox.dialects import POSTGRESQL
 
 _PAGE_BYTES: Final = 4 << 20
 _SCAN_MAX: Final = 1_000_000
-"""The sequence numbers that one statement skips. A scan of a huge backlog would time out again and again."""
+"""The largest range of sequence numbers that one query scans. Scanning a huge backlog at once would always time out."""
 _SERVER_TIMEOUT: Final = 25 * SECOND
-"""It is shorter than the client's, so that a server that works names the cause."""
+"""The server's timeout. It is shorter than the client's, so that a responsive server reports the cause itself."""
 _KEY_COLUMNS: Final = ("aggregatetype", "aggregateid")
 _SIZE: Final = "coalesce(octet_length(payload), 0) + coalesce(octet_length(headers), 0)"
 _LONG_POLL: Final = """do $$
@@ -41,9 +41,10 @@ begin
         perform pg_sleep_for(least(greatest('2 ms', 4 * (clock_timestamp() - began)), timeout));
     end loop;
 end $$"""
-"""A check inside PostgreSQL takes about a tenth of a query's CPU time. After a slow check, the pause is longer.
+"""Polls for new events inside PostgreSQL, which takes about a tenth of the CPU time of polling with queries.
 
-The arguments are settings of the transaction, because pg_stat_statements keeps an entry for each text of a block.
+After a slow check, the loop pauses for longer. The arguments are passed as transaction-local settings, because
+pg_stat_statements would otherwise keep a separate entry for each combination of values.
 """
 
 
@@ -57,7 +58,7 @@ class Table(ABC):
     INSERT_TIME: ClassVar[int]
     """The longest time for which a transaction can have a sequence number before ``survey`` lists it."""
     _SOURCE: ClassVar[str]
-    """An expression that changes if the server or the table is another one."""
+    """An SQL expression that identifies the server and the table, so that the relay notices if either is replaced."""
     _DELETE: ClassVar[str]
     _LIST_MAX: ClassVar[int]
     """The number of events that one statement changes."""
@@ -81,7 +82,7 @@ class Table(ABC):
             raise DatabaseError(f"the outbox's database: {reason}{hint}") from error
 
     def query(self, sql: str, *parameters: object) -> list[Any]:
-        """Return a statement's rows. Pass their texts to ``text``."""
+        """Return a statement's rows. Decode their text columns with the function ``text``."""
         with self._translating(), self._run(sql, parameters) as cursor:
             return list(cursor.fetchall())
 
@@ -169,7 +170,7 @@ class Table(ABC):
 
     def long_poll(self, poll: LongPoll) -> None:
         arguments = "select set_config('quorate.after', %s, true), set_config('quorate.timeout', %s, true)"
-        # The mode tells a proxy, such as that of `quorate explore`, that the block only waits.
+        # Read-only mode tells a proxy, such as the one in `quorate explore`, that the block writes nothing.
         sql = f"set transaction read only; {arguments}; {_LONG_POLL}"
         self.execute(sql, str(poll.after), f"{poll.timeout // MILLISECOND} ms")
 
@@ -250,7 +251,11 @@ class _PostgresTable(Table):
         return "sequence_number = any(%s) and id = any(%s)", f"{{{numbers}}}", f"{{{ids}}}"
 
     def _writers(self, after: int, until: int) -> frozenset[str]:
-        """An insert locks the table before it takes a number, and until its transaction ends, even a prepared one."""
+        """Return the transactions that hold a write lock on the table.
+
+        An insert takes that lock before it gets a sequence number, and holds it until its transaction ends. This is
+        also true for a prepared transaction.
+        """
         rows = self.query(
             "select virtualtransaction from pg_locks where relation = cast('quorate_outbox' as regclass) "
             "and database = (select oid from pg_database where datname = current_database()) "
@@ -287,7 +292,7 @@ class _MysqlTable(Table):
         return "sequence_number in %s and id in %s", [one.number for one in events], [one.id for one in events]
 
     def _writers(self, after: int, until: int) -> frozenset[str]:
-        """Compare the uncommitted rows with the committed ones, because the list of transactions needs a privilege."""
+        """Detect open writers by comparing a dirty read with a committed read. Listing them would need a privilege."""
         sql = (
             "select count(*), bit_xor(sequence_number) from quorate_outbox "
             f"where sequence_number > {after} and sequence_number <= {until}"
@@ -308,12 +313,19 @@ def open_table(database: Database) -> Table:
 
 
 def text(value: Any, errors: str = "surrogateescape") -> Any:
-    """Decode a text column of MySQL. MariaDB's can hold surrogates, and the driver's error would stop all keys."""
+    """Decode a text column from MySQL, which the driver returns as bytes.
+
+    MariaDB can store invalid UTF-8 (surrogates). If the driver decoded it, one such row would fail the query for all
+    keys.
+    """
     return value.decode(errors=errors) if isinstance(value, bytes) else value
 
 
 def _with_deadline(steps: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
-    """Limit an operation of psycopg, which resumes it ten times a second. TCP cannot detect a frozen server."""
+    """Add a timeout to a psycopg operation, because TCP cannot detect a frozen server.
+
+    psycopg resumes the generator ten times a second, so the deadline is checked even if no data arrives.
+    """
     deadline, ready = time.monotonic() + TIMEOUT / SECOND, None
     try:
         while time.monotonic() < deadline:

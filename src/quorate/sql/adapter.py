@@ -14,7 +14,10 @@ from quorate.runtime.coroutines import enter, resolved
 Columns: TypeAlias = dict[str, Any]
 
 _UNQUOTABLE: Final = re.compile(r'["`%:\\\0]')
-"""Drivers find placeholders even between quotes."""
+"""The characters that identifiers must not contain.
+
+Drivers treat ``%`` and ``:`` as placeholders even inside quotes.
+"""
 _savepoint_numbers: Final = itertools.count(1)
 
 
@@ -66,7 +69,10 @@ class Adapter(ABC):
         """Run a statement, and return its rows."""
 
     async def execute_two(self, first: str, parameters: Sequence[object], second: str) -> int:
-        """Run two statements, in one round trip if the driver can. The parameters and the count are the first one's."""
+        """Run two statements, in one round trip if the driver supports that.
+
+        ``parameters`` are for the first statement, and the result is the first statement's row count.
+        """
         count = await self.execute(first, *parameters)
         await self.execute(second)
         return count
@@ -75,7 +81,7 @@ class Adapter(ABC):
         """Quote an identifier, which may come from a request. Raises UsageError."""
         if _UNQUOTABLE.search(name):
             raise UsageError(f"{name!r} is not a name of a table or column, expected no quote, %, : or backslash")
-        # SQLite would take an unknown name between double quotes for a string.
+        # SQLite gets backticks, because it treats an unknown name in double quotes as a string.
         return f'"{name}"' if self.vendor == "postgresql" else f"`{name}`"
 
     @asynccontextmanager
@@ -88,12 +94,12 @@ class Adapter(ABC):
             self.stage = Stage.COMMITTING
             await self._commit()
         except BaseException as error:
-            with suppress(Exception):  # The first error says why the connection is broken.
+            with suppress(Exception):  # Keep the original error, which says why the connection is broken.
                 await self._rollback(error)
             raise
 
     def reading(self) -> AbstractAsyncContextManager[None]:
-        """Let the block read on an idle connection, and leave no transaction open."""
+        """Return a context manager for reading on an idle connection, which leaves no transaction open."""
         return self.transaction()
 
     @asynccontextmanager
@@ -145,7 +151,7 @@ class CursorAdapter(Adapter):
 
     @abstractmethod
     def _cursor(self) -> Any:
-        """Return a cursor whose rows are tuples, whatever kind the application has chosen for its own."""
+        """Return a cursor whose rows are tuples, regardless of the row type that the application has configured."""
 
     async def execute(self, sql: str, *parameters: object) -> int:
         async with self._executing(sql, parameters) as cursor:

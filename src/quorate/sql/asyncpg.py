@@ -32,6 +32,7 @@ class Asyncpg(BlockAdapter):
         try:
             await super()._begin()
         except CancelledError:
-            # asyncpg refuses to roll this transaction back, and the caller's later statements would be lost in it.
+            # Close the connection. asyncpg cannot roll back a transaction whose start was canceled, so the caller's
+            # later statements would run in it and never be committed.
             self.connection.terminate()
             raise

@@ -25,7 +25,7 @@ class Django(BlockAdapter, CursorAdapter):
 
     @asynccontextmanager
     async def savepoint(self) -> AsyncIterator[None]:
-        # Unlike a statement, this also discards the block's ``on_commit`` hooks.
+        # Unlike ROLLBACK TO SAVEPOINT, ``atomic`` also discards the block's ``on_commit`` hooks after an error.
         with self._block():
             yield
 

@@ -36,7 +36,7 @@ class Psycopg(BlockAdapter):
         return list(await resolved(self._cursor.fetchall()))
 
     async def execute_two(self, first: str, parameters: Sequence[object], second: str) -> int:
-        # The server binds parameters only for a single statement.
+        # Use a client-side cursor, because the server binds parameters only for a single statement.
         await resolved(self._client_cursor.execute(f"{first}; {second}", parameters))
         return int(self._client_cursor.rowcount)
 
@@ -47,7 +47,10 @@ class Psycopg(BlockAdapter):
 
     @cached_property
     def _cursor(self) -> Any:
-        """The cursor for all statements, because a new one is expensive. The application's kind may not take ``%s``."""
+        """The cursor for all statements. It is reused because creating one is expensive.
+
+        It does not come from the application's cursor factory, which may not support ``%s`` placeholders.
+        """
         factory: Any = psycopg.AsyncCursor if self.is_async else psycopg.Cursor
         return factory(self.connection, row_factory=dict_row)
 
@@ -71,6 +74,7 @@ class Psycopg(BlockAdapter):
         try:
             await super()._begin()
         except CancelledError:
-            # psycopg refuses to roll this transaction back, and the caller's later statements would be lost in it.
+            # Close the connection. psycopg cannot roll back a transaction whose start was canceled, so the caller's
+            # later statements would run in it and never be committed.
             await self.connection.close()
             raise

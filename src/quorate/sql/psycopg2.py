@@ -22,7 +22,8 @@ class Psycopg2(CursorAdapter):
         return self.connection.cursor(cursor_factory=cursor)
 
     async def _begin(self) -> None:
-        # Without autocommit, the driver sends BEGIN before the first statement. This one takes no snapshot.
+        # Without autocommit, the driver sends BEGIN before the first statement. SHOW triggers that without taking a
+        # snapshot.
         await self.execute("begin" if self.connection.autocommit else "show transaction_isolation")
 
     async def _commit(self) -> None:

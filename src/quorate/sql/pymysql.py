@@ -15,7 +15,8 @@ class PyMySql(CursorAdapter):
     vendor = "mysql"
 
     async def in_transaction(self) -> bool:
-        # A query can begin a transaction and an error can end one, but neither updates the driver's status.
+        # The ping refreshes the driver's status, which is not updated when a query begins a transaction or an error
+        # ends one.
         await resolved(self.connection.ping(False))
         return bool(self.connection.server_status & SERVER_STATUS_IN_TRANS)
 

@@ -85,7 +85,7 @@ class _SqlAlchemy(Adapter):
         if await self.autocommits():
             raise UsageError("the connection has the isolation level AUTOCOMMIT, expected one that can roll back")
         if self.vendor == "sqlite" and not (await self._pooled_connection()).driver_connection.in_transaction:
-            # sqlite3 begins only before a write, so the release of an earlier savepoint would commit.
+            # sqlite3 sends BEGIN only before a write. Without it, releasing a savepoint would commit.
             await self.execute("begin")
 
     async def _begin(self) -> None:
@@ -157,7 +157,8 @@ class SqlAlchemySession(_SqlAlchemy):
                 yield
 
     async def _core_connection(self) -> Any:
-        # The pending changes take their row locks first, which decide the order of the outbox's events.
+        # Flush first, so that pending changes take their row locks. Those locks determine the order of the outbox's
+        # events.
         await resolved(self.connection.flush())
         return await resolved(self.connection.connection())
 
@@ -206,7 +207,8 @@ def _chooses_database_by_model(session: Session) -> bool:
     if get_bind is not Session.get_bind:
         return True
     try:
-        # SQLAlchemy 2.0 does not expose ``binds``. It examines the model only if the session has some.
+        # Detect ``binds``, which SQLAlchemy 2.0 does not expose. ``get_bind`` inspects its argument, and so raises
+        # here, only if the session has binds.
         session.get_bind(object)
     except UnmappedClassError:
         return True

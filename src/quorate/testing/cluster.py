@@ -96,7 +96,7 @@ class Cluster:
         """
         if redis and sentinel:
             raise UsageError("sentinel starts its own Redis servers; instead of redis, use Sentinel(redis_nodes=...)")
-        # An ensemble that is given replaces the registry's own, so it comes later.
+        # "zookeeper" comes after "registry", so that an explicit ensemble replaces the one that the registry starts.
         arguments = {
             "kv": kv,
             "registry": registry,
@@ -122,7 +122,7 @@ class Cluster:
 
     @classmethod
     def _of(cls, producer: Producer) -> "Cluster":
-        """Return a temporary cluster of any members, which is not started yet."""
+        """Return a temporary cluster with the members of ``producer``. The cluster is not started yet."""
         cluster = cls.__new__(cls)
         cluster._initialize(ClusterDescription([producer]), {})
         return cluster
@@ -230,7 +230,7 @@ class Cluster:
         return self._running().control.faults
 
     def _end_rules(self) -> str | None:
-        """Remove the remaining rules of ``faults``. Return a message about those that never fired, or None."""
+        """Remove the fault rules that are still active. Return a message about those that never fired, or None."""
         if self._service_set is None:
             return None
         control = self._service_set.control

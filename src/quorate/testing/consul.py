@@ -51,7 +51,7 @@ class RegistryService(HostsService):
         return "https" if self.ca_file else "http"
 
     def _single_address(self) -> str:
-        """Return the address for a client that takes only one: that of a running follower, if any."""
+        """Return one address, preferably of a running follower, for clients that accept only one."""
         leading = self._leading()
         reachable = [member for member in self.members if member.address]
         return min(reachable, key=lambda member: (not member.pid, member in leading)).address
@@ -72,10 +72,11 @@ class RegistryService(HostsService):
         }
 
     def env(self) -> dict[str, str]:
-        """Return the variables that Consul's command and clients read: ``CONSUL_HTTP_ADDR`` and those that apply.
+        """Return the environment variables for Consul's command line and clients.
 
-        That variable names one member, and ``CONSUL_HOSTS`` all. ``EUREKA_CLIENT_SERVICEURL_DEFAULTZONE`` is for Spring
-        Cloud.
+        ``CONSUL_HTTP_ADDR`` contains the address of one member, and ``CONSUL_HOSTS`` lists all of them.
+        ``EUREKA_CLIENT_SERVICEURL_DEFAULTZONE`` is for Spring Cloud. The token and the TLS files are included if the
+        cluster uses them.
         """
         values = {
             "CONSUL_HOSTS": self.consul,
@@ -94,7 +95,7 @@ class RegistryService(HostsService):
         As in Eureka, self-preservation keeps the leases of a few instances, unless ``eureka.self_preservation`` is off.
         """
         super().advance(seconds)
-        # This write is ordered after the servers' expiries in the log.
+        # This write follows the expirations in the log, so they have been applied when it returns.
         self._request(self.leader.address or self._single_address(), "DELETE", "/v1/kv/quorate/advance")
         for row in self._control.members():
             if row.address in self.addresses and row.serves and not row.lost:
@@ -131,13 +132,14 @@ class RegistryService(HostsService):
         """Delete all keys and sessions, all instances and checks, and the nodes that clients have registered."""
         super().reset()
         leader = partial(self._request, self.leader.address or self._single_address())
-        # The keys go first, because the end of a session would start the lock delay of those that it holds.
+        # Delete the keys first, because destroying a session would start the lock delay on the keys that it holds.
         leader("DELETE", "/v1/kv/?recurse=true")
         for session in leader("GET", "/v1/session/list"):
             leader("PUT", f"/v1/session/destroy/{session['ID']}")
         agents = [partial(self._request, member.address) for member in self.members if member.pid and member.address]
         with ThreadPoolExecutor(_CONCURRENCY) as threads:
-            # An agent would register its own services and checks again.
+            # Deregister at each agent first. Otherwise the agent would add its services and checks to the catalog
+            # again.
             for agent in agents:
                 for kind in ("service", "check"):
                     paths = [f"/v1/agent/{kind}/deregister/{quote(id_)}" for id_ in agent("GET", f"/v1/agent/{kind}s")]

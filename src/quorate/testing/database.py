@@ -18,5 +18,5 @@ class DatabaseService(Service):
         raise NotImplementedError
 
     def _server_state(self) -> str:
-        """Return what clients can change and ``reset`` does not restore, for comparison."""
+        """Return a snapshot of the state that ``reset`` does not restore, to detect whether a test changed it."""
         raise NotImplementedError

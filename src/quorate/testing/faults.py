@@ -22,21 +22,21 @@ class Selection(TypedDict, total=False):
     query: str
     """A name in the query of an HTTP request, such as ``cas`` or ``acquire``."""
     table: str
-    """An SQL table, without its schema. A commit has the tables that its transaction has written."""
+    """An SQL table, without its schema. A commit matches the tables that its transaction has written."""
     function: str
     """An SQL function that may write."""
     script: str
-    """The SHA-1 hash of a script of Redis, or the name of a function."""
+    """The SHA-1 hash of a Redis script, or the name of a Redis function."""
     command: str
     """A command in the transaction of Redis's ``EXEC``."""
     client: str
-    """Kafka's client id, the name of a client of Redis, an SQL database or the store, or HTTP's User-Agent."""
+    """The client's name: Kafka's client id, HTTP's User-Agent, or the name given to Redis, a database or the store."""
     application: bool
     """Whether the requests of Quorate's helpers, such as ``kafka.produce``, are ignored. The default is False."""
     skip: int
-    """The number of matching requests that pass first. The default is 0."""
+    """The number of matching requests to let through before the rule fires. The default is 0."""
     times: int
-    """The number of requests that get the fault, over all members. The default is 1, and 0 means all."""
+    """How many times the rule fires, counted across all members. The default is 1, and 0 means no limit."""
 
 
 class FaultRule:
@@ -50,7 +50,7 @@ class FaultRule:
 
     @property
     def fired(self) -> int:
-        """The number of requests that have got the fault."""
+        """The number of times the rule has fired."""
         return next((int(row["fired"]) for row in self._control.rules() if row["id"] == self._id), self._fired)
 
     def wait(self, timeout: float = 60.0) -> None:
@@ -77,7 +77,8 @@ class FaultRule:
         if error is None:
             self.remove()
         elif failure := self._end():
-            self._control.unreported.append(failure)  # The test may expect the exception, and pass.
+            # Report this later, because the test may expect the exception and would then pass.
+            self._control.unreported.append(failure)
 
 
 class RequestFaults:
@@ -123,7 +124,7 @@ class RequestFaults:
         return self._add("error", operation, error=error, after_commit=after_commit, **selection)
 
     def delay(self, operation: str, ms: int, **selection: Unpack[Selection]) -> FaultRule:
-        """Hold the request, and the later ones of its connection, at most until the rule ends.
+        """Delay the request, and all later requests on its connection. The delay ends early if the rule ends.
 
         Args:
             operation: The operation, such as ``Produce``.
@@ -133,7 +134,9 @@ class RequestFaults:
         return self._add("delay", operation, ms=ms, **selection)
 
     def delay_response(self, operation: str, ms: int, **selection: Unpack[Selection]) -> FaultRule:
-        """Execute the request, and hold its response and later ones, at most until the rule or the connection ends.
+        """Execute the request, but delay its response and all later responses on the connection.
+
+        The delay ends early if the rule or the connection ends.
 
         Args:
             operation: The operation, such as ``EndTxn``.

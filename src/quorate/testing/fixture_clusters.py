@@ -3,8 +3,9 @@
 A test gets a new cluster, which costs 0.1 to 0.3 s more than emptying an old one would. The exception is a database
 server, which starts slowly: it is kept, and the next test gets a new database.
 
-A test may leave clients behind. They must neither reach a later cluster, nor lose their own too early: when a consumer
-of librdkafka is collected, it blocks until it has committed its offsets or its session has timed out.
+A test may leave clients behind. These clients must not connect to a later test's cluster. Their own cluster must not
+stop too early either, because a librdkafka consumer that is garbage collected blocks until it has committed its offsets
+or its session has timed out.
 """
 
 import gc
@@ -22,7 +23,7 @@ from quorate.testing.database import DatabaseService
 from quorate.testing.specs import DatabaseSpec, Postgres, Spec
 
 _LINGERING_MAX: Final = 4
-"""The number of clusters that keep running for their leftover clients."""
+"""The maximum number of clusters that keep running because a finished test has left clients connected."""
 _BLOCKED_MAX: Final = 32
 """The number of stopped clusters whose ports stay blocked."""
 
@@ -34,7 +35,7 @@ class Lease(NamedTuple):
     cluster: Cluster
     ports: frozenset[int]
     server_state: str
-    """For a database server: everything outside its databases, before the first test."""
+    """For a database server: a snapshot of its global state, such as roles and settings, before the first test."""
 
     @property
     def connected(self) -> bool:
@@ -74,10 +75,10 @@ class FixtureClusters:
         if lease.connected:
             self._lingering.append(lease)
             if len(self._lingering) > _LINGERING_MAX:
-                gc.collect()  # Unreachable clients must end before their cluster does.
+                gc.collect()  # Finalize unreferenced clients while their cluster is still running.
                 self._stop(self._lingering.pop(0))
         elif failed or lease.cluster.faults:
-            # Its clients may be waiting to reconnect. pytest keeps those of a failed test, with its frames.
+            # Clients may still be trying to reconnect. The traceback of a failed test keeps its clients alive.
             self._stop(lease)
         elif isinstance(lease.spec, DatabaseSpec) and lease.spec.name not in self._databases:
             self._databases[lease.spec.name] = lease
@@ -85,14 +86,18 @@ class FixtureClusters:
             lease.cluster.close()
 
     def _stop(self, lease: Lease) -> None:
-        """Stop a cluster that may have clients, and occupy one of its ports. All later clusters avoid that range."""
+        """Stop a cluster that may still have clients, and keep one of its ports bound.
+
+        Later clusters then avoid its whole port range, so the old clients cannot connect to them.
+        """
         lease.cluster.close()
         if lease.spec.fixed_ports:
             return
         blocker = socket.socket()
         self._blocked.append(blocker)
         with suppress(OSError):
-            # The option lets this socket bind beside connections in TIME_WAIT, but would also let others bind.
+            # SO_REUSEADDR allows binding despite connections in TIME_WAIT. It is turned off afterwards, because it
+            # would also let other sockets bind.
             blocker.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             blocker.bind((HOST, min(lease.ports)))
             blocker.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
@@ -102,7 +107,8 @@ class FixtureClusters:
     def close(self) -> None:
         """Stop all clusters that were released."""
         if any(lease.connected for lease in self._lingering):
-            # pytest keeps the frames of the last failure here. Their clients must end before their cluster does.
+            # pytest stores the last failure's traceback in these attributes. Drop it, so that the clients that it
+            # refers to are finalized while their cluster is still running.
             for name in ("last_type", "last_value", "last_traceback", "last_exc"):
                 vars(sys).pop(name, None)
             gc.collect()

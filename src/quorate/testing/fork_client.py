@@ -1,8 +1,8 @@
 """Starts supervisors through this process's fork server (``cluster.fork_server``).
 
-A supervisor gets the caller's current environment and directory. The server cannot pass on the rest of what a process
-inherits, such as its limits or the variables that Python reads at its start. If any of that has changed, a new server
-replaces it. The old one ends after its last supervisor.
+A supervisor gets the caller's current environment and directory. Other inherited state, such as resource limits and the
+variables that Python reads at start-up, is fixed when the fork server starts. If any of that state has changed, a new
+fork server is started. The old one exits when its last supervisor has ended.
 """
 
 import atexit
@@ -64,7 +64,7 @@ class _Client:
         self._state: object = None
         self._servers: list[subprocess.Popen[bytes]] = []
         self.supervisors: set[ForkedSupervisor] = set()
-        """Those that may be running. A cluster must not stop because its object was collected."""
+        """The supervisors that may be running. These references keep garbage collection from stopping a cluster."""
         fork.register(self)
         atexit.register(self._exit)
 
@@ -89,7 +89,8 @@ class _Client:
                 self._socket, self._state = ours, state
                 socket.send_fds(ours, [b"\0"], descriptors)
                 command = launcher.python(fork_server.__name__, str(theirs.fileno()), str(os.getpid()))
-                # In its own group, it survives Ctrl-C, and can clean up after a SIGKILL of this group.
+                # With its own process group, the fork server survives Ctrl-C, and can clean up if the caller's group is
+                # killed with SIGKILL.
                 server = subprocess.Popen(
                     command,
                     stdin=subprocess.DEVNULL,
@@ -119,7 +120,11 @@ _client: Final = _Client()
 
 
 def start(request: fork_server.Request, description: int, errors: int) -> ForkedSupervisor | None:
-    """Start a supervisor with these two descriptors, or return None if this system cannot. Raises OSError."""
+    """Start a supervisor through the fork server, or return None if this system does not support that.
+
+    ``description`` is the file descriptor of the pickled ``ClusterDescription``, and ``errors`` is the descriptor for
+    the supervisor's standard error. Raises OSError.
+    """
     if not (attributes := syscalls.inherited_attributes()):
         return None
     variables = {name: value for name, value in request.environment.items() if name.startswith(_READ_AT_START)}

@@ -22,7 +22,8 @@ def framework_variables(variables: Mapping[str, str]) -> dict[str, str]:
         found["SPRING_CLOUD_CONSUL_HOST"], _, found["SPRING_CLOUD_CONSUL_PORT"] = agent.rpartition(":")
         found["QUARKUS_CONSUL_CONFIG_AGENT_HOST_PORT"] = agent
     if _EUREKA in variables and "SPRING_APPLICATION_JSON" not in os.environ:
-        # defaultZone is a key of a map, and Spring lowercases a key that it finds only in a variable's name.
+        # Pass defaultZone as JSON to preserve its case. It is a map key, and Spring lowercases map keys that come from
+        # the name of an environment variable.
         found["SPRING_APPLICATION_JSON"] = f'{{"eureka.client.service-url.defaultZone": "${{{_EUREKA}}}"}}'
     if "PGHOST" in variables:
         url = "jdbc:postgresql://{PGHOST}:{PGPORT}/{PGDATABASE}".format_map(variables)

@@ -43,7 +43,7 @@ class RecordedHttpService(HttpService):
     def respond(
         self, method: str, path: str, body: object = b"{}", *, status: int = 200, headers: Mapping[str, str] = {}
     ) -> None:
-        """Set the response to some calls. The latest setting that matches applies.
+        """Set the response for the calls that match. If several responses match a call, the last one set is used.
 
         Args:
             method: A shell pattern for the method.

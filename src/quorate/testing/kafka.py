@@ -159,7 +159,7 @@ class KafkaService(HostsService):
         self._wait(missing, timeout)
 
     def _wait(self, missing: Callable[[KafkaClient], Awaitable[str]], timeout: float) -> None:
-        """Poll until ``missing`` returns "". Otherwise it describes what is missing, for the TimeoutError."""
+        """Poll until ``missing`` returns "". On timeout, raise TimeoutError with the last text that it returned."""
 
         async def work(client: KafkaClient) -> str:
             clock = asyncio.get_running_loop().time
@@ -187,7 +187,8 @@ class KafkaService(HostsService):
     def log_end_offsets(self, topic: str, partition: int = 0) -> dict[int, int]:
         """Return the offset after the last record of each running replica, by member number.
 
-        Unlike the high watermark, it includes the records that are not committed yet. A paused broker raises OSError.
+        Unlike the high watermark, it includes the records that are not committed yet. This method raises OSError if a
+        broker is paused.
         """
         sample = f'kafka_log_log_logendoffset{{partition="{partition}",topic="{topic}"}} '
         offsets: dict[int, int] = {}
@@ -230,7 +231,10 @@ class KafkaService(HostsService):
             raise ClusterError(str(error)) from None
 
     def coordinator_of(self, id: str, *, transactional: bool = False) -> Member:
-        """Return the running broker that coordinates the group ``id``, or with ``transactional`` that producer."""
+        """Return the running broker that coordinates the consumer group ``id``.
+
+        If ``transactional`` is true, ``id`` is a producer's transactional id instead.
+        """
 
         async def attempt(client: KafkaClient) -> Member:
             member = self[(await client.coordinator(id, transactional=transactional))["node_id"]]
@@ -262,7 +266,10 @@ class KafkaService(HostsService):
         return (self._spec.sasl or "") if isinstance(self._spec, Kafka) else self._credentials.get("mechanism", "")
 
     def _settings(self, user: str, names: str) -> dict[str, Any]:
-        """Return the settings that apply. ``names`` has a client's names for the values below, or "-" to omit one."""
+        """Return the connection settings under the names that a client library uses. Empty values are omitted.
+
+        ``names`` contains one name for each entry of ``values``, separated by spaces. The name "-" omits that entry.
+        """
         password = self._password(user)
         values = (
             self.hosts,

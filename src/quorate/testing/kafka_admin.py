@@ -34,7 +34,7 @@ async def _request_all(client: KafkaClient, api: Api, message: Message) -> dict[
 
 
 async def describe_partition(client: KafkaClient, leader: str, topic: str, partition: int) -> Partition:
-    """Return the view of the broker at the address ``leader``. Raises RetriableError if it does not lead."""
+    """Describe a partition as the broker at ``leader`` sees it. Raises RetriableError if that is not the leader."""
     action = f"describe partition {partition} of topic {topic}"
     rows = [{"name": topic, "partitions": [{"partition_index": partition, "timestamp": LATEST}]}]
     response = await client.request(leader, Api.LIST_OFFSETS, {"replica_id": -1, "topics": rows})
@@ -114,7 +114,8 @@ async def delete_data(client: KafkaClient) -> None:
 
     await client.retry(abort_transactions)
     await client.retry(lambda: _delete_groups(client))
-    # A client's Metadata request may have begun to create a topic. The same broker's later request waits for that.
+    # A client's Metadata request may still be auto-creating a topic. An empty CreateTopics request to each broker waits
+    # until that has finished.
     await _request_all(client, Api.CREATE_TOPICS, {"topics": [], "timeout_ms": 0})
     responses = (await _request_all(client, Api.METADATA, {"topics": None})).values()
     names = {row["name"] for response in responses for row in response["topics"] if not row["is_internal"]}

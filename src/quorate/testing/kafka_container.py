@@ -37,7 +37,7 @@ _NO_WAIT: Final = "start() returns once the broker is serving"
 
 
 def _warn(what: str, reason: str = "there is no container", depth: int = 1) -> None:
-    """Warn at the line that has called this module, ``depth`` calls above the caller."""
+    """Warn that an option has no effect. ``depth`` is the number of frames from the caller up to the user's code."""
     warnings.warn(f"KafkaContainer: {what} has no effect: {reason}", stacklevel=depth + 2)
 
 
@@ -137,7 +137,10 @@ class KafkaContainer:
         return self
 
     def with_bind_ports(self, container: int | str, host: int | str | None = None) -> Self:
-        """Make the broker listen on the port ``host``, if ``container`` is ``port``."""
+        """Make the broker listen on the port ``host``.
+
+        This has an effect only if ``container`` equals ``self.port``.
+        """
         if _port_number(container) == self.port:
             self._host_port = _port_number(host) if host else None
         self._check_ports([container])
@@ -174,7 +177,7 @@ class KafkaContainer:
         """Do nothing. ``start`` calls this first, so that a subclass can set variables."""
 
     def _configure(self) -> None:
-        """The hook that all of testcontainers' classes have for the same purpose."""
+        """Do nothing. Like ``configure``, this is a hook for subclasses. All testcontainers classes have it."""
 
     # ---- Life cycle
 
@@ -232,7 +235,7 @@ class KafkaContainer:
 
     @property
     def cluster(self) -> Cluster:
-        """The running cluster, for its helpers and faults. The original does not have this. Raises UsageError."""
+        """The running cluster, for its helpers and faults. This is a Quorate extension. Raises UsageError."""
         if self._cluster is None or not self._cluster.running:
             raise UsageError("KafkaContainer: the broker is not running; use it inside `with`, or call start()")
         return self._cluster

@@ -102,7 +102,10 @@ class Member:
         self._control.send(messages.Stop(self.name))
 
     def start(self) -> None:
-        """Start the member again, and return once it is serving, or has started and cannot reach a quorum."""
+        """Start the member again, and wait until it is serving.
+
+        If it cannot reach a quorum, wait only until it runs.
+        """
         self._control.send(messages.Start(self.name))
         self._control.send(messages.Serve([self.name]))
 
@@ -145,7 +148,7 @@ class Service:
     leader_roles: ClassVar[tuple[str, ...]] = ("leader", "standalone")
     """The roles that ``quorate status`` shows for the leader."""
     _faults_service: ClassVar[str] = ""
-    """The service of ``faults`` and ``requests``, if it is another one."""
+    """The service to which ``faults`` and ``requests`` apply, or "" for this service."""
 
     def __init__(self, service_set: SharedState) -> None:
         self._service_set = service_set
@@ -181,7 +184,7 @@ class Service:
         return users[user]
 
     def _login_name(self, user: str) -> str:
-        """Return the name with which a user logs in. For upstream servers, ``admin`` stands for the given user."""
+        """Return a user's login name. For upstream servers, ``admin`` is replaced by the configured user."""
         return self._credentials.get("user", user) if user == ADMIN else user
 
     def _env(self, prefix: str, **values: str | None) -> dict[str, str]:
@@ -255,7 +258,7 @@ class Service:
 
     @property
     def faults(self) -> RequestFaults:
-        """The faults for single requests."""
+        """The object that injects faults into individual requests to this service."""
         return RequestFaults(self._control, self._faults_service or self.name)
 
     def requests(self) -> list[LoggedRequest]:
@@ -276,7 +279,10 @@ class Service:
         """Finish the start, once all members are serving."""
 
     def _prepare_containers(self) -> None:
-        """Replace ``_prepare`` for containers, which need not form one ensemble."""
+        """Finish the start of members from a compose file, which may form several clusters.
+
+        It replaces ``_prepare``.
+        """
 
 
 class HostsService(Service):

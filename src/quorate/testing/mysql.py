@@ -66,7 +66,7 @@ class MySqlService(DatabaseService):
 
     def _end_transactions(self, address: str) -> None:
         clients = set(self._execute(address, _CLIENTS))
-        while clients:  # A prepared transaction belongs to its session until that has ended.
+        while clients:  # A prepared transaction can be rolled back here only after its session has ended.
             for (number,) in clients:
                 with suppress(ClusterError):  # It may have ended meanwhile.
                     self._execute(address, f"kill {number}")

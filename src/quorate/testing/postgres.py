@@ -60,7 +60,7 @@ class PostgresService(DatabaseService):
         return self._execute(self.addresses[0], _REMAINS)
 
     def _execute(self, address: str, script: str, database: str = _OWN_DATABASE) -> str:
-        """Return the output of a script for psql, which needs no driver. Raises ClusterError."""
+        """Run a script with psql, so that no Python driver is needed, and return its output. Raises ClusterError."""
         login = self._service_set.credentials[address]
         try:
             return execute(address, {**login, "database": database}, script, TIMEOUT / SECOND, name=login["database"])

@@ -18,7 +18,10 @@ from quorate.testing.members import Member, Service, wait_for
 from quorate.testing.urls import server_url
 
 _QUERY_TIMEOUT: Final = 1 * SECOND
-"""The timeout for one sentinel's view, which is asked again or replaced by the others'."""
+"""The timeout for querying one sentinel.
+
+It can be short, because the query is repeated and other sentinels may answer.
+"""
 _PERIODS: Final = ("INFO-PERIOD", "PUBLISH-PERIOD")
 _DISCOVERY_PERIOD: Final = 100 * MILLISECOND
 
@@ -56,14 +59,15 @@ class RedisService(_RespService):
 
     @property
     def url(self) -> str:
-        """The URL of the first master, with its password. While there is no master, that of the first server."""
+        """The URL of the first master, including the password. If there is no master, it is the first server's URL."""
         address = next((member.address for member in self._leading()), self.addresses[0])
         return server_url(self.name, address, self._service_set.credentials.get(address, {}))
 
     def env(self) -> dict[str, str]:
-        """Return ``REDIS_URL``, ``REDIS_HOSTS``, which begins with the first master, and any of the following.
+        """Return the environment variables for Redis clients.
 
-        They are ``REDIS_PASSWORD``, ``_CA_FILE``, ``_CERT_FILE`` and ``_KEY_FILE``.
+        ``REDIS_URL`` is the same as ``url``, and ``REDIS_HOSTS`` lists all servers. ``REDIS_PASSWORD``,
+        ``REDIS_CA_FILE``, ``REDIS_CERT_FILE`` and ``REDIS_KEY_FILE`` are included if the servers require them.
         """
         return self._env("REDIS", URL=self.url, HOSTS=",".join(self.addresses), PASSWORD=self.password)
 
@@ -135,13 +139,15 @@ class SentinelService(_RespService):
             options |= {"ssl": True, "ssl_ca_certs": self.ca_file}
         if self.certificate_file:
             options |= {"ssl_certfile": self.certificate_file, "ssl_keyfile": self.key_file}
-        # Without options of its own, redis-py applies the caller's socket timeouts to the sentinels too.
+        # Omit sentinel_kwargs if it would be empty. redis-py then applies the caller's socket timeouts to the sentinels
+        # too.
         return {"sentinels": self.hosts, **options, **({"sentinel_kwargs": dict(options)} if options else {})}
 
     def env(self) -> dict[str, str]:
-        """Return ``REDIS_SENTINEL_HOSTS``, ``REDIS_SENTINEL_MASTER``, and those that apply of the following.
+        """Return the environment variables ``REDIS_SENTINEL_HOSTS`` and ``REDIS_SENTINEL_MASTER``.
 
-        They are ``REDIS_PASSWORD``, ``_CA_FILE``, ``_CERT_FILE`` and ``_KEY_FILE``.
+        ``REDIS_PASSWORD``, ``REDIS_CA_FILE``, ``REDIS_CERT_FILE`` and ``REDIS_KEY_FILE`` are included if the servers
+        require them.
         """
         hosts = ",".join(self.addresses)
         return self._env("REDIS", SENTINEL_HOSTS=hosts, SENTINEL_MASTER=self.master_name, PASSWORD=self.password)
@@ -169,7 +175,10 @@ class SentinelService(_RespService):
         self._discover(ready)
 
     def _prepare_containers(self) -> None:
-        """Wait likewise. Each sentinel may monitor its own masters, so the servers say what it must discover."""
+        """Wait until the sentinels of a compose file know each other and the replicas.
+
+        The sentinels may monitor different masters, so the expected replicas are found by asking the Redis servers.
+        """
         replicas: Counter[tuple[str, int]] = Counter()
         for address in self.redis.addresses:
             role, *master = self.redis._command(address, "ROLE")
@@ -208,7 +217,10 @@ def _address(view: dict[bytes, bytes]) -> tuple[str, int]:
 
 
 def _listens_at(server: MemberStatus, host: str, port: int) -> bool:
-    """Containers differ by address. Other servers differ by port, and may be advertised under any address."""
+    """Return whether a server listens at an address.
+
+    The host is compared only for containers. Other servers have unique ports, and may be advertised under any host.
+    """
     return port in server.ports.values() and (host == server.host or not server.container)
 
 

@@ -27,7 +27,7 @@ SERVICE_TYPES: Final[dict[str, type[Service]]] = {
     "redis": RedisService,
     "kafka": KafkaService,
     "mysql": MySqlService,
-    "postgres": PostgresService,  # It follows MySQL, so its DATABASE_URL prevails.
+    "postgres": PostgresService,  # It comes after MySQL, so its DATABASE_URL wins if both run.
     "http": HttpService,
 }
 """The class of each service, in the order of resetting. The registry comes first, because it writes to ZooKeeper."""

@@ -20,8 +20,9 @@ from quorate.testing.specs import Spec
 class SupervisorProcess:
     """A supervisor that runs until ``close``. If this process is killed, it stops and cleans up by itself.
 
-    It has its own process group, so it survives Ctrl-C for the tests' teardown. In the caller's group, its exit could
-    also orphan that group, to which the kernel then sends SIGHUP if one of its processes is stopped.
+    It has its own process group, so the cluster is still available for the tests' teardown after Ctrl-C. There is a
+    second reason. If the supervisor were in the caller's group, its exit could orphan that group, and the kernel sends
+    SIGHUP to an orphaned group that contains a stopped process.
     """
 
     def __init__(self, description: ClusterDescription) -> None:
@@ -70,7 +71,8 @@ class SupervisorProcess:
         service_set = ServiceSet(self.data_dir, specs)
         try:
             for name in set(self._services) - set(service_set.names):
-                # Only an external program can be missing. The search raises the error that says how to install it.
+                # A service can be missing only if its program is not installed. Looking for the program raises an error
+                # that says how to install it.
                 if (find := SERVICES[name].program) is not None:
                     find(os.path.join(self.data_dir, name, "1"))
             in_containers = {member.service for member in service_set.control.members() if member.container}
@@ -79,7 +81,8 @@ class SupervisorProcess:
                     try:
                         service._prepare_containers()
                     except QuorateError as error:
-                        # The file's users may lack the permissions. Docker would start it nevertheless.
+                        # The users in the compose file may lack the permissions for this check. Docker would start the
+                        # service anyway, so only warn.
                         self.warnings.append(f"warning: {service.name} may not be ready: {error}")
                 elif service.name not in service_set.upstream:
                     service._prepare()

@@ -1,4 +1,4 @@
-"""The URLs of the servers whose clients take one."""
+"""Builds connection URLs for PostgreSQL, MySQL and Redis."""
 
 from collections.abc import Mapping
 from typing import Final

@@ -1,4 +1,4 @@
-"""The environment variables that lead to a cluster, for ``quorate run``, the fixtures and the search."""
+"""The environment variables with a cluster's addresses, for ``quorate run``, ``quorate explore`` and the fixtures."""
 
 import re
 from collections.abc import Collection, Iterator, Mapping

@@ -40,9 +40,10 @@ class ZooKeeperService(HostsService):
         return config
 
     def env(self, user: str = ADMIN) -> dict[str, str]:
-        """Return the variable ``ZOOKEEPER_HOSTS``, and those that apply of the following.
+        """Return the environment variables for ZooKeeper clients.
 
-        They are ``ZOOKEEPER_USERNAME``, ``_PASSWORD``, ``_CA_FILE``, ``_CERT_FILE`` and ``_KEY_FILE``.
+        ``ZOOKEEPER_HOSTS`` is always set. ``ZOOKEEPER_USERNAME``, ``ZOOKEEPER_PASSWORD``, ``ZOOKEEPER_CA_FILE``,
+        ``ZOOKEEPER_CERT_FILE`` and ``ZOOKEEPER_KEY_FILE`` are included if the servers require them.
         """
         password = self._password(user)
         return self._env("ZOOKEEPER", HOSTS=self.hosts, USERNAME=password and self._login_name(user), PASSWORD=password)
@@ -107,7 +108,7 @@ class ZooKeeperService(HostsService):
                 self._run(ZooKeeperClient.sync, row.address)
 
     def reset(self) -> None:
-        """Delete all znodes except those of the servers. It fails if an ACL forbids that."""
+        """Delete all znodes except ``/zookeeper``. This fails if an ACL forbids a deletion."""
         super().reset()
 
         async def delete(client: ZooKeeperClient, path: str) -> None:

@@ -125,7 +125,7 @@ class Wrapper(ABC):
 
     @contextmanager
     def _interruptible(self) -> Iterator[None]:
-        """Unblock the supervisor's signals, so that they can end the wrapper and its programs during a blocking call."""
+        """Unblock the supervisor's signals, so they can end the wrapper and its programs during a blocking call."""
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
         try:
             yield

@@ -25,7 +25,7 @@ def server_port(layout: MemberLayout) -> int:
 
 
 def proxy(service: str, layout: MemberLayout) -> list[str]:
-    """Return the command of the proxy that listens on the client port and applies fault rules, if faults are enabled."""
+    """Return the command of the proxy that applies fault rules on the client port, or [] if faults are disabled."""
     if not layout.options.faults:
         return []
     ports = layout.ports

@@ -126,7 +126,7 @@ class Consul(Server):
         self._settings.values[key] = Value(key, value, "the image")
 
     def _join_patiently(self) -> None:
-        """Make the agent retry its joins every second, because all members start at once regardless of ``depends_on``."""
+        """Retry joins every second, because all members start at once regardless of ``depends_on``."""
         settings, network = self._settings, self.container.network
         joins = self._joins()
         known = [each for each in joins if network.address_of(each.value.partition(":")[0]).startswith("127.")]

@@ -1,10 +1,12 @@
 """Claims an event in the inbox before its handler runs, and confirms the claim afterwards.
 
-The claim is the event's row in the inbox, so another instance waits for this transaction. It waits for one second at
-most, because a frozen instance would otherwise stop all its partitions.
+To *claim* an event is to insert its row into the inbox. Another consumer instance that gets the same event then waits
+for this transaction. It waits for at most one second, so that a frozen instance cannot block all partitions of the
+waiting one.
 
-An event must count as done only if its handler has returned, in the transaction that has claimed it. But a handler can
-send COMMIT itself, and in MySQL any DDL does so. Each class explains how it keeps the rule.
+An event must count as done only if its handler returns within the transaction that claimed the event. However, a
+handler can send COMMIT itself, and in MySQL any DDL statement commits implicitly. Each subclass of ``Claim`` explains
+how it deals with that.
 """
 
 from abc import ABC, abstractmethod
@@ -19,7 +21,7 @@ _INSERT_WITH_TIMEOUT: Final = """
 with saved as materialized (select current_setting('lock_timeout') as timeout)
 insert into quorate_inbox (consumer, id) select %s, %s from saved where set_config('lock_timeout', '1s', true) <> ''
 on conflict do nothing returning set_config('lock_timeout', (select timeout from saved), true)"""
-"""Limits the wait, inserts, and restores the limit for the handler, all in one round trip."""
+"""Sets a short lock timeout, inserts the row, and restores the timeout for the handler, all in one round trip."""
 _FORBID_COMMIT: Final = (
     "declare quorate_claim cursor with hold for select current_setting('the handler must not commit')"
 )
@@ -47,7 +49,10 @@ class Claim(ABC):
         self._is_replay = is_replay
 
     async def acquire(self) -> bool:
-        """Return whether the event is still to be handled. Raises EndedTransactionError for an earlier attempt."""
+        """Claim the event, and return whether it still needs to be handled.
+
+        Raises EndedTransactionError if the handler of an earlier attempt committed part of its work.
+        """
         if self._is_replay:
             lock = "" if self._dialect is SQLITE else "for update nowait"
             if not await self._adapter.fetch(f"select 1 {_DEAD_LETTER} and replay = true {lock}", *self._key):
@@ -70,9 +75,9 @@ class Claim(ABC):
 class _PostgresClaim(Claim):
     """Makes the server refuse a COMMIT of the handler.
 
-    A commit runs the query of each cursor that is declared ``WITH HOLD``, and the query of this one fails. Closing the
-    cursor allows the commit, and proves that the transaction is the same one. That needs no privilege and no table, so
-    the handler may change its role and its ``search_path``.
+    A commit runs the query of each cursor that is declared ``WITH HOLD``, so the claim declares such a cursor with a
+    query that always fails. Closing the cursor allows the commit, and proves that the transaction is the same one. That
+    needs no privilege and no table, so the handler may change its role and its ``search_path``.
 
     Source: "DECLARE" in PostgreSQL's reference.
     """

@@ -36,7 +36,7 @@ _STUCK_AFTER: Final = 60 * SECOND
 _TOPIC: Final = re.compile(r"[A-Za-z0-9._-]{1,249}")
 
 _Call = Callable[..., Awaitable[Any]]
-"""Calls a blocking method of the subscription with arguments."""
+"""A function that calls a blocking method of the subscription, in another thread if necessary."""
 
 
 @dataclass
@@ -77,7 +77,8 @@ class _Loop:
         self._attempts, self._first_pause = attempts, round(retry_pause * SECOND)
         self._settings = checked_settings(kafka, group)
         self._processor = Processor(database, group, Expiry(group, retention), handler, self._is_async)
-        # A delivery outlives a rebalance, or a handler that exceeds max.poll.interval.ms would be retried for ever.
+        # Keep the failure counts across rebalances. Otherwise a handler that exceeds max.poll.interval.ms would be
+        # retried forever.
         self._deliveries: dict[Partition, _Delivery] = {}
         self._polled_at: int | None = None
         self._replay_at = self._dead_letters = 0
@@ -86,7 +87,10 @@ class _Loop:
 
     @property
     def error(self) -> str:
-        """The reason why events wait, or an empty string. Any thread may read it, for a health check."""
+        """The reason why events are not being processed, or "".
+
+        Any thread may read it, for example in a health check.
+        """
         if (polled_at := self._polled_at) is None:
             return "the consumer is not running"
         if (elapsed := time.monotonic_ns() - polled_at) > _STUCK_AFTER:
@@ -180,7 +184,7 @@ class _Loop:
         await self._processor.store_dead_letter(event, delivery.final_failure)
 
     async def _replay(self) -> None:
-        """Give one marked dead letter one attempt. In an idle consumer, this also checks the database."""
+        """Retry one dead letter that is marked for replay. In an idle consumer, this also checks the database."""
         self._replay_error = ""
         try:
             if event := await self._processor.next_replay(self._topics):
@@ -207,14 +211,15 @@ class Consumer(_Loop):
         kafka: The bootstrap servers, or librdkafka's settings.
         group: The consumer group, which is also the name in the inbox and in the dead letters.
         topics: The names of the topics. They need not exist yet.
-        handler: A function of the transaction's connection or session, and an ``Event``. It raises to get a retry.
-        attempts: The number of the handler's failures that make an event a dead letter, or None for no limit.
+        handler: A function that takes the transaction's connection or session, and an ``Event``. If it raises an
+            exception, the event is retried.
+        attempts: The number of handler failures after which an event becomes a dead letter, or None for no limit.
             A failure counts only if the database then commits a write on a fresh connection.
         retry_pause: The seconds before the first retry. The pause doubles, up to 30 seconds.
         retention: How long the inbox keeps an id.
 
     Raises:
-        TypeError: The database or the handler is of another kind.
+        TypeError: The database or the handler has an unsupported type.
         UsageError: The URL is invalid, or a setting could lose events.
         ValueError: Another argument is out of range.
 
@@ -235,10 +240,12 @@ class Consumer(_Loop):
     _is_async = False
 
     def run(self) -> None:
-        """Consume until ``stop``. In the main thread, SIGTERM calls ``stop``, unless it has a handler already.
+        """Consume events until ``stop`` is called.
+
+        In the main thread, SIGTERM calls ``stop``, unless the application has installed its own signal handler.
 
         Raises:
-            TypeError: The connection or the handler's result is of another kind.
+            TypeError: The connection or the handler's result has an unsupported type.
             UsageError: A setting is invalid, or the connection cannot begin a transaction of its own.
             confluent_kafka.KafkaException: Kafka has fenced this member, or has sent an unreadable batch.
         """
@@ -271,8 +278,8 @@ class AsyncConsumer(_Loop):
         kafka: The bootstrap servers, or librdkafka's settings.
         group: The consumer group.
         topics: The names of the topics.
-        handler: A coroutine function of the transaction's connection or session, and an ``Event``.
-        attempts: The number of the handler's failures that make an event a dead letter, or None for no limit.
+        handler: A coroutine function that takes the transaction's connection or session, and an ``Event``.
+        attempts: The number of handler failures after which an event becomes a dead letter, or None for no limit.
         retry_pause: The seconds before the first retry.
         retention: How long the inbox keeps an id.
 
@@ -307,7 +314,8 @@ class AsyncConsumer(_Loop):
             return result
 
         try:
-            with _SIGTERM.calling(self.stop, ends_process=True):  # The application's other tasks would run on.
+            # SIGTERM must end the process here, because the application's other tasks would otherwise keep running.
+            with _SIGTERM.calling(self.stop, ends_process=True):
                 await self._consume(call)
         finally:
             thread.shutdown(wait=False)

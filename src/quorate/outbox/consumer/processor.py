@@ -27,7 +27,10 @@ log = logging.getLogger(__name__)
 _ERROR_MAX: Final = 2000
 _DEAD_LETTERS: Final = "from quorate_dead_letters where consumer = %s"
 _CONFLICTS: Final = Retry(deadline=3, longest_pause=0.05)
-"""Conflicts are repeated at once, and count as one failure if they last. PostgreSQL finds a deadlock after a second."""
+"""The policy for retrying conflicts immediately. If they continue until the deadline, they count as one failure.
+
+The deadline allows for the one second that PostgreSQL takes to detect a deadlock.
+"""
 
 
 class HandlerError(Exception):
@@ -66,7 +69,7 @@ class Processor:
         await self._transactions.close()
 
     async def apply(self, event: Event, *, is_replay: bool = False) -> None:
-        """Make one attempt. If it returns, the event is done, and its offset may move. Raises HandlerError."""
+        """Try once to apply an event. After a normal return, its offset may be committed. Raises HandlerError."""
         has_called_handler = False
 
         async def attempt() -> None:
@@ -93,7 +96,7 @@ class Processor:
             raise HandlerError(error) from error
 
     async def store_dead_letter(self, event: Event, error: HandlerError, *, is_replay: bool = False) -> None:
-        """Give up on an event. If it returns, the offset may move."""
+        """Store an event as a dead letter. After a normal return, its offset may be committed."""
         insert = "insert into quorate_dead_letters (consumer, id, topic, event, error) values (%s, %s, %s, %s, %s)"
         reason = str(error)[:_ERROR_MAX].encode("unicode_escape").decode()
         async with self._transactions.begin() as transaction:
@@ -106,7 +109,7 @@ class Processor:
             except EndedTransactionError as ended:
                 reason = reason if error.is_final else f"{ended}: {reason}"
             await claim.confirm()
-            # A dead letter can outlive its id in the inbox.
+            # An older dead letter for this event may still exist, even if its id has expired from the inbox.
             await claim.delete_dead_letter()
             await adapter.execute(insert, self._group, event.id, event.topic, to_json(event), reason)
         log.error("%s: %s is now in quorate_dead_letters", self._group, event, exc_info=error)
@@ -131,26 +134,30 @@ class Processor:
                 if self._is_async:
                     if not inspect.isawaitable(result):
                         raise _HandlerKindError
-                    # In a task of its own, the handler's cancellations cannot be mistaken for that of the consumer.
+                    # Run the handler in its own task, so that a cancellation inside it is not mistaken for a
+                    # cancellation of the consumer.
                     result = await asyncio.ensure_future(result)
             except BaseException as error:
                 if isinstance(error, Exception) or self._is_shutdown(error):
                     raise
                 raise RuntimeError(f"the handler was interrupted by {describe(error)}") from error
-            # A decorator or a lambda can hide a function whose body has not run.
+            # A decorator or a lambda can hide an async function or a generator, whose body has then not run.
             if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
                 if inspect.iscoroutine(result):
                     result.close()
                 raise _HandlerKindError
 
     def _is_shutdown(self, error: BaseException) -> bool:
-        """Tell the end of the consumer from an interruption of one handler, such as ``gevent.Timeout``."""
+        """Return whether an exception stops the whole consumer. Others, such as ``gevent.Timeout``, fail one event."""
         task = asyncio.current_task() if self._is_async else None
         is_exit = isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit)
         return is_exit or "greenlet.GreenletExit" in class_names(error) or bool(task and task.cancelling())
 
     async def _check_database(self) -> None:
-        """Raise the database's error unless it commits a write. A read would also work on a demoted server."""
+        """Check that the database can commit a write, and raise its error if not.
+
+        A read would not be enough, because it also succeeds on a server that a failover has made read-only.
+        """
         key = (self._group, str(uuid4()))
         async with self._transactions.begin() as transaction:
             await transaction.adapter.execute("insert into quorate_inbox (consumer, id) values (%s, %s)", *key)

@@ -32,7 +32,7 @@ _FIXED: Final = {
 }
 _RESERVED: Final = ("auto.commit.enable", "default.topic.config", "offset.store.method", "stats_cb")
 _FATAL: Final = ("_BAD_COMPRESSION", "_BAD_MSG", "_FATAL", "_NOT_IMPLEMENTED")
-"""After a batch that it cannot read, librdkafka could go on with the next one."""
+"""The errors that stop the consumer. Otherwise librdkafka could skip a batch that it cannot read."""
 
 
 def checked_settings(kafka: str | Mapping[str, Any], group: str) -> dict[str, Any]:

@@ -1,7 +1,7 @@
 """Opens the consumer's connections, and lends them to the handler.
 
-A connection is closed after any failure. After a failover, it may lead to a server that stays read-only, and a task of
-the failed handler may still be using it.
+A connection is closed after any failure. There are two reasons: after a failover it may be connected to a read-only
+server, and a task that the failed handler started may still be using it.
 
 The handler must leave the end of the transaction to the consumer. psycopg and Django enforce that by themselves, and
 asyncpg has no method to commit. For SQLAlchemy, listeners do it, and the MySQL drivers get a wrapper.
@@ -98,9 +98,9 @@ class Transactions:
         for statement in self._setup:
             await adapter.execute(statement)
         if adapter.vendor == "mysql":
-            # After a deadlock, MySQL would commit each further statement of the handler.
+            # With autocommit on, MySQL would commit each statement that the handler runs after a deadlock.
             await resolved(connection.autocommit(False))
-        # If the function has left a transaction open, each of ours would be a savepoint in it, and never commit.
+        # If ``connect`` has left a transaction open, our transactions would become savepoints in it, and never commit.
         if hasattr(connection, "commit"):
             await resolved(connection.commit())
         elif await adapter.in_transaction():
@@ -128,7 +128,7 @@ def _refuse(method: str, *_: object) -> NoReturn:
 
 
 def _for_handler(connect: "partial[Any]", dialect: Dialect, is_async: bool) -> Callable[[], Any]:
-    """Adapt the relay's call of the driver, so that a handler gets an ordinary connection."""
+    """Adapt the relay's ``connect`` arguments, so that the handler gets a connection with the usual defaults."""
     if dialect is POSTGRESQL:
         import psycopg
 
@@ -152,7 +152,7 @@ def _engine_of(sessions: Any) -> Any:
     engine = sessions.kw.get("bind")
     if sessions.kw.get("binds") or not drivers.is_factory(engine):
         raise UsageError("the sessionmaker is not bound to exactly one engine, expected sessionmaker(engine)")
-    drivers.adapt(sessions())  # This refuses a class of session that chooses its database itself.
+    drivers.adapt(sessions())  # This raises TypeError for a session class that can use several databases.
     return engine
 
 
@@ -208,7 +208,7 @@ async def _lend_session(adapter: Adapter, sessions: Any) -> AsyncIterator[Any]:
                 ended.add(transaction)
 
         yield session
-        # Closing a session drops its pending objects, but would leave the inbox's row to commit.
+        # Closing the session discards the handler's pending objects, but the event would still be committed as done.
         if ended - committed:
             _refuse("close() or rollback")
         await resolved(session.commit())

@@ -1,14 +1,15 @@
 """The relay's state machine (decision 53).
 
-Three rules give all guarantees, however many relays run and whenever one of them stops or wakes up:
+A *series* is a run of consecutive events with the same key. The *driver* is the code that performs the I/O. All
+guarantees follow from three rules, which hold even if several relays run, stop or resume at any time:
 
 1. An event is deleted only after Kafka has acknowledged it.
 2. A series starts with the first event of its key that is in the table, and leaves none out.
 3. Kafka stores an event of a series only after all earlier ones. The driver ensures that.
 
-So no event is lost, and the first copies of a key's events are in order.
+As a result, no event is lost. Kafka may store duplicates, but the first copies of a key's events are in order.
 
-The driver calls ``next_command``, carries the command out, and reports its result before it calls that again.
+The driver calls ``next_command``, carries the command out, and reports its result before it asks for the next command.
 """
 
 from collections import deque
@@ -35,14 +36,14 @@ from quorate.outbox.core.messages import (
 )
 
 _RETRIES_PER_ROUND: Final = 50
-"""Thousands of retries must not delay the other lanes."""
+"""The maximum number of failing lanes that are retried in one round, so that retries do not delay the other lanes."""
 
 
 class Dispatcher:
     """Decides what one relay does next. Times are nanoseconds of a monotonic clock.
 
     Args:
-        limits: The shares of keys and topics.
+        limits: The limits on batch sizes, on the number of lanes, and on the bytes in flight.
         poll_interval: The pause between two queries of an idle outbox.
         insert_time: As for ``Horizon``.
     """
@@ -64,7 +65,7 @@ class Dispatcher:
 
     @property
     def finished(self) -> bool:
-        """True if no event is in flight, or waits for its deletion."""
+        """True if no event is in flight and no event is waiting to be deleted."""
         return not (self._lanes.bytes_in_flight or self._acknowledged)
 
     def stop(self) -> None:
@@ -72,7 +73,7 @@ class Dispatcher:
         self._stopping = True
 
     def problems(self, now: int) -> dict[str, str]:
-        """Return the reason for each topic that has a failing key, or one that has been slow for a lease's time."""
+        """Return an error text for each topic with a key that is failing, or has been slow for ``timings.LEASE``."""
         found: dict[str, str] = {}
         for lane in self._lanes if self._lease.may_publish else ():
             if lane.failure:
@@ -82,9 +83,10 @@ class Dispatcher:
         return found
 
     def next_command(self, now: int) -> Command:
-        """Return the next command. One that has failed comes again, unless it only waits or informs the operator.
+        """Return the next command for the driver.
 
-        So a relay that cannot read or delete neither repeats its events, nor keeps the lease.
+        A command that has failed is returned again, except for ``LongPoll``, ``Wait`` and ``RecordError``. A relay that
+        cannot read or delete therefore does nothing else: it does not publish duplicates or renew its lease.
         """
         if self._acknowledged:
             return Delete(self._acknowledged)
@@ -135,7 +137,7 @@ class Dispatcher:
         self._lanes.separate_slow_keys(now)
         due = [lane for lane in self._lanes if self._is_due(lane, now)]
         due.sort(key=lambda lane: lane.read_at)
-        # A key that has just begun to fail does not wait behind those that always do.
+        # Retry the keys with the fewest failures first, so that they do not wait behind keys that always fail.
         retries = sorted((lane for lane in due if lane.failure), key=lambda lane: lane.failures)
         self._round = deque(retries[:_RETRIES_PER_ROUND] + [lane for lane in due if not lane.failure])
         self._lease_due, self._survey_due = now >= self._lease.renew_at, now >= self._horizon.survey_at
@@ -171,7 +173,7 @@ class Dispatcher:
         self._acknowledged = []
 
     def on_database_error(self) -> None:
-        """Report that a command has failed, perhaps after its effect. The next connection may reach another server."""
+        """Handle a failed command. It may still have taken effect, and the next connection may reach another server."""
         self._forget_positions(None)
 
     def _forget_positions(self, source: str | None) -> None:

@@ -11,7 +11,9 @@ from quorate.outbox.core.messages import Survey, SurveyResult
 
 
 class Horizon:
-    """The highest final number.
+    """Tracks the *horizon*: the highest sequence number up to which no new event can appear.
+
+    It advances through *surveys*, which are queries that list the transactions that are writing to the outbox.
 
     Args:
         insert_time: The longest time for which a transaction can have a number before a survey lists it.
@@ -23,7 +25,7 @@ class Horizon:
         self._insert_time = insert_time
         self._last = 0
         self._candidate = 0
-        """The next horizon. It was seen before ``_writers`` were listed."""
+        """The next value of the horizon. This number was seen before ``_writers`` was listed."""
         self._writers: frozenset[str] | None = None
         """The transactions that must end first. None until they have been listed."""
 

@@ -1,12 +1,14 @@
-"""Divides the outbox into lanes, so that no key or topic holds up the others.
+"""Divides the outbox into lanes, so that no key or topic delays the others.
 
-At first, all events are in the main lane. **A topic or key that is busy, is slow or fails gets a lane of its own.** So
-the lanes form a tree: the main lane, topics, and their keys. Each event belongs to the deepest lane that matches it. A
-lane has at most one batch in flight, which is its share. A key that fails tries its first event again after a growing
-pause. Its other events stay in the database. A lane that is no longer needed merges into its parent.
+A *lane* is a subset of the events that is read and published independently, with at most one batch in flight. At first,
+all events are in the main lane. **A topic or key that is busy, slow or failing gets its own lane.** The lanes therefore
+form a tree: the main lane, then topics, then their keys. Each event belongs to the deepest lane that matches it. For a
+failing key, only the first event is retried, with growing pauses, and the other events stay in the database. A lane
+that is no longer needed merges into its parent.
 
-Invariant: no event of a lane has, or will ever have, a number up to the lane's floor. A query starts there, so it reads
-neither the deleted rows that an old snapshot keeps, nor the backlog of other lanes, a second time.
+Each lane has a *floor*. The invariant is that all current and future events of the lane have sequence numbers above the
+floor. Queries start at the floor, so they do not repeatedly scan the backlog of other lanes, or deleted rows that the
+database still keeps for an old snapshot.
 """
 
 from collections import Counter
@@ -17,29 +19,29 @@ from quorate.outbox.core import timings
 from quorate.outbox.core.messages import Failure, Key, LongPoll, Page, Read, Route, Row, Series, SeriesOutcome
 
 _EVENT_OVERHEAD: Final = 1000
-"""About the bytes that an event in flight takes, besides its payload."""
+"""The approximate memory that an event in flight uses in addition to its payload, in bytes."""
 _BUSY_PART: Final = 10
 """A topic or key is busy if it has a tenth of the events in a backlog."""
 _BATCH_FACTOR_MAX: Final = 10
 _LARGE_BATCH_BYTES: Final = 2 << 20
-"""These two bound the batch of a busy key, and so the time for which it keeps the relay from other keys."""
+"""This and ``_BATCH_FACTOR_MAX`` limit the batch size of a busy key, and thus how long other keys have to wait."""
 _REST_FACTOR: Final = 4
 _IDLE_REST_FACTOR: Final = 20
 _RESCAN_FACTOR: Final = 400
-"""These three are pauses, as multiples of a query's duration. They bound the load on the database."""
+"""The three factors above give pauses as multiples of a query's duration, which limits the load on the database."""
 _FAILURES_MAX: Final = 16
 
 
 class Limits(NamedTuple):
-    """The shares. A lane does not read while one is used up, so one batch can exceed them."""
+    """The limits for lanes. They are checked before each read, so a single batch can exceed them."""
 
     batch_events: int = 500
     children: int = 2000
-    """The lanes of one topic's keys, or of topics."""
+    """The maximum number of child lanes: keys under one topic, or topics under the main lane."""
     topic_bytes: int = 32 << 20
-    """The bytes of one topic that are in flight. Retries get a quarter."""
+    """The maximum number of bytes in flight for one topic. Retries wait as soon as a quarter of this is in use."""
     total_bytes: int = 64 << 20
-    """Beyond this, each topic gets only one batch."""
+    """If this many bytes are in flight in total, each topic may have only one batch in flight."""
 
 
 class Lane:
@@ -50,7 +52,11 @@ class Lane:
         self.children: dict[str, Lane] = {}
         self.floor = floor
         self.limit = limit
-        """The size of the next batch. It halves if Kafka refuses a batch, and grows by one. A key uses its topic's."""
+        """The number of events in the next batch.
+
+        It is halved if Kafka refuses a batch, and grows by one after each full batch. A key uses the limit of its
+        topic.
+        """
         self.in_flight: set[Key] = set()
         self.batch_size = 0
         self.batch_keys: set[Key] = set()
@@ -64,7 +70,7 @@ class Lane:
 
         # Only for a key:
         self.until: int | None = None
-        """The end of the next read. A search for a rare key would otherwise go through the whole backlog."""
+        """The highest sequence number for the next read. Without it, a query for a rare key scans the whole backlog."""
         self.busy = False
         self.batch_factor = 1
         """The size of the next batch, as a multiple of the topic's limit."""
@@ -77,7 +83,7 @@ class Lane:
         return len(self.path) == 2
 
     def child(self, name: str) -> "Lane":
-        """Return the lane of a topic or key. A new one takes its part of the batch in flight."""
+        """Return the child lane for a topic or key. A new lane takes over its keys from the batch in flight."""
         if name not in self.children:
             lane = self.children[name] = Lane((*self.path, name), self.floor, self.limit)
             lane.in_flight = {key for key in self.in_flight if key[len(self.path)] == name}
@@ -119,7 +125,7 @@ class Lanes:
         return lane
 
     def _topic(self, lane: Lane) -> Lane:
-        """Return the topic's lane for that of a key, and else the lane itself."""
+        """Return the parent of a key's lane. Any other lane is returned unchanged."""
         return self._main.children[lane.path[0]] if lane.path else lane
 
     # ---- Reading
@@ -137,13 +143,17 @@ class Lanes:
         return lane.read_at
 
     def read(self, lane: Lane, horizon: int, now: int) -> Read:
-        """Return the lane's next query. As often as that is cheap, it ignores the floor, and so checks it."""
+        """Return the lane's next query.
+
+        Occasionally the query starts at 0 instead of the floor, to detect reused sequence numbers. The cheaper that
+        query is, the more often it runs.
+        """
         after = 0 if not lane.is_key and now >= lane.rescan_at else lane.floor
         limit = 1 if lane.failure else self._topic(lane).limit * lane.batch_factor
         return Read(lane.path, tuple(lane.children), after, lane.until, limit, horizon)
 
     def on_page(self, read: Read, page: Page, duration: int, now: int) -> list[Series]:
-        """Return the series to send. The query has taken ``duration``."""
+        """Process the result of a query that took ``duration``, and return the series to send."""
         lane = self.find(read.path)
         if read.after < lane.floor or not lane.floor:
             lane.rescan_at = now + min(duration * _RESCAN_FACTOR, timings.LONGEST_RESCAN_PAUSE)
@@ -213,7 +223,11 @@ class Lanes:
             lane.until = page.events[-1].number + _BUSY_PART * self._limits.batch_events * lane.batch_factor
 
     def _batch_factor(self, lane: Lane, page: Page) -> int:
-        """Give a busy key larger batches while they delay no other key, because each takes three round trips."""
+        """Return the factor by which a busy key's batches are enlarged.
+
+        Larger batches are faster because each batch costs three round trips. They are used only if they delay no other
+        key.
+        """
         was_refused = self._topic(lane).limit < self._limits.batch_events
         active = (other for other in self if not other.failure and lane.sent_at < other.sent_at + timings.ACTIVE)
         if was_refused or any(key != lane.path for other in active for key in other.batch_keys):
@@ -224,7 +238,7 @@ class Lanes:
     # ---- Kafka's responses
 
     def separate_slow_keys(self, now: int) -> None:
-        """Let each lane go on without the keys for which it has waited too long."""
+        """Move each key whose acknowledgment is overdue into its own lane, so that its former lane can continue."""
         slow = [lane for lane in self if lane.in_flight and now >= lane.sent_at + timings.SLOW]
         for lane in slow:
             for key in sorted(lane.in_flight):

@@ -1,7 +1,8 @@
 """Decides which relay publishes. The lease only makes duplicates rare; no guarantee depends on it.
 
-A relay publishes unless another one holds the lease. A relay with stuck events cannot tell if the cause is its own,
-such as its network or its credentials. So it lets its lease run out, and goes on until another relay takes a turn.
+A relay publishes unless another one holds the lease. A relay with stuck events cannot tell whether the cause is local,
+such as its network or its credentials. It therefore lets its lease expire, but keeps publishing until another relay
+takes over.
 """
 
 from quorate.outbox.core import timings
@@ -20,7 +21,10 @@ class Lease:
         self._progress_at = now
 
     def request(self, stuck_since: int | None, now: int) -> TakeLease:
-        """Return the next statement. ``stuck_since`` is the earliest time since which a key is slow or fails."""
+        """Return the command that takes or renews the lease.
+
+        ``stuck_since`` is the earliest time at which a currently stuck key became slow or began to fail, or None.
+        """
         if not self.may_publish or now - self.renew_at > timings.LEASE:  # Another relay may have had a turn.
             self._turn_began = self._progress_at = now
         if stuck_since is None:

@@ -30,14 +30,14 @@ class Read(NamedTuple):
     """Read the committed events of a lane, with the lowest numbers first, from one snapshot."""
 
     path: tuple[str, ...]
-    """The start of the events' keys: nothing, a topic, or a whole key."""
+    """The prefix that the events' keys must have: ``()``, ``(topic,)`` or ``(topic, aggregate_id)``."""
     excluded: Sequence[str]
     """The values that the key's next part must not have."""
     after: int
     until: int | None
     limit: int
     horizon: int
-    """The numbers up to this one are final, so several snapshots may be used to skip them."""
+    """No new event can appear up to this number, so this range may be scanned with several separate queries."""
 
 
 class Page(NamedTuple):
@@ -102,13 +102,16 @@ class RecordError(NamedTuple):
 
 
 class Route(Enum):
-    """The connections for a series. A broker handles the requests of one connection in order."""
+    """Selects the Kafka connections that carry a series.
+
+    A broker handles the requests of one connection in order, so a slow request delays all later ones.
+    """
 
     SHARED = auto()
     QUARANTINE = auto()
-    """Connections of its own, for a topic that has been slow or has failed."""
+    """Separate connections for a topic that has recently been slow or has failed."""
     UNBATCHED = auto()
-    """For an event of a batch that Kafka has refused because of one of its records."""
+    """Sends each event in its own batch. It is used after Kafka has refused a whole batch because of one record."""
 
 
 class Series(NamedTuple):
@@ -127,7 +130,7 @@ class Failure(NamedTuple):
 
 
 class SeriesOutcome(NamedTuple):
-    """The end of a series. ``failure`` belongs to the first event that is not acknowledged."""
+    """The result of sending a series. ``failure`` describes the first event that was not acknowledged."""
 
     events: Sequence[Row]
     acknowledged: int

@@ -1,4 +1,4 @@
-"""The relay's times, in nanoseconds."""
+"""The relay's timeouts and intervals, in nanoseconds."""
 
 from typing import Final
 
@@ -6,15 +6,15 @@ from quorate.common.time_units import MICROSECOND, MILLISECOND, SECOND
 
 LEASE: Final = 5 * SECOND  # Events wait this long after a relay has died.
 LEASE_POLL: Final = 500 * MILLISECOND  # The shortest time between two statements for the lease.
-TURN: Final = 30 * SECOND  # A relay that cannot publish some events then lets another one try.
+TURN: Final = 30 * SECOND  # After this time, a relay with stuck events lets another relay try.
 
-SHORTEST_POLL: Final = 5 * MILLISECOND  # A statement costs the database much more than an event does.
-LONGEST_REST: Final = 2 * SECOND  # After a slow query, which may only have waited for a lock.
+SHORTEST_POLL: Final = 5 * MILLISECOND  # Limits polling, because a query costs much more than an extra event.
+LONGEST_REST: Final = 2 * SECOND  # The longest pause after a slow query, which may only have waited for a lock.
 POLL_PER_EXCLUSION: Final = 500 * MICROSECOND  # Each name that a query excludes makes it more expensive.
 LONGEST_RESCAN_PAUSE: Final = 60 * SECOND  # An event with a reused sequence number waits at most this long.
-SURVEY: Final = 500 * MILLISECOND  # Polls read about this much history again.
+SURVEY: Final = 500 * MILLISECOND  # The interval between surveys. Polls rescan about this much history.
 
-LONG_POLL: Final = 80 * MILLISECOND  # A migration of the outbox waits this long. Slow query logs often start at 100 ms.
+LONG_POLL: Final = 80 * MILLISECOND  # A long poll blocks migrations, and slow query logs often start at 100 ms.
 IDLE_AFTER: Final = 10 * SECOND  # Long polls end this long after the last event, because they cost more than pauses.
 
 ACTIVE: Final = 2 * SECOND  # After an event of another key, the batches of a busy key stay small for this long.
