@@ -1,7 +1,7 @@
 """The fault-free runs with which the experiments are compared. Each is recorded only when an experiment needs it.
 
-A job is compared only with its own runs, because its seed has its own salts and ids. The noise that one job has learned
-serves all of them.
+An experiment is compared only with fault-free runs from the same job, because the seed of each job has its own salts
+and ids. The knowledge of which fields are noise is shared between all jobs.
 """
 
 from collections import Counter, defaultdict
@@ -25,7 +25,7 @@ class Baseline:
         self.noise = noise
         self._seeds: dict[Job, Sequence[DataEntry]] = {}
         self.malfunctions: Counter[Job] = Counter()
-        """For each job, how often its processes had to be replaced, because a fault-free run failed on them."""
+        """For each job, how many times its processes were replaced because a fault-free run failed."""
         self._recordings: dict[tuple[Job, Schedule], list[Recording]] = defaultdict(list)
         self._backlogs: dict[tuple[Job, Schedule], list[Observation]] = {}
         self._begun: set[Schedule] = set()
@@ -45,7 +45,7 @@ class Baseline:
         self._recordings[job, schedule].append(recording)
         if len(self._recordings[job, schedule]) > 1:
             self._repeated.add(schedule)
-        # Runs in which the actions have ended differently have different results, which are not noise.
+        # Only runs whose actions ended in the same way are compared for noise. Other runs differ for a real reason.
         endings = tuple((action.succeeded, action.status) for action in actions)
         self.noise.learn((job, schedule, endings), [*data, *(action.response for action in actions if action.response)])
 
@@ -56,14 +56,17 @@ class Baseline:
         return self._repeated.issuperset(filter(None, experiment.serial_schedules))
 
     def is_irregular(self, job: Job, experiment: Experiment) -> bool:
-        """Return whether an experiment's step is a background read that a job's fault-free runs do not always have."""
+        """Return whether the experiment targets a background read that some of the job's fault-free runs lack."""
         step = experiment.step
         runs = [recording.workload.steps for recording in self._recordings[job, experiment.schedule]]
         is_always_sent = all(sum(other.point == step.point for other in steps) >= step.occurrence for steps in runs)
         return not (step.is_effect or step.in_request or is_always_sent)
 
     def cost(self, job: Job, experiment: Experiment) -> tuple[int, int]:
-        """Return how many of an experiment's serial runs a job lacks, and how many of those another job has begun."""
+        """Estimate how much the job must record before it can run the experiment.
+
+        Return the number of serial runs that the job lacks, and how many of these another job has begun to record.
+        """
         missing = [schedule for schedule in experiment.serial_schedules if schedule and not self.has(job, schedule)]
         return len(missing), sum(schedule in self._begun for schedule in missing)
 
@@ -75,7 +78,8 @@ class Baseline:
         for schedule in experiment.serial_schedules:
             if not schedule:
                 runs.append(Observation((), self._seeds[job]))
-            # A race must not be excused by data that time has changed in the serial runs too.
+            # A race is compared only with runs in which no time has passed for recovery. Otherwise a change that time
+            # causes in every run could hide the race's damage.
             for length in range(1 if experiment.kind.is_race else len(recovery) + 1):
                 runs += [recording.observation for recording in self._recordings[job, (*schedule, *recovery[:length])]]
             runs += self._backlogs.get((job, schedule), [])
@@ -90,7 +94,10 @@ class Baseline:
         )
 
     async def prepare(self, job: Job, schedules: Sequence[Schedule], *, twice: bool = True) -> None:
-        """Record the schedules that a job lacks. The longest come first, because they include their beginnings."""
+        """Record the schedules that the job has not recorded yet.
+
+        The longest schedules come first, because recording a schedule also records all of its prefixes.
+        """
         self._begun.update(schedules)
         for schedule in sorted(filter(None, schedules), key=len, reverse=True):
             while not self.has(job, schedule) or (twice and schedule not in self._repeated):
@@ -110,7 +117,8 @@ class Baseline:
         is_usual = any(_statuses(earlier) == _statuses(recordings[-1]) for earlier in self._recordings[job, schedule])
         if (has_server_error and not is_usual) or _malfunction(job, recordings[0]):
             self.malfunctions[job] += 1
-            # An earlier fault may have ended a thread. Its missing work must not become an allowed result.
+            # An earlier fault may have killed a thread. Record again on new processes, so that a run without that
+            # thread's work is not accepted as correct.
             job.replace_processes()
             recordings = await job.record(schedule, first_entrance=first_entrance)
         problem = _malfunction(job, recordings[0]) or await job.check()
@@ -121,7 +129,11 @@ class Baseline:
         return recordings[-1]
 
     async def record_backlogs(self, job: Job, experiment: Experiment) -> None:
-        """Record each order of two actions with slow workers, which may then merge or skip jobs by design."""
+        """Record both orders of two actions, with the workers paused until both actions have ended.
+
+        A correct application may merge or skip background jobs that pile up in its queue. The result is therefore added
+        to the allowed results, unless the run seems to contain a race itself.
+        """
         for schedule in experiment.serial_schedules:
             actions = [task for task in schedule if isinstance(task, str)]
             if len(actions) == len(schedule) == 2 and (job, schedule) not in self._backlogs:
@@ -151,11 +163,12 @@ def _malfunction(job: Job, first: Recording) -> str | None:
 
 
 def _has_acted_on_stale_data(backlog: Sequence[Step], serial: Sequence[Step]) -> bool:
-    """Return whether a request may have checked data that the waiting job was about to change.
+    """Return whether a request may have checked data that a queued background job was about to change.
 
-    That is itself a race, unless its only result is less work, as when two jobs are merged.
+    Such a run contains a race, so it cannot serve as a correct result. The exception is a run that only does less work
+    than the serial run, for example because two background jobs were merged.
     """
-    # One poll may take several jobs, which is not less work.
+    # Polls are not counted. One poll may fetch several background jobs, so fewer polls do not mean less work.
     effects, serial_effects = (effects_of(step for step in steps if not step.is_poll) for steps in (backlog, serial))
     if effects != serial_effects:
         return not effects < serial_effects
@@ -164,9 +177,9 @@ def _has_acted_on_stale_data(backlog: Sequence[Step], serial: Sequence[Step]) ->
 
 
 def _has_interleaved(backlog: Sequence[Step], alone: Sequence[Sequence[Step]]) -> bool:
-    """Return whether workers have run two jobs at once, so that the run may itself contain a race.
+    """Return whether the workers ran two background jobs at once, so that the run may contain a race.
 
-    A write then follows more unconsumed reads of its data than it does when its action runs alone.
+    The sign of this is a write that is preceded by more reads of its data than when its action runs alone.
     """
     usual: Counter[Point] = Counter()
     for steps in alone:
@@ -175,7 +188,11 @@ def _has_interleaved(backlog: Sequence[Step], alone: Sequence[Sequence[Step]]) -
 
 
 def _reads_before_writes(steps: Sequence[Step]) -> Counter[Point]:
-    """Return, for each effect of background work, the most conflicting requests since the previous such effect."""
+    """Count the conflicting requests that precede each effect of background work.
+
+    Each request is counted for only the first effect that it conflicts with. If an effect occurs several times, the
+    result has its highest count.
+    """
     most: Counter[Point] = Counter()
     earlier: list[Step] = []
     for step in steps:
@@ -191,7 +208,7 @@ def _reads_before_writes(steps: Sequence[Step]) -> Counter[Point]:
 
 
 def _true_dates(experiment: Experiment, clock_shift: int) -> dict[str, str]:
-    """Return the dates that the clock shows after a run, in UTC and in local time, each with the usual one."""
+    """Map the date on the shifted clock to the date that a fault-free run sees, both in UTC and in local time."""
     usual = timedelta(seconds=sum(task.seconds for task in experiment.schedule if isinstance(task, Later)))
     shift = timedelta(seconds=clock_shift)
     return {str((now + shift).date()): str((now + usual).date()) for now in (datetime.now(UTC), datetime.now())}

@@ -1,4 +1,4 @@
-"""States what a search has not tested and not compared, so that a pass promises no more than was checked."""
+"""Lists what a search has not tested or compared, so that users know how much a passing result proves."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -41,7 +41,7 @@ def describe(
 
 
 def _gaps(job: Job, workloads: Sequence[Workload]) -> Iterator[str]:
-    """Yield what the scenario asks for, but the search could not do."""
+    """Yield a description of each thing that the scenario asks for but the search could not test."""
     if job.scenario.later and not job.can_pass_time:
         steps = [step for workload in workloads for step in workload.steps]
         workers = {step.point.app for step in steps if step.is_effect and not step.in_request}
@@ -53,7 +53,7 @@ def _gaps(job: Job, workloads: Sequence[Workload]) -> Iterator[str]:
 
 
 def _limits(job: Job, profile: Profile, workloads: Sequence[Workload], apps: Mapping[str, AppTraits]) -> Iterator[str]:
-    """Yield what the search leaves out by design, or because the scenario says so."""
+    """Yield a description of each thing that the search skips by design, or because the scenario says so."""
     scenario = job.scenario
     steps = [step for workload in workloads for step in workload.steps]
     for app in scenario.apps:

@@ -7,7 +7,10 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 FIRST_NEW_ID: Final = 900_000_000
-"""Sequences restart from here, each in its own range, so that a generated id can be recognised wherever it occurs."""
+"""The lowest value to which the search advances SQL sequences.
+
+Each sequence gets its own range above this value, so a generated id can be recognised wherever it occurs.
+"""
 NEW_ID: Final = "<id>"
 TIME: Final = "<time>"
 RANDOM: Final = "<random>"
@@ -40,13 +43,13 @@ class DataEntry:
     resource: str
     """The table, key, path, topic or channel, or the method and path of a call."""
     fields: Mapping[str, str]
-    """The text of each column. Payloads are taken apart, into names such as ``value.order.id``."""
+    """The value of each column, as text. Payloads are split into fields with names such as ``value.order.id``."""
     identity: tuple[str, ...] = ()
     """The fields that say which entry this is: a primary key, or an idempotency key."""
     ttl: float | None = field(default=None, compare=False)
     """The seconds until a Redis key expires, if it does."""
     prefix: str = field(default="", compare=False)
-    """The start of ``resource`` that names its server or database, unless that is the first of its kind."""
+    """The part of ``resource`` that names the server or database. It is empty for the first one of each kind."""
 
     def __hash__(self) -> int:
         return self._hash
@@ -61,13 +64,16 @@ class ActionResult(NamedTuple):
 
     name: str
     succeeded: bool
-    """Whether it has reported success. The runner takes that from the exit status, and the verdict corrects it."""
+    """Whether the action reported success. The runner uses the exit status, and ``Checker`` also uses the response."""
     response: DataEntry | None = None
-    """The HTTP response that decides it, if it has sent a request to a server of the scenario."""
+    """The HTTP response by which the action is judged, or None if the action sent no HTTP request to an app."""
     has_written: bool = True
-    """In a serial run: whether it has made an app write anything."""
+    """Whether the action made an app write anything. This is measured only in serial runs."""
     is_response_ordered: bool = True
-    """False if no serial run need give its response: it was retried, or ran during unfinished background work."""
+    """Whether the response must match that of a serial run.
+
+    This is False if the action was retried, or if it ran while background work was unfinished.
+    """
 
     @property
     def status(self) -> int:
@@ -88,7 +94,7 @@ class ChangeKind(Enum):
     MISSING = "missing"
     EXTRA = "extra"
     DOUBLED = "doubled"
-    """The allowed data has the entry too, but less often."""
+    """The entry occurs more often than in the fault-free run."""
     STALE = "stale"
     """The fields that differ still have the values of the seed."""
     CHANGED = "changed"
@@ -102,7 +108,7 @@ class Change:
     entry: DataEntry
     """The entry that was found, or the one that is missing."""
     expected: DataEntry | None = None
-    """The allowed version of a stale or changed entry."""
+    """For a stale or changed entry, its version in the fault-free run."""
 
     @property
     def columns(self) -> list[str]:
@@ -111,28 +117,28 @@ class Change:
 
     @property
     def locations(self) -> list[str]:
-        """The names of what differs, as ``ignore`` takes them."""
+        """The names of the differing resource or columns, in the form that the scenario's ``ignore`` setting uses."""
         return [f"{self.entry.resource}.{column}" for column in self.columns] or [self.entry.resource]
 
 
 @dataclass(frozen=True)
 class Difference:
-    """The difference between the final data and the nearest allowed data."""
+    """The difference between a run's final data and that of the most similar fault-free run."""
 
     changes: tuple[Change, ...]
     serial: tuple[str, ...]
     """The actions of the nearest serial run, in their order."""
     impossible: tuple[str, ...] = ()
-    """The actions that reported success, if they do not all succeed in any serial run."""
+    """The actions that reported success, if no serial run lets all of them succeed. Otherwise this is empty."""
 
     @property
     def has_wrong_data(self) -> bool:
-        """Whether more is wrong than what the actions have reported."""
+        """Whether stored data or messages differ, as opposed to only the HTTP responses."""
         return any(change.entry.kind is not EntryKind.RESPONSE for change in self.changes)
 
     @property
     def signature(self) -> str:
-        """The difference without its values, as ``accept`` takes it."""
+        """A summary of the difference without values, in the form that the scenario's ``accept`` setting uses."""
         parts = {f"{change.kind.value} {location}" for change in self.changes for location in change.locations}
         if self.impossible:
             parts.add(f"success of {' and '.join(sorted(self.impossible))}")

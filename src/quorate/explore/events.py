@@ -12,7 +12,7 @@ class StageStarted(NamedTuple):
 
 
 class Progressed(NamedTuple):
-    """An experiment has got its verdict. The total grows if the search finds work that a timer starts."""
+    """The number of finished experiments has changed. The total can grow as the search discovers more work."""
 
     finished: int
     total: int
@@ -31,7 +31,10 @@ class Cleared(NamedTuple):
 
 
 class Confirmed(NamedTuple):
-    """A new finding of the first rank has been confirmed. The others get their places only at the end."""
+    """A new finding of the highest severity has been confirmed.
+
+    Less severe findings are reported at the end, because their order can still change.
+    """
 
     finding: Finding
 

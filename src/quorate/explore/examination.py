@@ -1,8 +1,12 @@
-"""Turns an experiment into a verdict.
+"""Runs one experiment and decides its verdict.
 
-A difference is reported only if it survives three challenges: the fault-free runs are repeated on the same processes,
-the experiment is replayed, and the application gets its chances to recover. If one of them ends with an error, the
-difference stands, and the report says so.
+To avoid false alarms, a difference is reported only if it remains after three checks:
+
+- The fault-free runs are repeated on the same processes, in case the difference is noise.
+- The experiment is replayed, in case the difference was an accident.
+- The apps are restarted and given time, in case they repair the data by themselves.
+
+If a check ends with an error, the difference is still reported, together with that error.
 """
 
 import time
@@ -38,7 +42,10 @@ class _Snapshot(NamedTuple):
 
 
 def untried(experiment: Experiment, case: Case, command: str) -> ExperimentOutcome:
-    """Return the description of an experiment. ``command`` is that of the search."""
+    """Return the outcome of an experiment that has not run yet.
+
+    ``command`` is the search's command line, from which the replay command is built.
+    """
     step, task = experiment.step, experiment.schedule[-1]
     names = [name for name in (*experiment.schedule, experiment.competitor) if isinstance(name, str) and name]
     is_first_effect = step.point in list(case.profile.effects.get(str(task), ()))[:1] and step.in_request
@@ -58,7 +65,10 @@ def untried(experiment: Experiment, case: Case, command: str) -> ExperimentOutco
 
 
 class Examination:
-    """One experiment on one job. Call ``attempt``, and if its outcome is wrong, ``confirm`` before any other run."""
+    """Runs and judges one experiment on one job.
+
+    Call ``attempt`` first. If the outcome is wrong, call ``confirm`` before the job performs any other run.
+    """
 
     def __init__(
         self,
@@ -76,13 +86,14 @@ class Examination:
         self._blank = untried(experiment, baseline.case, command)
         self._started_at = time.monotonic()
         self._snapshots: list[_Snapshot] = []
-        """The states of the run that is being judged. It is right if any of them is."""
+        """The states of the run before and during recovery. The run passes if any of these states is correct."""
 
     async def attempt(self) -> ExperimentOutcome:
         job = self._job
         try:
             await self.baseline.load(job)
-            # The noise of a recorded pair is mostly known from its requests, so only a wrong outcome needs more.
+            # For recorded requests, most noise is already known from replaying each request alone. A second fault-free
+            # run is therefore needed only if the outcome is wrong.
             await self.baseline.prepare(job, self.experiment.serial_schedules, twice=not job.case.is_recorded)
             snapshot = await self._run()
             if not snapshot.run.was_injected:
@@ -98,9 +109,13 @@ class Examination:
         return self.verdict()
 
     async def confirm(self, is_explained: Callable[[ExperimentOutcome], object]) -> ExperimentOutcome:
-        """Challenge a wrong outcome. One that ``is_explained`` by a confirmed finding needs no replay."""
+        """Check whether a wrong outcome is a real bug, and return the final outcome.
+
+        The replay is skipped if ``is_explained`` says that a confirmed finding has the same cause.
+        """
         try:
-            # After a failure, a difference is usually work that waits for a restart. After a race, it is seldom so.
+            # After a failure, a restart often completes the missing work, so recovery is tried first. It rarely helps
+            # after a race.
             if not self.experiment.kind.is_race:
                 await self._recover()
             malfunctions = self.baseline.malfunctions[self._job]
@@ -110,7 +125,7 @@ class Examination:
             if self._is_wrong() and not is_explained(self.verdict()):
                 if not await self._replay():
                     return replace(self.verdict(), verdict=Verdict.UNCONFIRMED)
-                # A race causes no restart, so only work that runs by itself could repair it.
+                # In production, no restart follows a race, so only background work could repair the damage.
                 if self.experiment.kind.is_race and self._job.profile.background_apps:
                     await self._recover()
         except RUN_ERRORS as error:
@@ -124,7 +139,7 @@ class Examination:
         for outcome in outcomes:
             if outcome.verdict is not Verdict.WRONG:
                 return outcome
-        # A later clock also starts work that has nothing to do with the fault, so the smallest difference is shown.
+        # Advancing the clock also starts work that is unrelated to the fault, so report the smallest difference.
         return min(reversed(outcomes), key=lambda outcome: len(outcome.difference.changes) if outcome.difference else 0)
 
     def _is_wrong(self) -> bool:
@@ -154,7 +169,8 @@ class Examination:
             actions=actions,
             difference=None if is_accepted else difference,
             failure=failure or "",
-            events=run.events if verdict is Verdict.WRONG else (),  # Their captured bytes would fill the memory.
+            # Events are kept only for wrong outcomes, because their captured bytes use a lot of memory.
+            events=run.events if verdict is Verdict.WRONG else (),
             tolerated=tolerated,
             duration=time.monotonic() - self._started_at,
         )
@@ -178,7 +194,7 @@ class Examination:
             run, await self._job.observe(run.actions), await self._job.check(), recovery, self._job.clock_shift
         )
 
-    # ---- The challenges
+    # ---- Confirming a wrong outcome
 
     async def _repeat_fault_free_runs(self, is_explained: Callable[[ExperimentOutcome], object]) -> None:
         job, baseline, experiment = self._job, self.baseline, self.experiment
@@ -188,14 +204,18 @@ class Examination:
             return
         await baseline.repeat(job, experiment)
         if self._is_wrong() and not job.profile.background_apps.isdisjoint(experiment.second_copies):
-            job.replace_processes()  # A second worker has taken part, and the data may name the process.
+            # A second worker took part. Use new processes to learn whether the data contains a worker's name or PID.
+            job.replace_processes()
             await baseline.repeat(job, experiment)
         if self._is_wrong() and self._has_time_changed_the_difference():
             recovery = self._snapshots[-1].recovery
             await baseline.prepare(job, [(*schedule, *recovery) for schedule in experiment.serial_schedules])
 
     async def _run_on_new_processes(self) -> None:
-        """Replace a run whose processes have turned out to fail without a fault too, for example after a restore."""
+        """Repeat the experiment on new processes, because the old ones also failed in a fault-free run.
+
+        This can happen, for example, if restoring the seed has broken a running process.
+        """
         self._job.replace_processes()
         self._snapshots = [await self._run()]
         if not self.experiment.kind.is_race:
@@ -203,7 +223,10 @@ class Examination:
         self._job.replace_processes()
 
     def _has_time_changed_the_difference(self) -> bool:
-        """Return whether the last state is worth a comparison with fault-free runs that are just as old."""
+        """Return whether advancing the clock has removed or changed a part of the difference.
+
+        If so, the last state should be compared with fault-free runs in which the same time has passed.
+        """
         first, last = (self._compare(self._snapshots[index]).difference for index in (0, -1))
         has_aged = any(later.seconds for later in self._snapshots[-1].recovery)
         if not (first and last and has_aged) or set(first.changes) <= set(last.changes):
@@ -222,7 +245,8 @@ class Examination:
             if self.experiment.kind.is_race:
                 self._snapshots = [snapshot]
             if self._may_recover(outcome):
-                # In a race, only an error from a server would make a synchronous application try again later.
+                # A synchronous application would retry later only after an error. A race injects none, so a short wait
+                # is enough.
                 is_final = self.experiment.kind.is_race and job.profile.is_synchronous
                 await job.linger(waits.START_QUIET if is_final else job.timer_wait)
                 late = await self._snapshot(snapshot.run)
@@ -240,13 +264,14 @@ class Examination:
         return difference.has_wrong_data and not any(change.kind is ChangeKind.DOUBLED for change in sent)
 
     async def _recover(self) -> None:
-        """Restart the apps, first now and then later, until the data is right."""
+        """Restart the apps until the data is correct: first at the current time, and then with advanced clocks."""
         job, outcome = self._job, self.verdict()
         if not job.profile.recovering_apps or not self._may_recover(outcome):
             return
         await job.let_consumers_commit()
         await self._restart(Later())
-        # The expiry of a wrong key would hide it, and not repair it. A check may have failed for such a key.
+        # Do not advance the clock if the wrong keys would simply expire, because that would hide the bug. If only the
+        # user's check has failed in a race, such a key may be the reason too.
         changes = outcome.difference.changes if outcome.difference else ()
         expiring = [change.entry.ttl is not None and change.kind is not ChangeKind.MISSING for change in changes]
         time_may_hide = all(expiring) if changes else outcome.race

@@ -1,8 +1,9 @@
-"""The data that a request reads and writes, from which the plan knows which requests can conflict.
+"""Computes the footprint of a request: the tables, keys and topics that it reads and writes.
 
-A footprint may be too large, which costs some needless races. It must never be too small, because the search would then
-skip a race that matters. So a request whose reach is unknown, such as a script, counts as touching its whole service.
-For the same reason, the names of tables are in lower case: MySQL may ignore their case, and does so on macOS.
+The plan uses footprints to find the requests that can conflict. A footprint that is too large only causes some needless
+experiments, but one that is too small makes the search skip a real race. Therefore, if it is unknown which data a
+request touches, as with a script, its footprint is the whole service. For the same reason, table names are converted to
+lower case: MySQL may ignore their case, and does so on macOS.
 """
 
 import re
@@ -17,7 +18,11 @@ from quorate.faults.protocols.sql_request import SqlRequest
 from quorate.faults.request import Request
 
 KEYS: Final = " (keys)"
-"""The suffix for the existence of a table's rows. A foreign key reads only that, which a deletion or a lock writes."""
+"""A suffix for a table's name. The combined name stands for which rows exist, regardless of their content.
+
+A foreign key check reads this name, and a deletion or a lock writes it. So the check does not conflict with an ordinary
+update of the parent table.
+"""
 _EVERYTHING: Final = "*"
 _GENERATED: Final = re.compile(
     r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|(?<![^\W_])(?!v\d\b)[^\W_\d]*\d[^\W_]*", re.I
@@ -43,7 +48,7 @@ class ForeignKey(NamedTuple):
 
 
 class Catalog(NamedTuple):
-    """The objects of a SQL database through which a statement does more than its text says."""
+    """The database objects, such as views and triggers, that let a statement touch tables that it does not name."""
 
     indirect_readers: frozenset[str] = frozenset()
     """The views, partitions and functions."""
@@ -55,7 +60,7 @@ class Catalog(NamedTuple):
 
 
 def merged(catalogs: Collection[Catalog]) -> Catalog:
-    """Return the catalog for footprints, which name a table in lower case and without its database."""
+    """Combine the catalogs of several databases, with all names in lower case as in footprints."""
     keys = [key for each in catalogs for key in each.foreign_keys]
     return Catalog(
         indirect_readers=_lowercase(name for each in catalogs for name in each.indirect_readers),
@@ -78,7 +83,7 @@ def has_written_without_commit(request: Request, catalog: Catalog) -> bool:
 
 @dataclass(frozen=True)
 class Footprint:
-    """Pairs of a service and the name of a table, key or topic. Locking counts as writing."""
+    """The data that is read and written, as pairs of a service and a table, key or topic. A lock counts as a write."""
 
     reads: frozenset[tuple[str, str]] = frozenset()
     writes: frozenset[tuple[str, str]] = frozenset()
@@ -88,7 +93,7 @@ class Footprint:
 
     @property
     def is_exact(self) -> bool:
-        """Whether it names all of its data, which is not so with a trigger, a function or a script."""
+        """Whether all touched data is known by name. This is False if a trigger, a function or a script is involved."""
         return all(name != _EVERYTHING for _, name in self.reads | self.writes)
 
     def conflicts_with(self, other: "Footprint") -> bool:
@@ -140,7 +145,8 @@ def _names(service: str, request: Request) -> list[str]:
         return [stable_name(key) for key in keys]
     if service == "kafka":
         return list(request.names.get("topic", [_EVERYTHING])) if request.operation in _KAFKA_WRITES else []
-    # A path affects its parent and the queries for its prefixes, and the state behind a URL is unknown.
+    # A request with a path counts as touching the whole service. A write to a path also affects its parent and prefix
+    # queries, and the data behind a URL is unknown.
     return [_EVERYTHING] if request.write or request.names.get("path") else []
 
 

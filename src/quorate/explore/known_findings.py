@@ -1,8 +1,8 @@
-"""The file of ``--baseline``, which lists the wrong outcomes that a team already knows.
+"""Reads and writes the file of ``--baseline``, which lists the wrong outcomes that a team already knows.
 
-A line names the rank, the requests and one damaged table or column of an outcome. It has no values, ids or statements,
-so it survives a new recording, and most changes of the code. The lines are not whole findings, because a new bug could
-otherwise hide in the finding of a known one.
+Each line names the severity of an outcome, its requests, and one damaged table or column. A line contains no values,
+ids or statements, so it stays valid after a new recording and after most code changes. The file does not list whole
+findings, because a new bug could be grouped into a known finding and go unnoticed.
 """
 
 import re
@@ -20,7 +20,7 @@ _HEADER: Final = "# The known findings of `quorate explore`. Delete a line once 
 
 
 def lines_of(outcome: ExperimentOutcome) -> set[str]:
-    """Return the lines that together accept a wrong outcome."""
+    """Return the lines that the file must contain for this wrong outcome to count as known."""
     damage = {"a failed check"} if outcome.failure else set()
     for change in outcome.difference.changes if outcome.difference else ():
         entry = change.entry
@@ -52,7 +52,7 @@ def read(path: Path) -> frozenset[str]:
 
 
 def add(path: Path, lines: Iterable[str]) -> None:
-    """Append lines to a file, which keeps the team's comments, or create it. Raises UsageError."""
+    """Append lines to the file, creating it if necessary. Existing comments are kept. Raises UsageError."""
     try:
         text = path.read_text(encoding="utf-8").rstrip("\n") if path.exists() else _HEADER
         path.write_text("\n".join([text, *sorted(lines), ""]), encoding="utf-8", errors="replace")

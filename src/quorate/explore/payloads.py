@@ -1,8 +1,8 @@
-"""Takes payloads apart into named fields.
+"""Decodes payloads into named fields.
 
-A payload usually has one part that differs in every run, such as a token. As one opaque value, it could not be compared
-at all. Encodings are recognised by their content, and may be nested: Celery puts base64 of JSON into JSON, and RQ
-compresses a pickle.
+A payload usually has one part that differs in every run, such as a token. Splitting the payload lets the search mask
+that part and still compare the rest. Encodings are recognised by their content, and may be nested: Celery puts
+base64-encoded JSON into JSON, and RQ compresses a pickle.
 """
 
 import base64
@@ -18,7 +18,7 @@ from typing import Any, Final, Self
 import msgpack
 
 _DEPTH_MAX: Final = 12
-"""A pickle can contain itself."""
+"""The maximum nesting depth. A limit is needed because a pickle can contain itself."""
 _BASE64: Final = re.compile(rb"(?:[A-Za-z0-9+/]{4}){2,}(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?")
 _LOCAL_PORT: Final = re.compile(r"(?<=127\.0\.0\.1:)\d+")
 _PICKLE_HEADERS: Final = (b"\x80\x02", b"\x80\x03", b"\x80\x04", b"\x80\x05")
@@ -69,7 +69,8 @@ def _decode(data: bytes) -> object:
         with suppress(ValueError, TypeError, OverflowError):
             return msgpack.unpackb(data, raw=True, strict_map_key=False, timestamp=3)  # 3 returns datetimes.
     elif _BASE64.fullmatch(data):
-        # Any word or random token may be valid base64, and now and then its bytes are valid msgpack too.
+        # A random token can be valid base64 whose bytes happen to be valid msgpack, so msgpack is accepted only with
+        # padding.
         inner = base64.b64decode(data)
         if inner[0] not in _MSGPACK_CONTAINERS or inner.startswith(_PICKLE_HEADERS) or data.endswith(b"="):
             return _decode(inner)
@@ -77,7 +78,7 @@ def _decode(data: bytes) -> object:
 
 
 class _PickledObject:
-    """Stands for any class or function that a pickle names, and only collects what it is given."""
+    """A harmless substitute for any class or function that a pickle names. It only stores its arguments and state."""
 
     values: list[Any]
 

@@ -15,13 +15,16 @@ from quorate.faults.protocols.sql_request import SqlRequest
 from quorate.faults.request import Request
 
 OCCURRENCES: Final = 3
-"""The number of times that a fault is injected into the same request of a loop."""
+"""If a loop repeats a request, faults are injected into only this many of its first occurrences."""
 _LITERAL_SELECTORS: Final = ("table", "script", "command", "topic")
 _INCIDENTAL_SELECTORS: Final = ("client", "partition", "host")
 
 
 class Kind(Enum):
-    """The kinds of experiments, in the order in which they are tried. Races find the most, and restarts are slow."""
+    """The kinds of experiments, in the order in which they are tried.
+
+    Races come first because they find the most bugs. Kills come last because restarts are slow.
+    """
 
     PAUSE = "pause"
     PAUSE_RESPONSE = "paused response"
@@ -35,7 +38,7 @@ class Kind(Enum):
 
     @property
     def is_race(self) -> bool:
-        """Whether nothing is refused or lost."""
+        """Whether the experiment only pauses a request, without making anything fail."""
         return self in (Kind.PAUSE, Kind.PAUSE_RESPONSE, Kind.PAUSE_COMMIT)
 
 
@@ -48,7 +51,7 @@ class Later(NamedTuple):
     wait: float = 0.0
     """The seconds that the new processes may sleep before they begin to work."""
     until: frozenset["Point"] = frozenset()
-    """The effects after which that wait may end early."""
+    """The effects to wait for. Once all of them have occurred, the wait ends early."""
 
     def __str__(self) -> str:
         return f"{self.seconds / 3600:.3g} hours later" if self.seconds else "a restart"
@@ -57,18 +60,18 @@ class Later(NamedTuple):
 Task = str | Later
 """The name of an action, or the passing of time."""
 Schedule = tuple[Task, ...]
-"""Tasks that run one after another, beginning with the seed."""
+"""Tasks that run one after another, after the seed has been restored."""
 
 
 class Point(NamedTuple):
-    """The requests of one app that do the same thing, under a name that is the same in every run."""
+    """A kind of request that an app sends, identified in a way that is the same in every run."""
 
     app: str
     service: str
     operation: str
     resources: str
     variant: str = ""
-    """The words of its SQL, which tell two queries of one table apart."""
+    """The keywords and identifiers in the SQL statement. They distinguish different queries on the same table."""
 
     @classmethod
     def of(cls, app: str, service: str, request: Request) -> "Point":
@@ -94,17 +97,17 @@ class Step(NamedTuple):
     occurrence: int
     footprint: Footprint
     is_effect: bool = False
-    """Whether it has made a change visible to others."""
+    """Whether the request made a change visible to other clients."""
     is_poll: bool = False
-    """Whether only the response tells it from the requests that find no work."""
+    """Whether the request looks for work. Only its response shows whether it has found any."""
     is_transaction: bool = False
-    """Whether it is a whole SQL transaction, as a write in autocommit mode is."""
+    """Whether the request is a whole SQL transaction, such as a write in autocommit mode."""
     in_request: bool = True
-    """Whether a server has sent it while the action was waiting for a response."""
+    """Whether a web server sent the request while an action was waiting for an HTTP response."""
     in_session: bool = False
-    """Whether its sender had a session or a group membership."""
+    """Whether the sender had a ZooKeeper or Consul session, or was a member of a Kafka group."""
     digest: int | None = None
-    """A checksum of its result, if it is SQL."""
+    """For a SQL request, a checksum of its result."""
 
 
 class Workload(NamedTuple):
@@ -113,9 +116,12 @@ class Workload(NamedTuple):
     schedule: Schedule
     steps: Sequence[Step]
     direct: Footprint = Footprint()
-    """The data that an action's command touches by itself, for example with psql, or with what looks like a poll."""
+    """The data that the task touches outside its steps.
+
+    This covers requests from the action's own command, such as psql, and reads that look like polls.
+    """
     irregular: frozenset[Point] = frozenset()
-    """The effects that only one of its two recordings had, which are therefore no steps."""
+    """The effects that occurred in only one of the two recordings. They are left out of ``steps``."""
 
     @property
     def footprint(self) -> Footprint:
@@ -142,7 +148,7 @@ class Experiment(NamedTuple):
     second_copies: tuple[str, ...] = ()
     """The apps whose second copies run during the pause."""
     contested: Footprint = Footprint()
-    """The data of the paused task. A conflicting request during the pause proves that the competitor has overlapped."""
+    """The footprint of the paused task. The race counts as tested only if the competitor conflicts with it."""
 
     @property
     def id(self) -> str:
@@ -159,7 +165,11 @@ class Experiment(NamedTuple):
 
     @property
     def serial_schedules(self) -> list[Schedule]:
-        """The fault-free runs with which it is compared: each order of its tasks, with and without each action."""
+        """The schedules of the fault-free runs with which the experiment is compared.
+
+        They cover both orders of the last task and the competitor. Because an action may fail, they also cover the runs
+        in which either action, or both, are left out.
+        """
         *earlier, task = self.schedule
         endings: list[Schedule] = [(task,)]
         if isinstance(task, str):
@@ -192,7 +202,8 @@ def priority(experiment: Experiment) -> tuple[int, bool, int, bool]:
     """Return the key by which experiments are sorted."""
     rank = 0 if experiment.kind.is_race else list(Kind).index(experiment.kind)
     needs_restarts = isinstance(experiment.schedule[-1], Later)
-    # The damage between two different actions is easier to understand, so it should be the one that is reported.
+    # A race between two different actions is easier to understand than a race of an action with itself. It runs first,
+    # so that the report shows it.
     return rank, needs_restarts, experiment.step.occurrence, experiment.competitor in experiment.schedule
 
 
@@ -204,7 +215,8 @@ def _failures(workload: Workload, apps: Mapping[str, AppTraits], *, races: bool)
         kinds = [Kind.LOST_RESPONSE, Kind.KILL_AFTER]
         if not step.is_poll:
             kinds += [Kind.ERROR, Kind.KILL_BEFORE]
-        # A server either finishes its open requests or drops them, which one experiment shows.
+        # On SIGTERM, a web server either finishes its open requests or drops them. One experiment at the last effect is
+        # enough to show which.
         if app.handles_sigterm and (not step.in_request or step is last_effects[step.point.app]):
             kinds.append(Kind.SIGTERM)
         yield from (Experiment(workload.schedule, kind, step) for kind in kinds)
@@ -218,7 +230,8 @@ def _failures(workload: Workload, apps: Mapping[str, AppTraits], *, races: bool)
 def _races_with_action(workload: Workload, competitor: Workload, apps: Mapping[str, AppTraits]) -> Iterator[Experiment]:
     used = list(dict.fromkeys(step.point.app for step in competitor.steps))
     for name, app in apps.items():
-        # The competitor's jobs wait for the only worker, so they cannot overlap with its present one.
+        # A worker with only one copy handles the competitor's background jobs after the paused one, so they cannot
+        # race.
         is_only_worker = not app.is_server and not app.has_second_copy
         concurrent = [step for step in competitor.steps if not (is_only_worker and step.point.app == name)]
         footprint = competitor._replace(steps=concurrent).footprint
@@ -229,7 +242,10 @@ def _races_with_action(workload: Workload, competitor: Workload, apps: Mapping[s
 
 
 def _races_with_own_work(workload: Workload, apps: Mapping[str, AppTraits]) -> Iterator[Experiment]:
-    """Yield the races within one task: two workers take the same job, or a job overtakes the request that made it."""
+    """Yield the races that need no second action.
+
+    Either two workers take the same background job, or a background job overtakes the request that created it.
+    """
     for name, app in apps.items():
         own = [step for step in workload.steps if step.point.app == name]
         pauses: dict[tuple[Kind, Step], tuple[str, ...]] = {}
@@ -259,7 +275,8 @@ def _pauses(
     for step in workload.steps:
         conflicts = step.footprint.conflicts_with(competitor)
         if step.point.app == app:
-            # A competitor that sees a new write may take a path that no recording shows.
+            # Also pause after a conflicting write. A competitor that sees the write may run code that no recording
+            # covers.
             follows_write = bool(previous and previous.is_effect and previous.footprint.conflicts_with(competitor))
             # Requests of one process may share a connection, on which the competitor would wait behind the paused one.
             may_block = shares_process and step.point.service not in ("postgres", "mysql", "http", "smtp")

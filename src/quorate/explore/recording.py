@@ -51,7 +51,8 @@ async def survey(jobs: Sequence[Job], baseline: Baseline) -> Survey:
     """
     scenario, profile = jobs[0].scenario, jobs[0].profile
     actions = list(scenario.actions)
-    # The first job of a synchronous application runs every action, because it then watches for their late work.
+    # For a synchronous application, the first job runs all actions, because that job later checks that none of them
+    # starts background work.
     recorders = jobs[:1] if profile.is_synchronous else jobs
     restarts: list[Writes] = []
     start = Workload((), ())
@@ -65,13 +66,15 @@ async def survey(jobs: Sequence[Job], baseline: Baseline) -> Survey:
             )
             for action in share
         ]
-        # The restarts come last, or the actions would seem to add the new processes' registrations.
+        # Restarts are recorded last. New processes may register themselves in the data, and these entries would
+        # otherwise be attributed to the actions.
         if job is jobs[-1] and profile.recovering_apps:
             if share:
-                await job.watch_for_late_work()  # A restart would cancel it.
+                await job.watch_for_late_work()  # A restart would cancel any delayed work.
             start = await record_restarts(job, restarts)
         elif not share and profile.is_synchronous:
-            await job.record((actions[0],), first_entrance=1)  # This starts its second copies while it is waiting.
+            # This job has nothing to record, so it uses the time to start its second copies.
+            await job.record((actions[0],), first_entrance=1)
         return repetitions
 
     repetitions = [repetition for share in await together(map(record_share, jobs)) for repetition in share]
@@ -115,7 +118,8 @@ async def record_twice(
     baseline.add(job, second)
 
     if job.standing_copies:
-        # If an action did nothing on the second copy, for example for lack of its login, every race would pass.
+        # Check that the action works on the second copy. If it did nothing there, for example because its login is
+        # rejected, every race would pass.
         (other,) = await job.record((action,), first_entrance=1, silence=silence)
         if other.failure or profile.effects[action].keys() - effects_of(other.workload.steps).keys():
             problem = other.failure or f"{action} does not cause the same writes there"
@@ -131,7 +135,11 @@ def _require_success(job: Job, recording: Recording) -> None:
 
 
 async def record_restarts(job: Job, restarts: list[Writes]) -> Workload:
-    """Add the data around a kill and around a SIGTERM of the idle apps. No fault is to blame for the differences."""
+    """Restart the idle apps with SIGKILL and then with SIGTERM, and return the workload of the first restart.
+
+    The data before and after each restart is appended to ``restarts``. These changes happen at every restart, so they
+    must not be reported as the damage of a fault.
+    """
     (killed,) = await job.record((Later(),))
     await job.restart_gracefully()
     terminated = await job.observe(())
@@ -140,11 +148,11 @@ async def record_restarts(job: Job, restarts: list[Writes]) -> Workload:
 
 
 def common_steps(first: Workload, second: Workload) -> Workload:
-    """Return the steps that two recordings share. The others come from timers or from a first use."""
+    """Return the steps that both recordings have. The others come from timers or from one-time initialization."""
     repeated = {(step.point, step.occurrence, step.is_effect): step for step in second.steps}
     steps = []
     for step in first.steps:
-        # Only the first recording waits for a consumer's timer.
+        # Kafka consumers commit offsets on a timer, and only the first recording waits long enough to see that.
         is_first_offset_commit = step.point.operation == "OffsetCommit" and step.occurrence == 1
         again = repeated.get((step.point, step.occurrence, step.is_effect), step if is_first_offset_commit else None)
         if again:
@@ -182,7 +190,10 @@ def require_stable_data(repetition: Repetition, baseline: Baseline) -> None:
 
 
 def require_traffic(jobs: Sequence[Job]) -> None:
-    """Raise ApplicationError if a service or a worker has no requests, because its faults would silently be missing."""
+    """Raise ApplicationError if the proxies saw no request to one of the services, or from one of the workers.
+
+    The search could inject no faults there, so a passing result would be misleading.
+    """
     scenario = jobs[0].scenario
     used: dict[str, set[str]] = {app.name: set() for app in scenario.apps}
     for job in jobs:

@@ -1,4 +1,7 @@
-"""A job runs schedules and experiments on its own deployment, one after another, each from the seed of its case."""
+"""Defines ``Job``, which performs fault-free runs and experiments on its own deployment, one at a time.
+
+Before each run, the job restores the seed of the current case.
+"""
 
 import asyncio
 import math
@@ -33,7 +36,10 @@ _SILENCES_MAX: Final = 3
 
 
 class LateWorkError(Exception):
-    """An application that seemed to work only during requests has worked outside one. Its runs may be incomplete."""
+    """An application that was assumed to be synchronous has done background work.
+
+    The runs so far may have ended before that work, so the search must start again.
+    """
 
 
 @dataclass
@@ -43,21 +49,25 @@ class Profile:
     is_synchronous: bool
     """Whether the application is assumed to work only during requests, so that a run ends with its last response."""
     quiet: float
-    """The silence after which the application has finished its work."""
+    """The seconds of silence after which the application's work counts as finished."""
     longest_sleep: float
-    """Unlike ``quiet``, this covers a first request's sleeps, and the polls of an app that is usually woken."""
+    """A more cautious version of ``quiet``, in seconds.
+
+    It also covers sleeps that occur only in an action's first run, and the full polling interval of an app that is
+    usually woken by a notification.
+    """
     background_apps: set[str] = field(default_factory=set)
     """The apps that look for work by themselves. Their second copies never run in a fault-free run."""
     recovering_apps: set[str] = field(default_factory=set)
-    """These, and the apps that touch data when they start. A restart of any other app cannot repair anything."""
+    """The apps whose restart might repair data: the background apps, and those that touch data when they start."""
     effects: dict[str, Counter[Point]] = field(default_factory=dict)
     """The effects that each action always has when it runs alone."""
     spared_tables: Collection[str] = ()
-    """The tables in which the processes register. A restore must not take its row from a running process."""
+    """The tables in which running processes register themselves. They are not restored while the processes run."""
     polled: Footprint = field(default_factory=Footprint)
     """The data that the idle apps touch."""
     synchronous_actions: frozenset[str] = frozenset()
-    """The recorded requests that have never worked after their responses."""
+    """The recorded requests that have never caused any work after their responses."""
     ambient: frozenset[Point] = frozenset()
     """The statements that most recorded requests send: see ``workload.kinds``."""
 
@@ -70,7 +80,7 @@ class Case:
     """The command or the recorded request for each name."""
     profile: Profile
     snapshot: Snapshot | None = None
-    """Without one, each job starts from the data after its own set-up."""
+    """The seed. If it is None, each job uses the data that its own ``setup`` command has left."""
     id: str = ""
 
     @property
@@ -79,7 +89,7 @@ class Case:
 
 
 class JobSettings(NamedTuple):
-    """The things that a search gives to each of its jobs."""
+    """The settings that all jobs of a search share."""
 
     scenario: Scenario
     cluster: ClusterDescription
@@ -116,7 +126,10 @@ def effects_of(steps: Iterable[Step]) -> Counter[Point]:
 
 
 class Job:
-    """A started application with its seed. All waits are in idle time, and raise ApplicationError if they time out."""
+    """One running instance of the application and its servers, on which runs are performed one at a time.
+
+    All waits are measured in idle time, and raise ApplicationError if they time out.
+    """
 
     def __init__(self, settings: JobSettings, servers: Servers, deployment: Deployment) -> None:
         self.scenario = settings.scenario
@@ -126,7 +139,7 @@ class Job:
         self.timer_wait = max(waits.START_QUIET, 2 * self.scenario.quiet) if self.scenario.quiet else waits.TIMER_WAIT
         """The silence after which no timer of the application is expected to fire any more."""
         self.knows_background = False
-        """Whether it has watched the idle application, which is needless for a synchronous one."""
+        """Whether the job has learned the polls of the idle application. A synchronous application has none."""
         self.has_had_fault = False
         """Whether a fault has been injected into the present processes."""
         self._settings = settings
@@ -156,7 +169,7 @@ class Job:
         return self.case.profile
 
     async def load(self, case: Case) -> None:
-        """Make the following runs those of a case."""
+        """Switch to a case, and restore its seed."""
         self.case, self._traffic.ambient = case, case.profile.ambient
         self._snapshot = self.servers.relocated(case.snapshot) if case.snapshot else self._own_snapshot
         await self._begin()
@@ -175,7 +188,8 @@ class Job:
         if not profile.is_synchronous:
             await deployment.wait_until_idle(max(profile.quiet, waits.START_QUIET))
         elif profile.recovering_apps:
-            await deployment.wait_at_most(waits.START_QUIET)  # Its first request may have been a poll.
+            # A request at startup may have been the first poll, so wait for another.
+            await deployment.wait_at_most(waits.START_QUIET)
         await self._require("setup", scenario.setup)
         if traffic.unprompted or any(copy.tap.is_subscriber for copy in deployment.running):
             profile.is_synchronous = False
@@ -194,7 +208,7 @@ class Job:
         if self.scenario.setup:
             traffic.touch()
             await deployment.wait_until_idle(self.scenario.quiet or waits.TIMER_WAIT)
-        # The start and the set-up did work. Only what the application sends from now on is its background.
+        # Forget the requests of the startup and of ``setup``. Only those from now on are polls and heartbeats.
         traffic.background.clear()
         traffic.unprompted.clear()
         traffic.learned_footprints.clear()
@@ -214,11 +228,11 @@ class Job:
         traffic.background = {}
         await self.deployment.wait_at_most(self.timer_wait)
         traffic.is_learning = False
-        # A job that was still waiting in the seed is not a poll.
+        # A background job that was queued in the seed also runs now. Keep only repeated requests without effects.
         polls = {
             poll: times for poll, times in traffic.background.items() if len(times) > 1 and not poll.outcome.effect
         }
-        # The times of one period suffice, and a mixture of two would look like a long sleep.
+        # Drop the new timestamps. The time between the two periods of watching would look like a long sleep.
         traffic.background = {poll: [] for poll in polls} | known
 
     async def _require(self, key: str, command: str) -> None:
@@ -234,7 +248,7 @@ class Job:
 
     @property
     def uses_fast_clock(self) -> bool:
-        """Whether the apps may have timers that only a fast clock shows. ``quiet`` says that they have none."""
+        """Whether to speed up the apps' clocks to find slow timers. A scenario that sets ``quiet`` turns this off."""
         return (
             self.can_pass_time
             and not self.scenario.quiet
@@ -246,7 +260,7 @@ class Job:
         return self.servers.clock_shift
 
     def replace_processes(self) -> None:
-        """Give the next run new processes, because the present ones may carry the traces of a fault."""
+        """Restart the apps before the next run, because a fault may have left their processes in a bad state."""
         self._needs_restart = True
 
     def poll_interval(self, app: str) -> float:
@@ -260,12 +274,12 @@ class Job:
 
     @property
     def standing_copies(self) -> list[str]:
-        """The servers whose second copies can run all the time, because they work only for their own requests."""
+        """The apps whose second copies can keep running between runs, because they do no background work."""
         apps = [app.name for app in self.scenario.apps if self.scenario.races and not app.one_copy]
         return [app for app in apps if app not in self.profile.background_apps]
 
     async def _begin(self, second_copies: Collection[str] = ()) -> Trace:
-        """Put the seed back, and begin a run in which these apps have their second copies from the start."""
+        """Restore the seed and begin a run. The second copies of the apps in ``second_copies`` are started first."""
         deployment = self.deployment
         if self._traffic.run.hit is None and not self._needs_restart:
             self._refuse_late_work()
@@ -329,7 +343,10 @@ class Job:
             )
 
     async def linger(self, silence: float) -> None:
-        """Wait for a long silence. A heartbeat that is too rare to learn may prevent it, so the wait is limited."""
+        """Wait for a long silence, but give up after a few times its length.
+
+        The limit is needed because a rare heartbeat, which the search has not learned, can interrupt every silence.
+        """
         await self.deployment.wait_at_most(_SILENCES_MAX * silence, lambda: self.deployment.is_idle(silence))
         await self.deployment.wait_until_idle(self._settle_time)
 
@@ -344,11 +361,14 @@ class Job:
             raise LateWorkError
 
     async def let_consumers_commit(self) -> None:
-        """Wait for the offsets of the work so far. A restart before that would bring back a record that was dropped."""
+        """Wait until the Kafka consumers have committed their offsets.
+
+        An earlier restart would deliver a dropped record again, which would hide the bug.
+        """
         await self._wait_for_offsets(self.deployment.running, since=self._traffic.active_at)
 
     async def _wait_for_offsets(self, copies: Iterable[Copy], since: float) -> None:
-        """Wait until each Kafka consumer has committed offsets, or has let its timer pass."""
+        """Wait until each Kafka consumer has committed offsets, or until its auto-commit interval has passed."""
         consumers = [copy.tap for copy in copies if copy.tap.is_consumer]
         remaining = since + waits.TIMER_WAIT - self.deployment.clock.now
         await self.deployment.wait_at_most(remaining, lambda: all(tap.committed_at >= since for tap in consumers))
@@ -371,7 +391,8 @@ class Job:
         return bool(effects_of(self._traffic.run.steps))
 
     async def _wait_for_fast_timers(self) -> None:
-        # A process with a fast clock is hardly ever idle, and its timers follow the real time. Only its work is slowed.
+        # A process with a fast clock is rarely idle, so idle time cannot be used here. First wait in real time for its
+        # timers to fire. Then wait for the resulting work, in time that is adjusted for the machine's load.
         clock, end = self.deployment.clock, time.monotonic() + waits.TIMER_WAIT - waits.START_QUIET
         await self.deployment.wait_until(lambda: time.monotonic() > end)
         end = clock.fair_time + waits.START_QUIET
@@ -381,12 +402,14 @@ class Job:
         deployment, clock = self.deployment, self._settings.clock
         if clock and (later.seconds or later.speed > 1):
             self.replace_processes()
-            # The other apps cannot act on the time. With the true clock, they still accept the actions' logins.
+            # Only the apps that can recover get the shifted clock. The others keep the real clock, so that the actions'
+            # logins do not expire there.
             for name, copy in deployment.first_copies.items():
                 if name in self.profile.recovering_apps:
                     shift = self.clock_shift + later.seconds
                     copy.clock_variables = clock.variables(copy.process.pids(), shift, later.speed)
-        # The other apps must restart only if PostgreSQL does, because that breaks their connections.
+        # Advancing the clock restarts the SQL servers, which breaks all connections, so all apps must restart.
+        # Otherwise, only the apps that can recover are restarted.
         apps = deployment.first_copies.keys() if later.seconds else self.profile.recovering_apps
         await deployment.stop(*(copy for copy in deployment.running if copy.tap.app in apps))
         if later.seconds:
@@ -404,7 +427,7 @@ class Job:
     # ---- Fault-free runs
 
     async def record(self, schedule: Schedule, *, first_entrance: int = 0, silence: float = 0.0) -> list[Recording]:
-        """Run tasks one after another, and return the state after each. Actions take turns between the two copies."""
+        """Run the tasks in order, and return a recording for each. Actions alternate between the two entrances."""
         action_count = sum(isinstance(task, str) for task in schedule)
         run = await self._begin(self.standing_copies if first_entrance + action_count > 1 else ())
         if not schedule:
@@ -440,7 +463,7 @@ class Job:
         return await self.observe(())
 
     async def record_backlog(self, actions: Sequence[str]) -> Recording:
-        """Run actions one after another while the workers are paused, as if they were busy, and then the workers."""
+        """Run the actions one after another while the workers are paused, and then let the workers catch up."""
         deployment = self.deployment
         run = await self._begin()
         run.defers_background = True
@@ -449,7 +472,7 @@ class Job:
             with ExitStack() as stack:
                 caller = _Caller(self, action, 0, stack)
                 await self._wait_until_blocked(caller)
-                if not caller.has_ended():  # It waits for its job.
+                if not caller.has_ended():  # The action is waiting for its background job.
                     self._traffic.release()
                 await deployment.wait_until(caller.has_ended)
             results.append(caller.result)
@@ -458,7 +481,7 @@ class Job:
         return Recording(Workload(tuple(actions), run.steps), await self.observe(results), None)
 
     async def _act(self, action: str, entrance: int = 0, silence: float = 0.0) -> "_Caller":
-        """Run an action, and wait for all that follows from it."""
+        """Run an action, and wait until its background work has finished too."""
         self._traffic.begin_task()
         with ExitStack() as stack:
             caller = _Caller(self, action, entrance, stack)
@@ -471,14 +494,14 @@ class Job:
         return caller
 
     def _learn_sleeps(self, action: str) -> None:
-        """Lengthen the profile's silences until they cover each sleep of an action that has just run."""
+        """Raise ``quiet`` and ``longest_sleep`` in the profile to cover the sleeps of the action that just ran."""
         profile, usual_effects = self.profile, self.profile.effects.get(action)
-        # The silence before a rare heartbeat is no part of the action's work.
+        # Ignore silences that ended with an unusual effect, such as a rare heartbeat. They are not part of the action.
         sleeps = [sleep for sleep, effect in self._traffic.run.sleeps if not usual_effects or effect in usual_effects]
         is_first_use = action not in self._has_run
         self._has_run.add(action)
         for app, seconds, ends_with_poll in () if self.scenario.quiet else sleeps:
-            # A run shows only a part of a poller's sleep.
+            # The action arrived partway through a polling interval, so the next run may wait for the whole interval.
             longest = max(seconds, self.poll_interval(app)) if ends_with_poll else seconds
             usual = seconds if seconds < longest * waits.WOKEN_WITHIN else longest
             profile.longest_sleep = max(profile.longest_sleep, waits.QUIET_MIN + waits.SLEEP_MARGIN * longest)
@@ -501,10 +524,11 @@ class Job:
     async def run(self, experiment: Experiment, has_failed: Callable[[ActionResult], bool]) -> ExperimentRun:
         """Run an experiment until the application is idle. ``has_failed`` tells whether a caller would retry."""
         deployment = self.deployment
-        deployment.checks_bypasses = False  # The recordings have run every action.
+        deployment.checks_bypasses = False  # The fault-free runs have already checked every action.
         *earlier, task = experiment.schedule
-        # A paused request has timeouts, so the competitor's copies start first. A second worker without a competitor
-        # starts during the pause instead, because a start is when many workers take over jobs that seem abandoned.
+        # The competitor's copies start before the pause, because the paused request could time out during their
+        # startup. Without a competing action, a second worker starts during the pause instead, because many workers
+        # take over seemingly abandoned background jobs at startup.
         starts_first = experiment.competitor and isinstance(task, str)
         run = await self._begin({*self.standing_copies, *experiment.second_copies} if starts_first else ())
         results = [(await self._act(str(action))).result for action in earlier]
@@ -548,17 +572,23 @@ class Job:
             waits.CALLER_TIMEOUT + silence, lambda: run.hit is not None or self.deployment.is_idle(silence)
         )
         for copy in self._senders():
-            copy.is_starting = False  # It may be paused in the work that it does at its start.
+            copy.is_starting = False  # The copy may be paused during its startup, so do not wait until it is ready.
 
     def _senders(self) -> list[Copy]:
-        """Return the process that has met the fault, or all if it has used an address that a command has stored."""
+        """Return the copy that sent the request into which the fault was injected.
+
+        If the request went to a stored URL, such as a webhook, the sender is unknown, so return all first copies.
+        """
         hit = self._traffic.run.hit
         if hit and hit.point.app == ANY_APP:
             return list(self.deployment.first_copies.values())
         return [copy for copy in self.deployment.running if hit and copy.tap is hit.tap]
 
     async def _compete(self, experiment: Experiment, callers: list["_Caller"], stack: ExitStack) -> str | None:
-        """Let the competitor run until it ends or is blocked. Return the reason if it has not overlapped."""
+        """Let the competitor run until it ends or is blocked.
+
+        Return None if it really raced with the paused request, and otherwise the reason why it did not.
+        """
         deployment, run, task = self.deployment, self._traffic.run, experiment.schedule[-1]
         try:
             await deployment.start_second_copies(list(experiment.second_copies))
@@ -591,11 +621,12 @@ class Job:
         run = self._traffic.run
         calls = [call for call in run.after_hit if not call.is_empty_poll]
         if run.hit and experiment.step.in_request and experiment.step.point.app in experiment.second_copies:
-            calls = [call for call in calls if call.tap is not run.hit.tap]  # These are not the competitor's.
+            # Requests from the paused copy do not come from the competitor.
+            calls = [call for call in calls if call.tap is not run.hit.tap]
         return any(call.footprint.conflicts_with(experiment.contested) for call in calls)
 
     async def _wait_until_blocked(self, caller: "_Caller") -> None:
-        """Wait until an action and its background work have either ended, or wait for something that is paused."""
+        """Wait until an action and its background work have ended, or are blocked by a paused request."""
         steps, usual_effects = self._traffic.run.steps, self.profile.effects[caller.name]
 
         def is_blocked() -> bool:
@@ -668,7 +699,7 @@ class Job:
         def has_reacted() -> bool:
             return not next(event for event in reversed(run.events) if event.sender == sender).fault
 
-        # A process that is silent after its error, and has not passed it on to the caller, may yet repeat the write.
+        # If the process has neither reacted to the error nor reported it to the caller, it may be waiting to retry.
         if not has_failed and not self.scenario.quiet and experiment.step.point.operation != "OffsetCommit":
             await deployment.wait_at_most(waits.TIMER_WAIT, has_reacted)
         await deployment.wait_until_idle(self._settle_time + waits.BACKOFF)
@@ -682,14 +713,14 @@ class Job:
 
 
 class _Replay:
-    """A recorded request on its way. Like a command, it has a ``status``, which is 0 for success."""
+    """A recorded request that is being replayed. Like a ``Command``, it has a ``status``, which is 0 for success."""
 
     def __init__(self, job: Job, request: WebRequest, entrance: int) -> None:
         assert job.case.snapshot is not None
         self.status: int | None = None
         self.exchanges: list[WebExchange] = []
         self._deployment = deployment = job.deployment
-        # A server that checks the origin of a request knows only the $WEB of its own entrance.
+        # Rewrite the ports in the request. A server that checks the origin accepts only the $WEB of its own entrance.
         own_ports = deployment.entrances[entrance if deployment.second_copies[request.app].is_running else 0].ports
         ports = {port: own_ports.get(variable, port) for variable, port in job.case.snapshot.ports.items()}
         deployment.open_requests.add(id(self))
@@ -738,7 +769,7 @@ class _Caller:
 
     @property
     def failure(self) -> str | None:
-        """A description of the action's failure, if it has failed. It has the output once the stack is closed."""
+        """A description of the action's failure, or None. It includes the output only after ``stack`` has closed."""
         if isinstance(self._sender, _Replay):
             return None if self.result.succeeded else f"{self.name} got status {self.result.status}"
         if not self.result.succeeded:
@@ -757,6 +788,9 @@ class _Caller:
 
 
 def _have_ended(callers: Sequence[_Caller]) -> bool:
-    """Ask every caller, so that each records its end at the right time."""
+    """Return whether all callers have ended.
+
+    This does not stop at the first running caller, because ``has_ended`` also records the time of the end.
+    """
     running = [caller for caller in callers if not caller.has_ended()]
     return not running

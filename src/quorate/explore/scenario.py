@@ -20,7 +20,7 @@ SQL_SERVICES: Final = ("postgres", "mysql")
 SERVICES: Final = (*SQL_SERVICES, "kafka", "redis", "zookeeper", "consul")
 LATER_MAX: Final = 1000 * 24 * 3600
 _DEFAULT_LATER: Final = 25 * 3600
-"""Daily jobs are due after this time, but job queues have not yet deleted their unfinished jobs."""
+"""After 25 hours, daily jobs are due, but job queues have not yet deleted their unfinished jobs."""
 _NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
 _PORT: Final = re.compile(r"\$PORT\b|\$\{PORT\b")
 _ROUTE: Final = re.compile(r"([A-Z]+|\*) +(/\S*)")
@@ -81,13 +81,13 @@ class App(NamedTuple):
     name: str
     command: str
     is_server: bool
-    """Whether it listens on ``$PORT``."""
+    """Whether the app listens on ``$PORT``."""
     one_copy: bool = False
-    """Whether the search must never run two copies of it."""
+    """Whether the search must never run two copies of the app."""
 
     @property
     def variable(self) -> str:
-        """The variable that has a server's URL."""
+        """The name of the environment variable that holds this app's URL, such as ``WEB``."""
         return self.name.upper().replace("-", "_")
 
 
@@ -102,7 +102,7 @@ class Route(NamedTuple):
 
 @dataclass(frozen=True)
 class Scenario:
-    """The checked content of a file. A command that the file lacks is empty."""
+    """The validated content of a scenario file. A command that the file does not set is an empty string."""
 
     path: Path
     services: Sequence[str]
@@ -301,7 +301,7 @@ def _commands(top: _Table, key: str) -> dict[str, str]:
     if not table.values and key == "apps":
         raise top.error(key, 'a table with at least one line such as name = "command"')
     for name, value in table.values.items():
-        # A line that is appended to the file lands in its last table.
+        # Catch a common mistake: in TOML, a top-level key that is appended to the file becomes part of the last table.
         if name in ("schema", "setup", "check", "traffic") or (name in _KEYS and not isinstance(value, str)):
             raise table.error(name, "this key above the first table, or another name")
         if not _NAME.fullmatch(name):
@@ -325,7 +325,7 @@ def _apps(top: _Table) -> list[App]:
 
 
 def _needs_url(top: _Table, app: App) -> bool:
-    """Return whether an action appends a path to the app's variable, which nothing else sets."""
+    """Return whether an action uses the app's variable as a URL, although the user has not set that variable."""
     is_set = app.variable in os.environ or app.variable in top.table("env").values
     use = re.compile(rf"\$\{{?{app.variable}\}}?/")
     return not is_set and any(map(use.search, _commands(top, "actions").values()))

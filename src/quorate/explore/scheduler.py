@@ -1,4 +1,4 @@
-"""Hands the experiments to the jobs, and spares them the runs whose results are already known."""
+"""Distributes the experiments among the jobs, and skips the runs whose results are already known."""
 
 import asyncio
 import time
@@ -36,7 +36,7 @@ class Batch(NamedTuple):
     baseline: Baseline
     experiments: Sequence[Experiment]
     workloads: Sequence[Workload] = ()
-    """The work that was found for them, for the report on coverage."""
+    """The workloads from which the experiments were planned. The coverage report needs them."""
 
 
 class Source(NamedTuple):
@@ -54,7 +54,7 @@ class _Entry(NamedTuple):
 
 @dataclass
 class _Suspicion:
-    """A wrong outcome before any recovery. Outcomes with the same cause and symptom share its confirmation."""
+    """A wrong outcome that needs confirmation. Outcomes with the same cause and symptom share one confirmation."""
 
     outcome: ExperimentOutcome
     confirmed: ExperimentOutcome | None = None
@@ -128,7 +128,7 @@ class Scheduler:
         for suspicion in self._suspicions:
             if suspicion.confirmed is None:
                 result.add(replace(suspicion.outcome, verdict=Verdict.UNCONFIRMED))
-            # A budget must not excuse an outcome that was wrong, and was still waiting for its own confirmation.
+            # These outcomes were wrong and still await confirmation. Report them even though the time budget has ended.
             for other in suspicion.similar:
                 if _entry_of(other) in self._queue:
                     self._queue.remove(_entry_of(other))
@@ -136,9 +136,9 @@ class Scheduler:
         result.untried = len(self._planned) - len(result.outcomes) + len(self.sources)
 
     def _take(self, job: Job) -> _Entry | None:
-        """Remove the next experiment from the queue, or return None if a source comes first.
+        """Remove and return the job's next experiment, or return None if the job should prepare a source first.
 
-        A job stays with the case and the pairs that it has already recorded.
+        The job prefers experiments whose fault-free runs it has already recorded, because that saves runs.
         """
         entries = [entry for entry in self._queue if entry.baseline.case is job.case and job.case.is_recorded]
         if not entries and self.sources:
@@ -155,7 +155,11 @@ class Scheduler:
         return chosen
 
     def _take_source(self, job: Job) -> Source:
-        """Remove the next source. Faults mostly wait, so one job begins with them while the others compute races."""
+        """Remove and return the next source.
+
+        Fault experiments mostly wait, while races mostly use the processor. So when several jobs are busy, the first
+        job takes the faults and the others take the races.
+        """
         prefers_faults = job is self._first_job and self._busy_jobs > 2
         source = next((source for source in self.sources if source.has_faults and prefers_faults), self.sources[0])
         self.sources.remove(source)
@@ -221,7 +225,10 @@ class Scheduler:
         self._report()
 
     def _skip_equivalent_kill(self, examination: Examination, outcome: ExperimentOutcome) -> None:
-        """Skip a kill if the error at its step has ended the request, because the kill would leave the same data."""
+        """Skip the kill experiment at this step if an injected error has already stopped the action there.
+
+        The application wrote nothing after the error, so a kill would leave the same data.
+        """
         experiment, profile = examination.experiment, examination.baseline.case.profile
         kill = experiment._replace(kind=_EQUIVALENT_KILLS.get(experiment.kind, experiment.kind))
         entry = _Entry(examination.baseline, kill)

@@ -85,7 +85,7 @@ class Search:
         return was_recording
 
     async def run(self) -> None:
-        """Search, and end all processes. Raises QuorateError if the scenario cannot be searched."""
+        """Run the search, and stop all processes afterwards. Raises QuorateError if the scenario cannot be searched."""
         with tempfile.TemporaryDirectory(prefix="quorate-explore-") as folder:
             library = faketime.find_library() if self._scenario.later else None
             clock = faketime.FakeClock(library, Path(folder)) if library else None
@@ -197,7 +197,10 @@ class Search:
         return self._save(recorder)
 
     async def _record_user(self, settings: JobSettings) -> RecordedTraffic:
-        """Serve the application until Ctrl-C. Its job then ends, so that an open tab cannot disturb the search."""
+        """Record the user's requests until Ctrl-C.
+
+        The recording has its own job, which is stopped afterwards, so an open browser tab cannot disturb the search.
+        """
 
         def announce() -> None:
             environment = job.deployment.entrances[0].environment

@@ -17,7 +17,10 @@ from quorate.explore import payloads
 from quorate.explore.scenario import Scenario
 
 MASK: Final = "***"
-"""It is also a shell pattern that matches the secret, so a masked line for ``accept`` or ``ignore`` still works."""
+"""The replacement for a secret.
+
+As a shell pattern it matches the secret, so a masked ``accept`` or ``ignore`` line still works.
+"""
 
 _NAME: Final = (
     r"(?:pass(?:word|wd|phrase|code)|(?<![a-z])(?:pass|otp|sid)|[_.]pwd|secret|token|cookies?|credentials?|jwt|[cx]srf"
@@ -41,7 +44,7 @@ _CREDENTIALS: Final = (
     re.compile(r"""(?:\s(?:-u|--user) ['"]?[^\s:]+:|--(?:password|token) ['"]?)([^\s'"]+)"""),
     _ASSIGNMENT,
 )
-"""In each match, the last group is the secret."""
+"""Patterns for credentials in text. The last group that matches is the secret."""
 _SHAPES: Final = re.compile(
     r"""eyJ[\w-]{6,}\.[\w-]+\.[\w-]*
     | (?:\$(?:2[abxy]?|argon2\w+|scrypt|pbkdf2[\w-]*|[156y]) | \b(?:pbkdf2|scrypt|bcrypt|argon2)[\w:]* | SCRAM-SHA-256)
@@ -55,12 +58,15 @@ _UUID: Final = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGN
 _LONG_HEX: Final = re.compile(r"[0-9a-fA-F]{32}")
 _ALTERNATION: Final = re.compile(r"[A-Za-z](?=\d)|\d(?=[A-Za-z])|[a-z](?=[A-Z](?![a-z]{2}))")
 _ALTERNATIONS_MIN: Final = 4
-"""A random word changes between digits, small letters and capitals more often than an identifier does."""
+"""The number of switches between digits, lowercase and uppercase letters that marks a word as random."""
 _MULTIPART_FIELD: Final = re.compile(r'; name="([^"]+)"\r\n(?:[^\r]+\r\n)*\r\n([^\r]*)')
 _NO_SECRET: Final = re.compile(r"|true|false|null|none|-?\d{1,3}|<\w+>|[*?]+|\[\]|\{\}", re.IGNORECASE)
 _KNOWN_LENGTH_MIN: Final = 6
 _COMMON_WORDS: Final = ("password", "secret", "postgres", "mariadb", "quorate")
-"""Like shorter values, these passwords are masked only under their names, because any report may contain them."""
+"""Passwords that are also ordinary words in a report.
+
+Like short passwords, they are masked only where the field's name marks them as secret.
+"""
 
 
 class Secrets:
@@ -111,7 +117,8 @@ class Secrets:
             for pattern in _CREDENTIALS:
                 for found in pattern.finditer(value):
                     secret = found[found.lastindex or 0]
-                    is_prose = secret.isalpha() and found[0].endswith(f": {secret}")  # "invalid token: expired"
+                    # Prose such as "invalid token: expired" contains no secret.
+                    is_prose = secret.isalpha() and found[0].endswith(f": {secret}")
                     if not is_prose:
                         self._learn(secret)
 

@@ -1,7 +1,8 @@
 """Chooses the part of a search to run: one experiment for ``--replay``, or one share for ``--shard``.
 
-Each shard records the traffic by itself, so the shards agree only on the routes. A case belongs to the shard that a
-hash of its routes selects. That needs routes whose random parts are all recognized as ids.
+Each shard records the traffic separately, so the routes are the only names that all shards have in common. A case is
+therefore assigned to a shard by a hash of its routes. This works only if every random part of a route is recognized as
+an id.
 """
 
 import hashlib
@@ -14,7 +15,7 @@ _DIGITS: Final = 4
 
 
 def case_id(names: Sequence[str]) -> str:
-    """Return the beginning of the ids of a case's experiments. It shows which routes a replay needs."""
+    """Return the prefix for the ids of a case's experiments. It tells ``--replay`` which routes are needed."""
     return "".join(f"{_hash(route_of(name))[:_DIGITS]}-" for name in names)
 
 
@@ -26,7 +27,7 @@ class Selection(NamedTuple):
     shard_count: int = 1
 
     def may_need(self, name: str) -> bool:
-        """Return whether a kind of recorded request may take part."""
+        """Return whether the selected experiments may need this kind of recorded request."""
         return not self.replay or case_id([name]) in self.replay
 
     def has_case(self, names: Sequence[str]) -> bool:

@@ -1,8 +1,9 @@
-"""Finds the work that time starts, such as a job that becomes due, so that faults can be injected into it too.
+"""Finds work that a timer starts, such as a scheduled job, so that faults can be injected into it too.
 
-The search runs an action, and restarts the apps with a later clock. Most schedulers look for due work when they start,
-or poll for it. Some sleep for a minute first, so the search then restarts them once more, with a fast clock. That run
-only shows that there is such work: the experiments wait for it in real time, because a pause would end every lease.
+The search runs an action, and restarts the apps with their clocks set forward. Most schedulers look for due work at
+startup, or poll for it. Some sleep for a minute first, so the search restarts the apps once more with a clock that runs
+faster. The fast clock is used only to discover the work. The experiments wait for it in real time, because under a fast
+clock every lease would expire during a pause.
 """
 
 import asyncio
@@ -23,7 +24,10 @@ from quorate.explore.verdict.noise import Noise, without_ids_and_times
 
 
 class TimerProbe:
-    """Lets time pass after the seed, which must come first, and after each action."""
+    """Advances the clock after an action, to see which work becomes due.
+
+    Probe the empty schedule first. The other probes wait for it, to exclude the work that the seed alone causes.
+    """
 
     def __init__(self, baseline: Baseline, survey: Survey) -> None:
         self._baseline = baseline
@@ -33,7 +37,7 @@ class TimerProbe:
         self._has_probed_seed = asyncio.Event()
 
     async def probe(self, job: Job, actions: Schedule) -> Workload | None:
-        """Return the work that time starts after some actions, unless the seed alone leads to the same work."""
+        """Return the work that becomes due after the actions, or None if they add nothing to the seed's own work."""
         try:
             return await self._probe(job, actions)
         finally:
@@ -41,7 +45,7 @@ class TimerProbe:
                 self._has_probed_seed.set()
 
     async def probe_without_seed(self, job: Job, actions: Schedule) -> Workload | None:
-        """Return the work that time starts after some actions, including that for the data of earlier requests."""
+        """Like ``probe``, but also include the work that becomes due because of the seed."""
         self._has_probed_seed.set()
         return await self._probe(job, actions)
 
@@ -71,7 +75,8 @@ class TimerProbe:
         if not actions:
             self._seed_effects = effects_of(workload.steps)
         at_each_start = {(step.point, step.occurrence, step.is_effect) for step in self._survey.start.steps}
-        # A read at the start may be the one that finds the work, so the plan needs it as a conflict.
+        # Drop the effects that every startup has, but keep the reads. One of them may find the due work, and the plan
+        # needs it to detect conflicts.
         own = [step for step in workload.steps if (step.point, step.occurrence, True) not in at_each_start]
         return workload._replace(steps=own)
 
@@ -88,7 +93,10 @@ class TimerProbe:
         return Later(job.scenario.later, wait=job.deployment.clock.now - started)
 
     def _has_new_work(self, job: Job, before: Sequence[DataEntry], recording: Recording, *, is_slow: bool) -> bool:
-        """Return whether time has started work. The renewal of a lease is none, nor is a slow deletion of old data."""
+        """Return whether advancing the clock has started real work.
+
+        Renewing a lease does not count as work. With ``is_slow``, deleting old data does not count either.
+        """
         noise = self._baseline.noise
         by_actions = _written_by_actions(noise, self._survey)
         changes = changes_between(noise, before, recording.observation.data)
@@ -100,10 +108,14 @@ class TimerProbe:
 
 
 async def learn_housekeeping(jobs: Sequence[Job], noise: Noise, survey: Survey) -> None:
-    """Learn the data that slow timers change by themselves, because they would do so in the middle of any experiment.
+    """Learn which data slow timers change by themselves, and exclude it from comparisons.
 
-    That is what the idle apps write under a fast clock, such as a leader's lease, and what they flush from their memory
-    after an action, such as metrics. What even a new process does after an action is that action's work instead.
+    Such a timer could fire during any experiment and cause a false alarm. Three runs with a fast clock find this data:
+
+    1. The apps stay idle. Anything that they write, such as a leader's lease, is housekeeping.
+    2. An action runs, and then the apps are restarted. Anything that they write is the action's real work.
+    3. An action runs without a restart afterwards. Anything beyond the second run was flushed from memory, as metrics
+       are, and is housekeeping too.
     """
     if not jobs[0].uses_fast_clock or not jobs[0].profile.background_apps:
         return
@@ -123,7 +135,7 @@ async def learn_housekeeping(jobs: Sequence[Job], noise: Noise, survey: Survey) 
                     observation = (await job.record(schedule))[-1].observation
                 entries = [change.entry for change in changes_between(noise, job.seed, observation.data)]
                 if schedule is from_memory and _has_other_result(noise, survey, observation.data):
-                    entries = []  # The fast clock has disturbed the action, so the further data may be its damage.
+                    entries = []  # The fast clock has changed the action's result, so this run cannot be trusted.
                 changed[schedule] = {entry.resource for entry in entries if not entry.kind.is_message}
             await job.deployment.stop(*job.deployment.running)
             job.replace_processes()

@@ -1,26 +1,32 @@
-"""The waits of the search, each with its source, and with what goes wrong if it is too short.
+"""The durations for which the search waits, each with the reason for its value.
 
-The search cannot see a sleeping thread's timer, so it must wait. Unless a constant says otherwise, it is in seconds of
-idle time (see ``application.idle``), which a loaded machine does not shorten. A value that is too long only costs time.
+The search cannot see when a sleeping thread will wake up, so it must wait. Unless stated otherwise, the values are
+seconds of idle time (see ``application.idle``), so they also hold on a loaded machine. A value that is too short can
+make the search miss work. A value that is too long only makes it slower.
 """
 
 from typing import Final
 
 SETTLE: Final = 0.03
-"""The silence after a response, if the application has never worked after one. It is two samples of the idle clock, and
-covers the 5 ms for which Kafka's producers collect records."""
+"""The silence to wait for after a response, if the application has never done background work.
+
+It spans two samples of the idle clock, and covers the 5 ms for which Kafka's producers collect records.
+"""
 QUIET_MIN: Final = 0.2
 """The shortest silence after which background work counts as finished, or a competitor as blocked. It is twice the
 100 ms after which Kafka's clients and redis-py's lock try again. The sleeps that the recordings show are added."""
 SLEEP_MARGIN: Final = 1.25
 """The factor by which a sleep may be longer than the one that was measured. Kafka's clients add 20 % of jitter."""
 WOKEN_WITHIN: Final = 0.1
-"""If work always continues within this fraction of a poll's interval, something else wakes the app, such as NOTIFY."""
+"""An app that reacts within this fraction of its polling interval was probably woken, for example by NOTIFY."""
 BACKOFF: Final = 0.4
-"""The further silence after an error, in which a client reconnects and retries. The first two delays of kazoo and of
-librdkafka add up to about 0.3 s. The search could miss the damage of a later retry."""
+"""The extra silence to wait for after an error, so that a client can reconnect and retry.
+
+The first two retry delays of kazoo and of librdkafka add up to about 0.3 s. The search may miss damage that a later
+retry causes.
+"""
 START_QUIET: Final = 1.2
-"""The silence that ends the start of a worker. Celery waits one second for other workers."""
+"""The silence after which a worker's startup counts as finished. Celery waits one second for other workers."""
 TIMER_WAIT: Final = 5.5
 """The time for which the search watches for polls and for late work. It covers the 5 s after which Kafka's clients
 commit their offsets, which is also the polling interval of Chancy and Procrastinate."""
@@ -28,13 +34,19 @@ RESPONSE_WAIT: Final = 10.0
 """The time after which a pending request counts as a long poll, such as a standby's wait for a lock. It is well above
 PostgreSQL's deadlock_timeout of 1 s, and the 3 s for which Kafka delays a group's first rebalance."""
 STALL: Final = 2.0
-"""The silence after which the recorder lets the next request pass an open one. It is below the 5 s after which httpx
-gives up, as the application's client would if the waiting request is its own. A request that sleeps longer is a gap."""
+"""The silence after which the recorder stops waiting for an open request, and lets the next one through.
+
+The open request may be waiting for a call that the application has made to itself. The value is therefore below the 5 s
+timeout of httpx. A request that sleeps for longer is reported as not tested.
+"""
 CALLER_TIMEOUT: Final = 30.0
 """The silence after which an action's caller gives up. It is gunicorn's default timeout."""
 PAUSE_MAX: Final = 3.0
-"""The real seconds, beyond the apps' sleeps, for which a pause waits for the background work of a competitor that has
-ended. The paused request's own deadline is often 10 s, and its expiry would look like a failure caused by the race."""
+"""The real seconds for which a pause continues after the competitor has ended, in addition to the apps' sleeps.
+
+This gives the competitor's background work time to run. The value must stay well below the paused request's own
+timeout, which is often 10 s, because a timeout would look like a failure caused by the race.
+"""
 GRACE_PERIOD: Final = 10.0
 """The time between SIGTERM and SIGKILL, as in ``docker stop``."""
 LEASE: Final = 5 * 3600
@@ -43,5 +55,8 @@ with four hours. Two such steps stay below the 24 hours for which idempotency ke
 SLOW_TIMER: Final = 65.0
 """The longest sleep of a scheduler for which experiments wait in real time. It covers a cron that ticks each minute."""
 FAST_CLOCK: Final = 30
-"""The speed of the clock that fires slow timers. ``TIMER_WAIT`` then lasts 165 s, which covers the maintenance of
-graphile-worker and pg-boss, while a client's usual timeout of 10 s still leaves it a third of a real second."""
+"""The factor by which the apps' clocks are sped up to make slow timers fire.
+
+The apps then see ``TIMER_WAIT`` as 165 s, which covers the maintenance intervals of graphile-worker and pg-boss. A
+typical client timeout of 10 s still lasts a third of a real second.
+"""

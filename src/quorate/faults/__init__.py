@@ -1,8 +1,17 @@
-"""Faults per request, and the log of requests (docs/testing/faults.md).
+"""Injects faults into single requests, and logs the requests. The user's guide is docs/testing/faults.md.
 
-An ``interceptor`` sits in each connection. It sees the bytes through an ``adapter``, of which ``protocols`` has one for
-each service, and asks a ``policy`` which of the faults in ``kinds`` a request gets. The policy of a member is its
-``injector``, which applies the rules of the supervisor's ``rule_book``, and writes the ``request_log``.
+This package uses these terms:
+
+- A **member** is a server process of a test cluster. The **supervisor** is the process that manages the members.
+- An **interceptor** sits between a client's connection and the server, and sees all requests and responses.
+- An **adapter** parses the bytes of one protocol for the interceptor. ``protocols`` has one for each service.
+- An **exchange** is the state of one request, from its arrival until its response.
+- A **policy** decides which fault, if any, to inject into a request. ``kinds`` defines the faults.
+- A **rule** is a user's instruction to inject a fault. Its **action** names the fault, and its **selectors**, such as
+  ``topic`` or ``table``, choose the requests. The supervisor keeps the rules in its ``rule_book``.
+- The **injector** is the policy of a member. It applies the rules, and writes the ``request_log``.
+- A **no-op** is a harmless request that the server receives in place of a request that must not be executed.
+
 A member imports these modules only in a cluster that was started with ``--faults``.
 """
 

@@ -19,19 +19,23 @@ R = TypeVar("R", bound=Request)
 
 
 class Adapter(ABC, Generic[R]):
-    """The protocol of one connection. By default, each message starts with its length in four bytes.
+    """Parses the protocol of one connection. By default, each message starts with its length in four bytes.
 
-    A message is passed whole, with its length or head. Only its start is passed if it is larger than 16 MiB, if the
-    server sends a part of it from a file or responds before its end, or if the ``InputBudget`` is used up.
+    The methods normally receive a whole message, including its length or header. They receive only its start if:
+
+    - the message is larger than 16 MiB,
+    - the server sends a part of the message from a file,
+    - the server responds before the request is complete, or
+    - the ``InputBudget`` is used up.
     """
 
     service: str
     opaque = False
-    """Set to let all further bytes pass unseen, for example once the peer turns out to be another member."""
+    """If True, all further bytes are forwarded without inspection, for example because the peer is another member."""
     unfinished = False
     """Set by ``response_size`` if the response continues in the next message, such as an HTTP chunk."""
     detached_sessions = False
-    """Whether sessions are independent of connections and processes, and most requests do not name theirs."""
+    """Whether sessions exist independently of connections, as in Consul, where most requests name no session."""
     closes_with_session = False
     """Whether the server closes the connection when its session ends, and executes no further request."""
     keeps_values = False
@@ -40,12 +44,16 @@ class Adapter(ABC, Generic[R]):
     def request_size(self, buffer: bytearray) -> int:
         """Return the size of the message at the start of ``buffer``, or 0 if that is not known yet.
 
-        The size may exceed the buffer. It is then not asked for again. An error makes the connection opaque.
+        The size may be larger than the buffer. Once it is known, this method is not called again for the same message.
+        If the method raises one of ``MALFORMED``, the connection becomes ``opaque``.
         """
         return 4 + _LENGTH.unpack_from(buffer)[0] if len(buffer) >= 4 else 0
 
     def interim(self, buffer: bytearray) -> bytes:
-        """Return what the client awaits before it sends the rest of a request that the server has not seen yet."""
+        """Return an interim response, such as ``100 Continue``, if the client needs one to finish its request.
+
+        The server cannot send it, because the interceptor is still holding the incomplete request.
+        """
         return b""
 
     def response_size(self, buffer: bytearray) -> int:
@@ -53,20 +61,24 @@ class Adapter(ABC, Generic[R]):
         return 4 + _LENGTH.unpack_from(buffer)[0] if len(buffer) >= 4 else 0
 
     def ends_request(self, buffer: bytearray) -> bool:
-        """Return whether output that no complete request awaits is the response to the incomplete one."""
+        """Return whether ``buffer`` holds the server's final response to a request that is still incomplete."""
         return False
 
     def question(self, message: bytes) -> bytes:
-        """Return a request whose response the adapter needs in order to parse ``message``, if there is one.
+        """Return a request for information that the adapter needs in order to parse ``message``, or empty bytes.
 
-        It is sent on the client's connection, which has the right login, but only while faults are possible. Its id is
-        empty, and the client does not get the response.
+        For example, a SQL adapter asks which functions can write. The interceptor sends this request on the client's
+        connection, which is already logged in, and only while faults are possible. The request's id is empty, and the
+        client does not see the response.
         """
         return b""
 
     @abstractmethod
     def parse(self, message: bytes) -> R | None:
-        """Return the request, or None if its response, if any, cannot be mistaken for that of a later request."""
+        """Parse a request, or return None to let the message pass without tracking it.
+
+        Return None only if a response to the message cannot be mistaken for the response to a later request.
+        """
 
     def capture(self, request: R, message: bytes) -> Capture:
         """Return the bytes from which the values of the request that was just parsed can be decoded."""
@@ -77,16 +89,16 @@ class Adapter(ABC, Generic[R]):
         return message[4:8]
 
     def unsolicited(self, response: bytes) -> bytes:
-        """Return the notifications within a response. The client gets them even if the response is not for it."""
+        """Return the notifications within a response. The client receives them even if the response is discarded."""
         return b""
 
     @abstractmethod
     def outcome(self, request: R, response: bytes) -> RequestOutcome:
-        """Return what the server's response says."""
+        """Parse the server's response into the outcome of the request."""
 
     @abstractmethod
     def no_op(self, request: R) -> bytes:
-        """Return a request without effect that has the same id. Its response marks the place for a fault."""
+        """Return a harmless request with the same id. The fault is injected when the server responds to it."""
 
     @abstractmethod
     def error(self, request: R, name: str, response: bytes) -> bytes | None:
@@ -102,7 +114,7 @@ class Adapter(ABC, Generic[R]):
 
 
 AnyAdapter = Adapter[Any]
-"""An adapter for a caller that only hands it the requests that it has parsed itself."""
+"""An adapter of any protocol. The caller must pass it only requests that this same adapter has parsed."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -113,7 +125,7 @@ class Protocol:
     """Returns a factory of adapters. These share what they learn from the servers."""
     operations: Collection[str]
     further_operations: Pattern[str] | None = None
-    """The form of the operations that cannot be listed, such as those of a server's modules."""
+    """A pattern for operations that cannot be listed in advance, such as the commands of Redis modules."""
     errors: Collection[str]
     selectors: Sequence[str]
     selectors_of: Callable[[str], Sequence[str]]
@@ -123,6 +135,6 @@ class Protocol:
     permanent: Mapping[str, str]
     """By operation, an error after which a client should not try again."""
     refusals: Mapping[str, str] = field(default_factory=dict)
-    """By operation, the error of ``kinds.refusal``. Other operations are refused by closing the connection."""
+    """The error that ``kinds.failure_for`` injects, by operation. For other operations, it closes the connection."""
     expirable: Collection[str] = ()
     """The operations at which the action ``expire`` has an effect."""

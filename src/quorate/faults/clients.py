@@ -1,7 +1,8 @@
-"""The faults that hit the sender of a request, and not the request itself: ``kill_client`` and ``expire``.
+"""Supports the faults that affect the client rather than its request: ``kill_client`` and ``expire``.
 
-A session, here, is also a membership of a Kafka group. It is ended with the request that its client would send, on the
-client's own connection. That reaches the right server with the right credentials, also through the proxy.
+In this module, "session" also covers the membership of a Kafka group. To end a session, the interceptor sends the
+request that the client would send, on the client's own connection. The request therefore reaches the right server with
+the right credentials, even through a proxy.
 """
 
 from collections.abc import Sequence
@@ -21,11 +22,11 @@ _PROCESSES_MAX: Final = 1000
 Sessions = dict[str, Request]
 """Sessions, oldest first, each with its latest request."""
 ProcessSessions = dict[str, Sessions]
-"""By the identity of a process, its sessions that do not belong to a connection."""
+"""Maps the identity of a process to those of its sessions that are not tied to a connection."""
 
 
 class Process(NamedTuple):
-    """A client's process. Its ``pid`` is 0 if it is unknown. No later process has its ``identity``."""
+    """A client's process. ``pid`` is 0 if it is unknown. ``identity`` stays unique even if the PID is reused."""
 
     pid: int
     identity: str

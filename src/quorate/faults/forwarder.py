@@ -28,14 +28,15 @@ class Rewriter:
         return data
 
     def reply(self) -> bytes:
-        """Return the rewriter's own response to the bytes that ``request`` has kept from the server."""
+        """Return bytes to send directly to the client, in response to a request that was not forwarded."""
         return b""
 
 
 class Forwarder:
-    """The handler of a client's connection. It relays to the first server that one of ``connectors`` reaches.
+    """Relays a client's connection to the first server that one of ``connectors`` can reach.
 
-    Each side is read only while the other takes its data. If one ends, the other gets the queued data and is closed.
+    Reading from one side pauses while the other side cannot accept more data. When one side closes, the other receives
+    the queued data and is then closed too.
     """
 
     def __init__(self, connectors: Iterable[Callable[[Handler], None]], rewriter: Rewriter | None = None) -> None:

@@ -6,14 +6,20 @@ from typing import Final
 from quorate.faults.adapter import MALFORMED, AnyAdapter
 
 MESSAGE_MAX: Final = 16 << 20
-"""No rule applies to a larger request, which may also be something else, such as a four-letter word."""
+"""The size of the largest request that can get a fault.
+
+A larger size may also mean that the bytes are not a length at all, as with ZooKeeper's four-letter commands.
+"""
 _BUDGET: Final = 64 << 20
 _UNCOUNTED_BYTES: Final = 64 << 10
 """Each connection may buffer this much outside the budget, so that rules always apply to small requests."""
 
 
 class InputBudget:
-    """Limits the bytes of incomplete requests that a group of connections buffers. Further requests pass at once."""
+    """Limits the memory that a group of connections uses for incomplete requests.
+
+    A request that does not fit is forwarded immediately, without a fault.
+    """
 
     def __init__(self) -> None:
         self._held: dict[object, int] = {}
@@ -40,12 +46,13 @@ class Messages:
         self._size = 0
         self.buffer = bytearray()
         self.rest = 0
-        """The bytes that are still to come of a message whose start has been taken."""
+        """The number of bytes that are still missing from a message whose start ``take`` has already returned."""
 
     def take(self, *, incomplete: bool = False) -> tuple[bytes, bool]:
-        """Remove the next message, and return it with True. Bytes that cannot be inspected come with False.
+        """Remove the next message from the buffer. Return its bytes, and whether they are the start of a message.
 
-        The result is empty if more bytes are needed. With ``incomplete``, the start of a message is enough.
+        The flag is False for bytes that cannot be parsed, such as the rest of a large message. The bytes are empty if
+        more input is needed. With ``incomplete``, the start of a message is returned without waiting for the rest.
         """
         buffer = self.buffer
         if buffer and not (self._size or self.rest or self._adapter.opaque):
@@ -66,7 +73,10 @@ class Messages:
         return data, starts
 
     def take_start(self) -> tuple[bytes, bool]:
-        """Stop waiting for the message that ``take`` found incomplete. Without its size, no later one can be found."""
+        """Take the start of an incomplete message.
+
+        If its size is still unknown, the next message cannot be located, so the connection becomes opaque.
+        """
         if not self._size:
             self._adapter.opaque = True
         return self.take(incomplete=True)

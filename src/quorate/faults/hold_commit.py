@@ -1,9 +1,13 @@
-"""A fault that pauses a transaction between its statements and its commit, although they came in one request.
+"""A fault that pauses a transaction before its commit, even if the whole transaction is a single request.
 
-In autocommit mode, ``INSERT … WHERE NOT EXISTS`` takes its snapshot, writes and commits without a round trip, so no
-pause between requests can show its race. In the extended protocol, only the Sync commits (the manual's section
-"Pipelining"). The fault therefore sends a Flush instead, and holds the Sync. It translates a simple Query first.
-For MySQL, it sends a BEGIN before the statement, and holds a COMMIT.
+In autocommit mode, ``INSERT … WHERE NOT EXISTS`` reads, writes and commits in one round trip, so a pause between
+requests cannot expose its race.
+
+In PostgreSQL's extended protocol, the commit happens only at the Sync message (see "Pipelining" in the manual). The
+fault therefore sends a Flush in its place, and sends the Sync after the pause. A simple Query is first translated to
+the extended protocol.
+
+For MySQL, the fault sends BEGIN before the statement, and COMMIT after the pause.
 """
 
 from collections.abc import Callable, Sequence
@@ -23,7 +27,10 @@ if TYPE_CHECKING:  # A search without MySQL does not wait for the import of sqlg
     from quorate.faults.protocols.mysql import MySqlRequest
 
 _NOT_IN_SIMPLE_RESPONSE: Final = b"12nAS"
-"""ParseComplete, BindComplete and NoData, and the two kinds of notification, which the interceptor passes on itself."""
+"""The message types to remove when the response is translated back for a simple Query.
+
+They are ParseComplete, BindComplete and NoData, and the two notifications that the interceptor forwards separately.
+"""
 
 
 class HoldCommit(Hold):

@@ -53,11 +53,15 @@ class _Reply(NamedTuple):
 
 
 class HttpRecorder:
-    """A server on loopback. A call for which no response is set goes to the server ``fake``, or else gets ``{}``."""
+    """An HTTP server on loopback that records its calls.
+
+    A call gets the response that was set with ``respond``. If there is none, the call is forwarded to the server at
+    ``fake``. Without such a server, the response is ``{}``.
+    """
 
     def __init__(self, fake: Address | None = None) -> None:
         self.calls: list[HttpCall] = []
-        """Each call is added before its response is sent."""
+        """The recorded calls. Each call is added before its response is sent."""
         self._fake = fake
         self._replies: list[tuple[str, str, _Reply]] = []
         self._server: asyncio.Server | None = None

@@ -23,7 +23,7 @@ from quorate.runtime.net.asyncio_environment import Interception
 
 
 class Injector(FaultPolicy):
-    """The rules and the log of a process. It follows the supervisor's announcements."""
+    """Applies the rules and writes the request log in one process. The supervisor sends it each change of the rules."""
 
     def __init__(self, hook: Interception) -> None:
         self._hook = hook

@@ -1,8 +1,10 @@
-"""Shows the requests of a connection to a policy, and carries out its faults.
+"""Passes each request of a connection to a policy, and injects the faults that the policy returns.
 
-An interceptor sits between a client's connection and its handler, which is a server or a forwarder to one. To keep
-pipelined responses in order, it replaces a request that must not be executed with a no-op, and injects the fault at the
-no-op's response.
+An interceptor sits between a client's connection and its handler, which is either a server or a ``Forwarder``.
+
+A client may send several requests without waiting, and expects the responses in order. So the interceptor does not
+respond to a refused request immediately. It sends the server a no-op instead, and injects the fault when the response
+to that no-op arrives.
 """
 
 import asyncio
@@ -28,7 +30,7 @@ _WINDOW_TICK: Final = 20 * MILLISECOND
 _WINDOW_QUIET_TICKS: Final = 3
 """After a lost response, the connection is closed once it has been idle for so many ticks, and no write is pending."""
 _WINDOW_TICKS_MAX: Final = 100
-"""The limit for a client that keeps sending, or a write that blocks."""
+"""The most ticks to wait before closing, in case the client keeps sending or a write blocks."""
 _LEAVE_TIMEOUT: Final = 60 * SECOND
 """The time for which the server's side of a killed client's connection may stay open, to end its sessions."""
 
@@ -58,7 +60,7 @@ _DISCONNECTED: Final = (State.CONNECTING, State.LEAVING, State.CLOSED)
 
 
 class Interceptor:
-    """Sits between a connection and its handler, and implements both interfaces."""
+    """Acts as the ``Handler`` of the client's connection, and as the ``Connection`` of the real handler."""
 
     def __init__(
         self,
@@ -80,14 +82,17 @@ class Interceptor:
         self._responses = Messages(adapter.response_size, adapter)
         self._pending: dict[bytes, deque[Exchange]] = {}
         self._passed = 0
-        """The buffered bytes that the handler already has. Without rules, it need not wait for a whole request."""
+        """The number of buffered bytes that were already forwarded.
+
+        Partial requests pass while no fault is possible.
+        """
         self._pauses: set[str] = set()
-        """The reasons for which nothing is read."""
+        """The reasons why reading is paused. Reading resumes when none is left."""
         self._discarding = False
         """True if the current response is not sent."""
         self._idle_ticks = 0
         self._late: list[Callable[[], None]] | None = None
-        """The output that a fault holds."""
+        """The writes to the client that a fault is delaying, or None if the output is not being held."""
         self._late_bytes = 0
         self._congested = False
         """True while the connection itself has paused writing."""
@@ -167,7 +172,7 @@ class Interceptor:
             self._inspect(data, can_fault=False)
 
     def _postpone(self, message: bytes) -> None:
-        """Inspect a request again after the response to the adapter's question."""
+        """Put a request back into the buffer until the server has responded to ``Adapter.question``."""
         self._requests.put_back(message)
         self.wait()
         self.stop_reading()
@@ -225,7 +230,7 @@ class Interceptor:
         return exchanges.popleft()
 
     def _settle(self, exchange: Exchange, response: bytes, pieces: list[bytes]) -> None:
-        """Show a response to the policy, and apply its fault. ``pieces`` is the output before it."""
+        """Pass a response to the policy, and inject its fault. ``pieces`` holds earlier output that is not yet sent."""
         request = exchange.request
         self._discarding = not request.has_response  # The client must not get the response to the no-op.
         if exchange.then is not None:
@@ -313,7 +318,7 @@ class Interceptor:
                 cast(Stream, self._connection).failed(error)
 
     def mark(self, exchange: Exchange) -> bytes:
-        """Return a no-op, whose response marks the place of the request's among the other responses."""
+        """Return a no-op for the request. Its response arrives where the request's own response would have."""
         exchange.marked = True
         return self.adapter.no_op(exchange.request)
 
@@ -334,7 +339,7 @@ class Interceptor:
         self._send_all([response])
 
     def hold_output(self) -> bool:
-        """Hold the current response and the later ones until ``release_output``. Return False if they already are."""
+        """Hold this and all later responses until ``release_output``. Return False if the output is already held."""
         if self._late is not None:
             return False
         self._late = []
@@ -354,9 +359,9 @@ class Interceptor:
         self._state = State.CLOSING
 
     def drain(self) -> None:
-        """Send nothing more, and close once the requests that the client sends without a response have been executed.
+        """Stop sending responses, and close the connection once the client's pipelined requests have been executed.
 
-        Closing at once would leave it to chance how many of them the server has read.
+        If the connection closed immediately, the number of executed requests would depend on timing.
         """
         self._state = State.DRAINING
         self._drain_window(_WINDOW_TICKS_MAX)
@@ -387,7 +392,10 @@ class Interceptor:
         self._handler.writing_resumed()
 
     def relay_eof(self) -> bool:
-        """Decline while a fault is at work, or the client was killed. Both need ``closed`` at once."""
+        """Pass the client's half-close on to the handler, and return whether it was passed on.
+
+        This is refused during a fault and after the client was killed, because ``closed`` must then run immediately.
+        """
         undisturbed = self._state is State.OPEN and self._late is None
         return undisturbed and not self._has_orphaned_sessions() and relay_eof(self._handler)
 
@@ -404,7 +412,7 @@ class Interceptor:
         self._pending.clear()
         self._requests.buffer.clear()
         self._budget.release(self)
-        # No request can follow one of which the handler has only a part.
+        # If the handler has received only a part of a request, no request to end the sessions can be sent after it.
         can_send = was_connected and not (self._passed or self._requests.rest)
         if not (can_send and self._has_orphaned_sessions()):
             self._handler.closed(reason)

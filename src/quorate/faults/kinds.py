@@ -1,7 +1,8 @@
 """One class for each kind of fault.
 
-A fault that ``FaultPolicy.arrived`` returns acts ``before`` the request is executed, and one that
-``FaultPolicy.responded`` returns acts ``after``. It acts through the interceptor of the request's connection.
+If ``FaultPolicy.arrived`` returns a fault, the interceptor calls its ``before`` method before the server sees the
+request. If ``FaultPolicy.responded`` returns one, the interceptor calls ``after`` before the client sees the response.
+Both methods control the connection through a ``Link``.
 """
 
 import os
@@ -28,13 +29,16 @@ class RuleFault(Fault):
     """A fault that rules can name."""
 
     action: ClassVar[str] = ""
-    """Its name in rules."""
+    """The fault's name in rules."""
     options: ClassVar[tuple[str, ...]] = ()
-    """The fields that its rules have besides those of all rules."""
+    """The extra fields that a rule for this fault may have."""
     always_after: ClassVar[bool] = False
-    """Whether its rules imply ``after_commit``."""
+    """Whether the fault is always injected after the request is executed, as if the rule had ``after_commit``."""
     needs_client: ClassVar[bool] = True
-    """Whether, after a request without a response, it only counts if the client is still connected."""
+    """Whether the fault counts as fired only if the client is still connected after the request was executed.
+
+    This matters only for requests that have no response, such as Produce with acks=0.
+    """
 
     @classmethod
     def of_rule(cls, rule: Rule, exchange: Exchange, context: RuleContext) -> Self:
@@ -48,9 +52,10 @@ class RuleFault(Fault):
 
 
 class AwaitResponse(Fault):
-    """Prepares for a fault at the response, even if the request has none.
+    """Prepares to inject a fault after the request is executed. If the request has no response, a no-op provides one.
 
-    With ``alone``, later requests wait: if the server rejects this one, the next must still be able to get the fault.
+    With ``alone``, later requests wait for the response. If the server rejects this request, the fault can then still
+    be injected into the next one.
     """
 
     def __init__(self, *, alone: bool) -> None:
@@ -144,7 +149,7 @@ class Hold(RuleFault):
 
 
 class Delay(Hold):
-    """Holds a request for a rule's time. Like a slow network, it delivers it even if the client has given up."""
+    """Delays a request by the rule's ``ms``. As on a slow network, it is delivered even if the client has given up."""
 
     action = "delay"
     options = ("ms",)
@@ -161,7 +166,7 @@ class Delay(Hold):
 
 
 class DelayResponse(Delay):
-    """Holds a response for a rule's time."""
+    """Delays a response by the rule's ``ms``."""
 
     action = "delay_response"
     always_after = True
@@ -214,7 +219,7 @@ class KillClient(RuleFault):
 
 
 class Expire(RuleFault):
-    """Ends the sender's session or group membership just before the request. Without one, it does nothing."""
+    """Ends the sender's session or group membership, if it has one, just before the request is executed."""
 
     action = "expire"
 
@@ -241,7 +246,7 @@ KINDS: Final = {kind.action: kind for kind in _OF_RULES}
 
 
 def failure_for(exchange: Exchange) -> Fault:
-    """Return the fault that refuses a request in such a way that the application, and not only its driver, sees it."""
+    """Return a fault that refuses the request. It is chosen so that the driver reports it to the application."""
     error = protocols.load(exchange.service).refusals.get(exchange.request.operation)
     if error and exchange.sender.adapter.can_fail(exchange.request, error):
         return Error(error)

@@ -31,9 +31,9 @@ class Exchange:
     number: int = 0
     """For the policy: the request's number in its log."""
     action: str = ""
-    """For the policy: the name of the fault that has hit it."""
+    """The name of the fault that was injected into the request. Only the policy uses this field."""
     marked: bool = False
-    """Whether the response that ends it is that of a no-op."""
+    """Whether a no-op was sent for this request. The response to the no-op then completes the exchange."""
     stopped_by: "Fault | None" = None
     """The fault that has kept the request from the server, and acts at the response to the no-op."""
     then: Callable[[], None] | None = None
@@ -68,12 +68,12 @@ class Fault:
         raise TypeError(f"{type(self).__name__} acts only on a response")
 
     def after(self, link: Link, exchange: Exchange, response: bytes) -> None:
-        """Act on a response, which the client gets unless this prevents it."""
+        """Inject the fault at a response. The client receives the response unless this method prevents that."""
         raise TypeError(f"{type(self).__name__} acts only on a request")
 
 
 class FaultPolicy:
-    """Decides on faults. This class injects none. Its methods run in the event loop, and must not block."""
+    """The base class of policies, which injects no faults. Its methods run in the event loop, and must not block."""
 
     armed = True
     """False while no request can get a fault. The server then gets each part of a request as soon as it arrives."""
@@ -81,7 +81,7 @@ class FaultPolicy:
     """Whether each request gets a ``capture``, which may contain secrets."""
 
     def arrived(self, exchange: Exchange) -> Fault | None:
-        """Return the fault that hits a request before the server gets it."""
+        """Return the fault to inject before the server receives the request, or None."""
         return None
 
     def responded(self, exchange: Exchange, outcome: RequestOutcome) -> Fault | None:
@@ -99,7 +99,7 @@ class FaultPolicy:
         """Note that the client is about to get a response, with the name of its error or ""."""
 
     def flush(self) -> None:
-        """Make the notes visible to other processes. This is called before any bytes are passed on."""
+        """Make the logged requests visible to other processes. This is called before any bytes are forwarded."""
 
     def was_killed(self, sender: Sender) -> bool:
         """Return whether the client of a closing connection was killed. Its sessions and memberships are then ended."""

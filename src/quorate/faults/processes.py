@@ -1,9 +1,9 @@
-"""The processes behind local connections, and which of them a rule may kill.
+"""Finds the process behind a local connection, and decides whether a rule may kill it.
 
-A rule's ``ancestor`` may come from any HTTP client. So that field only narrows the choice: a victim must also descend
-from the *owner*, the process that started the cluster, and must not be a part of the cluster.
+Any HTTP client can add a rule, so a rule's ``ancestor`` is not trusted and can only narrow the choice. The process must
+also descend from the *owner*, which is the process that started the cluster, and must not be part of the cluster.
 
-This needs Linux. Elsewhere, every sender is unknown, and ``kill_client`` is refused.
+This needs Linux. On other systems, every sender is unknown, and ``kill_client`` is refused.
 """
 
 import os
@@ -17,7 +17,7 @@ from quorate.runtime.process import syscalls
 
 _Address = tuple[str, int]
 _DEPTH_MAX: Final = 256
-"""Ids that are reused during the walk up the tree could form a cycle."""
+"""The maximum number of ancestors to follow. PIDs that are reused during the walk could otherwise form a cycle."""
 
 _recent: Final[deque[int]] = deque(maxlen=4)
 """The latest senders, which probably open the next connection too."""
@@ -42,7 +42,7 @@ def pid_of(peer: _Address, local: _Address) -> int:
 
 
 def identity(pid: int) -> str:
-    """Return a name for a running process that no later process with its id has."""
+    """Return a name for a running process that stays unique even if its PID is reused."""
     return f"{pid}-{_stat(pid, 19)}"
 
 
@@ -63,7 +63,7 @@ def check_ancestor(ancestor: int, owner: int) -> None:
 
 
 def may_kill(pid: int, ancestor: int, owner: int) -> bool:
-    """Return whether a child of the supervisor may kill ``pid``."""
+    """Return whether a rule may kill ``pid``. The calling process must be a child of the supervisor."""
     above = _ancestors(pid)
     return owner in above and ancestor in above[: above.index(owner) + 1] and os.getppid() not in (pid, *above)
 

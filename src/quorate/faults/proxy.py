@@ -1,10 +1,10 @@
-"""The proxy, which gives a server that is not Quorate's the same faults per request as a member.
+"""A proxy that injects faults into the requests to a server that is not Quorate's, such as PostgreSQL.
 
 The supervisor runs it as ``python -m quorate.faults.proxy SERVICE [HOST:]PORT,… ADDRESS…``.
 
-It listens on loopback, and connects only to these addresses and to those that their servers announce. It sends requests
-of its own only for a rule: one without effect in place of a dropped request, one that ends the client's session, or one
-that asks which commands or functions write.
+The proxy listens on loopback. It connects only to the given addresses, and to the addresses that those servers
+announce. It sends its own requests only when a rule needs them: to replace a dropped request with a no-op, to end a
+client's session, or to ask which commands or functions write.
 """
 
 import logging
@@ -104,7 +104,8 @@ class Proxy:
 def main(arguments: Sequence[str]) -> int:
     """Run the proxy until a stop signal, and return the exit status."""
     service, listeners, *addresses = arguments
-    # A proxy that reports no role shares the log of its server, whose last line must tell why it did not start.
+    # A proxy that reports no role shares its server's log. It logs only errors, so that the last line still shows why
+    # the server failed to start.
     level = logging.INFO if SOCKET in os.environ else logging.ERROR
     logging.basicConfig(level=level, format="%(asctime)s %(levelname)-5s %(name)s: %(message)s")
 

@@ -24,7 +24,7 @@ _CLIENT_CERTIFICATES: Final = {"yes": REQUIRED, "optional": OPTIONAL, "no": NONE
 
 def main(port: str, host: str, folder: str, path: str, *tls: str) -> int:
     """Run until a stop signal, and return the exit status. The arguments are values from redis.conf."""
-    # The log is the server's, whose last line must tell why it did not start.
+    # This process shares the server's log. It logs only errors, so that the last line shows why a start has failed.
     logging.basicConfig(level=logging.ERROR)
     os.chdir(folder)
 

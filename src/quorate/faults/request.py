@@ -19,37 +19,37 @@ class Request:
     """A request, as policies see it. An adapter that needs to remember more uses a subclass."""
 
     operation: str
-    """Empty for a request that no policy sees."""
+    """The name of the operation, such as ``Produce``. If it is empty, the request is not shown to the policy."""
     names: Mapping[str, Sequence[str]]
     """The topics, tables, paths or keys, by selector. They are logged, so they include no values or secrets."""
     id: bytes = b""
     """The ``Adapter.response_id`` of its response. Requests with equal ids get their responses in order."""
     write: bool = False
-    """Whether it may make a change visible to others. In a transaction, only the commit does."""
+    """Whether the request may make a change visible to other clients. In a transaction, only the commit does."""
     client: str = ""
     """The name that the client has given itself."""
     own: bool = False
-    """Whether Quorate sent it, and not the application. A ``client`` that equals ``faults.HELPER`` implies this."""
+    """Whether the request comes from Quorate itself. This is always so if ``client`` is ``faults.HELPER``."""
     has_response: bool = True
     partitions: Sequence[tuple[str, str]] = ()
     """The pairs of a topic and a partition, for rules that select both."""
     sessions: Sequence[str] = ()
-    """The sessions or group memberships in whose name it is sent. ``Adapter.outcome`` may set those that it began."""
+    """The sessions or group memberships that the request uses. ``Adapter.outcome`` may set newly created ones."""
     ends_sessions: bool = False
-    """Whether it ends these sessions."""
+    """Whether the request ends its ``sessions``."""
     blocking: bool = False
-    """Whether the server may keep it until there is something to return, as with a long poll."""
+    """Whether the server may delay the response until it has something to return, as with a long poll."""
     streams: bool = False
     """Whether the client sends more before it gets the response, as after ``COPY FROM STDIN``."""
     statement: str = ""
-    """Its SQL, with placeholders instead of values."""
+    """The request's SQL, with placeholders instead of values."""
     publications: Sequence[Publication] = ()
     also: Sequence[str] = ()
-    """The further operations by which rules select it: those of the other statements in a batch of SQL."""
+    """The operations of all statements in a SQL batch. A rule for any of them matches the request."""
     capture: Capture | None = None
-    """Its bytes, if the policy ``keeps_values``."""
+    """The bytes of the request and its response, if the policy has ``keeps_values`` set."""
     injected_error: str = ""
-    """The error that it gets instead of being executed. ``Adapter.no_op`` may have to imitate its side effects."""
+    """The error that is injected instead of executing the request. ``Adapter.no_op`` may imitate its side effects."""
 
     @property
     def text(self) -> str:
@@ -66,7 +66,7 @@ class RequestOutcome(NamedTuple):
     effect: bool = False
     """Whether a write may have changed something. False for an empty pop, ``UPDATE 0`` and an empty COMMIT."""
     shape: str = ""
-    """The form of the response without its values. It tells a poll that found something from one that did not."""
+    """The form of the response without its values. It shows, for example, whether a poll has found anything."""
 
 
 SUCCESS: Final = {effect: RequestOutcome(effect=effect) for effect in (False, True)}

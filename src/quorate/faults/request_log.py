@@ -19,7 +19,7 @@ NO_RESPONSE: Final = "no response"
 _PREFIX: Final = "requests-"
 _OLDER: Final = ".older"
 _FILE_BYTES: Final = 2 << 20
-"""A file of this size replaces the member's older file. It holds about 12,000 requests."""
+"""The size at which a log file is rotated, which is about 12,000 requests. One older file is kept."""
 _NAMES_MAX: Final = 100
 _NAME_LENGTH_MAX: Final = 1000
 _NAMES_SHOWN: Final = 3
@@ -43,11 +43,11 @@ class LoggedRequest(NamedTuple):
     names: Mapping[str, Sequence[str]]
     """Its topics, paths or keys, by selector. At most 100 of each are kept, with at most 1,000 characters."""
     write: bool
-    """Whether it can change stored data."""
+    """Whether the request can change stored data."""
     outcome: str
     """The result that the client got: "" for success, the name of an error, or "no response"."""
     fault: str
-    """The action of the rule that hit it, or ""."""
+    """The action of the rule that fired for this request, or "" if none did."""
 
     def __str__(self) -> str:
         words = [self.service, self.operation]
@@ -65,9 +65,9 @@ def path_of(folder: str, member: str) -> str:
 
 
 class LogWriter:
-    """Appends to one member's file. If the file cannot be written, the requests are served without a log.
+    """Appends to one member's log file. If the file cannot be written, the requests are served without a log.
 
-    Every request pays for its lines. So they are formatted here, which is much cheaper than ``json.dumps``.
+    Logging slows down every request, so the lines are formatted by hand, which is much faster than ``json.dumps``.
     """
 
     def __init__(self, path: str) -> None:
@@ -76,7 +76,7 @@ class LogWriter:
         self._size = 0
         self._lines: list[str] = []
         self._last_number = time.time_ns() // 1000
-        """The numbers start at the time, so that they differ from those of the member's earlier processes."""
+        """Numbering starts from the current time, so that a restarted member does not reuse numbers."""
 
     def arrived(
         self, service: str, pid: int, client: str, operation: str, names: Mapping[str, Sequence[str]], write: bool
@@ -94,7 +94,7 @@ class LogWriter:
         return self._last_number
 
     def update(self, number: int, outcome: str, fault: str) -> None:
-        """Note what has become of the request with this number. 0 stands for one that is not logged."""
+        """Log the outcome of the request with this number. The number 0 means that the request is not logged."""
         if number:
             self._lines.append(f'[{number},{quoted(outcome)},"{fault}"]\n')
 
@@ -123,7 +123,7 @@ def _listed(names: Sequence[str]) -> str:
 
 
 def _rows(path: str) -> list[list[Any]]:
-    """Return the rows in a member's files. If the newer replaces the older meanwhile, rows appear twice."""
+    """Return the rows in a member's log files. Rows may appear twice if the log is rotated during the read."""
     rows: list[list[Any]] = []
     for each in (path, path + _OLDER):
         found = []

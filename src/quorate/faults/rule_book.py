@@ -36,12 +36,12 @@ class RuleBook:
         self._added: dict[int, float] = {}
         """The time at which each rule was added, in seconds since the Unix epoch."""
         self._ended: dict[int, int] = {}
-        """The final number of faults of the rules that have ended, but are still listed."""
+        """For each rule that has ended but is still listed, the number of times that it fired."""
 
     def add(self, fields: Mapping[str, Any], ancestor: int = 0) -> dict[str, Any]:
-        """Add a rule, and return its description. Fields that are None or "" count as missing. Raises UsageError.
+        """Add a rule, and return its description. Raises UsageError.
 
-        ``ancestor`` is the default of that field.
+        Fields that are None or "" count as missing. ``ancestor`` is used if ``fields`` does not name an ancestor.
         """
         fields = {_choice("field", name, FIELDS): value for name, value in fields.items() if value not in (None, "")}
         if (name := fields.get("service")) in ("postgres", "mysql") and name not in self._services:

@@ -38,7 +38,7 @@ def never_fired(rule: Mapping[str, Any], requests: Iterable[LoggedRequest]) -> s
 
 
 def _likeness(pattern: str, names: Iterable[str]) -> float:
-    """Return 1 if the pattern matches one of the names, and otherwise its greatest similarity to one, from 0 up."""
+    """Return the pattern's highest similarity to any of the names, from 0 to 1. A match counts as 1."""
     ratios = (
         fnmatchcase(name, pattern) or SequenceMatcher(None, pattern[:_WIDTH], name[:_WIDTH]).ratio() for name in names
     )

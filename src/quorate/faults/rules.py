@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 
 class Rule(NamedTuple):
-    """A fault, and the requests that get it. ``rule_book`` validates it."""
+    """A fault, and the conditions that select the requests to inject it into. ``rule_book`` validates rules."""
 
     id: int
     service: str
@@ -29,7 +29,7 @@ class Rule(NamedTuple):
     """Shell patterns by selector, such as ``topic``. Each must match one of the request's names."""
     skip: int
     times: int
-    """The number of matches that get the fault after ``skip`` others, or 0 for all."""
+    """The number of times that the rule fires after skipping its first ``skip`` matches. 0 means no limit."""
     error: str
     ms: int
     after_commit: bool

@@ -1,4 +1,4 @@
-"""The processes of a scenario: short commands, and the apps, whose whole trees the search owns."""
+"""Starts and stops a scenario's short commands and long-running apps, including their child processes."""
 
 import asyncio
 import os
@@ -24,7 +24,10 @@ _SHELLS: Final = ("sh", "dash", "bash")
 _LINES_SHOWN: Final = 25
 _BYTES_KEPT: Final = 64 << 10
 _WATCHED: Final = 'exec 3<&0 </dev/null; ( { read -r _ <&3; kill -KILL 0; } & ); exec /bin/sh -c "$0" 3<&-'
-"""Runs its argument, and kills its process group when standard input closes, as it does if the search is killed."""
+"""A shell wrapper that runs a command, and kills the command's process group when standard input closes.
+
+This ends the command even if the search itself is killed.
+"""
 
 
 class ApplicationError(QuorateError):
@@ -33,13 +36,17 @@ class ApplicationError(QuorateError):
 
 def with_output(message: str, output: str) -> str:
     """Return a message, followed by the end of a process's output."""
-    # Only whole lines are dropped here, because a part of a secret could not be masked. The reports shorten them.
+    # Drop only whole lines, because a truncated secret could not be masked. The reports shorten long lines after
+    # masking.
     lines = output.strip().splitlines()[-_LINES_SHOWN:]
     return "\n    ".join([f"{message}. Its output:", *lines]) if lines else f"{message}, and printed nothing"
 
 
 class Command:
-    """A running shell command in a process group of its own. A reaper would take longer to start than most run."""
+    """A running shell command in its own process group.
+
+    Unlike an app, it has no ``reaper``, because starting one would take longer than most commands run.
+    """
 
     def __init__(self, text: str, environment: Mapping[str, str], folder: Path) -> None:
         self._file = tempfile.TemporaryFile()  # noqa: SIM115
@@ -63,18 +70,18 @@ class Command:
         return self._process.poll()
 
     def close(self) -> None:
-        """End the command and what it has left in the background."""
+        """Kill the command and its background processes, and collect its output."""
         signal_group(self.pid)
         self._process.communicate()
         with self._file:
             start = self._file.seek(max(0, self._file.seek(0, os.SEEK_END) - _BYTES_KEPT))
             if start:
-                self._file.readline()  # The rest of this line may begin inside a secret.
+                self._file.readline()  # Skip the partial line, because a partial secret could not be masked.
             self.output = ("…\n" if start else "") + self._file.read().decode("utf-8", "replace")
 
 
 class AppProcess:
-    """An app, across its restarts."""
+    """Starts, signals and stops one copy of an app. The same object is used across restarts."""
 
     def __init__(self, app: App, port: int, environment: Mapping[str, str], folder: Path) -> None:
         self.app = app
@@ -86,7 +93,7 @@ class AppProcess:
         self._has_listened = False
 
     async def start(self, variables: Mapping[str, str]) -> None:
-        """Start the app with further ``variables``, which its reaper does not get."""
+        """Start the app. The extra environment ``variables`` apply only to the app, and not to its reaper."""
         argv = ["env", *(f"{name}={value}" for name, value in variables.items()), "/bin/sh", "-c", self.app.command]
         self._has_listened = False
         self.tree = await asyncio.to_thread(ReapedProcess, argv, self._environment, str(self._folder))
@@ -111,7 +118,7 @@ class AppProcess:
         return next((pid for pid in pids if read_procfs(f"{pid}/comm").strip() not in _SHELLS), pids[0])
 
     def handles_sigterm(self) -> bool:
-        """Return whether SIGTERM may do anything else than SIGKILL."""
+        """Return whether the app may catch, block or ignore SIGTERM. If not, SIGTERM acts just like SIGKILL."""
         status = process_status(str(self._main_pid()))
         if not status:
             return True

@@ -1,7 +1,8 @@
-"""Finds the connections with which an app passes by the proxies, as it does with an address from its ``.env``.
+"""Detects connections that bypass the proxies, for example because an app takes an address from its ``.env`` file.
 
-The search would repeat its actions on that server, whose data it neither restores nor compares. Sockets are sampled
-from procfs(5), so this sees a pool, but may miss a brief connection. It does not see Unix sockets.
+Such a connection is dangerous: the search would repeat writes on a server whose data it neither restores nor compares.
+The sockets are sampled from procfs(5), so a connection pool is detected, but a brief connection may be missed. Unix
+sockets are not detected.
 """
 
 import os
@@ -35,10 +36,10 @@ class BypassDetector:
     def __init__(self, allowed: Sequence[str]) -> None:
         self._allowed = allowed
         self._checked: set[int] = set()
-        """The inodes that need no further look. Reading the kernel's table takes milliseconds."""
+        """The inodes of the sockets that are already checked. Reading the kernel's table takes milliseconds."""
 
     def check(self, apps: Mapping[str, Sequence[int]]) -> None:
-        """Raise ApplicationError if the processes of an app are connected to neither the search nor an app."""
+        """Raise ApplicationError if an app is connected to anything but the search, an app or an allowed address."""
         owners = {inode: name for name, pids in apps.items() for inode in _inodes(pids)}
         unchecked = owners.keys() - self._checked
         if not unchecked:
@@ -53,7 +54,7 @@ class BypassDetector:
             address = _readable(one.remote)
             if any(fnmatchcase(address, pattern) for pattern in self._allowed):
                 continue
-            # The table is no snapshot, and skips lines while sockets close. So a second look must agree.
+            # The kernel's table can skip lines while sockets are closing, so confirm the result with a second read.
             if _leaves(one, sockets, family) and _leaves(one, _tcp_sockets(), family):
                 raise ApplicationError(
                     f"apps.{owners[one.inode]} is connected to {address}, expected only the addresses in the search's "

@@ -1,7 +1,7 @@
-"""One running instance of the application: the copies of its apps, their proxies, and the ways to wait for them.
+"""One running instance of the application: the copies of its apps, their proxies, and methods to wait for them.
 
-Nothing here runs in the background. Every wait consists of ``tick``, which advances the idle clock and restarts the
-processes that have died, so an error always reaches the run that caused it.
+No background task supervises the processes. Instead, every wait calls ``tick`` in a loop, which advances the idle clock
+and restarts dead processes. An error is therefore always raised in the run that caused it.
 """
 
 import asyncio
@@ -61,7 +61,7 @@ class SecondCopyError(ApplicationError):
 
 @dataclass(eq=False)
 class Copy:
-    """A process of an app, with the policy of the proxy through which it reaches everything."""
+    """One instance of an app, together with the tap that watches its requests."""
 
     process: AppProcess
     tap: Tap
@@ -69,7 +69,7 @@ class Copy:
     is_terminating: bool = False
     clock_variables: Mapping[str, str] = field(default_factory=dict)
     last_exit: str = ""
-    """The status and the output with which the process has last ended by itself."""
+    """A description of the last time that the process exited by itself, with its status and output."""
 
     @property
     def is_running(self) -> bool:
@@ -77,7 +77,7 @@ class Copy:
 
 
 class Entrance(NamedTuple):
-    """The way from an action to the first copies of the servers, or to the second ones."""
+    """The reverse proxy and the environment through which actions reach either the first or the second copies."""
 
     proxy: ReverseProxy
     environment: Mapping[str, str]
@@ -86,7 +86,10 @@ class Entrance(NamedTuple):
 
 
 class Deployment:
-    """The apps of a scenario on connected servers. Call ``wire`` first. ``cleanup`` ends all that it starts."""
+    """Runs the apps of a scenario against ``servers``, which must already be connected.
+
+    Call ``wire`` first. Closing ``cleanup`` stops everything that the deployment has started.
+    """
 
     def __init__(self, scenario: Scenario, servers: Servers, cleanup: AsyncExitStack) -> None:
         self.clock = IdleClock()
@@ -100,7 +103,7 @@ class Deployment:
         self.open_requests: set[int] = set()
         """The ids of the recorded requests that wait for their responses."""
         self.recorder_ports: dict[str, int] = {}
-        """While the traffic is recorded, the port to which each server's URL leads."""
+        """The recorder's port for each web server. This is empty unless traffic is being recorded."""
         self._scenario = scenario
         self._servers = servers
         self._cleanup = cleanup
@@ -109,9 +112,12 @@ class Deployment:
         self._direct_commands: list[Command] = []
         """The running commands, such as ``schema``, whose requests are not part of any run."""
         self._routes: dict[Tap | None, dict[str, Address]] = {}
-        """For each process, the port of its proxy for each of ``Servers.shared``. None stands for the actions."""
+        """For each tap, maps the addresses in ``Servers.shared`` to those of its proxy.
+
+        The key None is for the actions.
+        """
         self._unattributed = ""
-        """A shared address that was used on a system that does not tell by which process."""
+        """A shared address whose client could not be identified because procfs is missing. ``tick`` reports it."""
         self._bypasses = BypassDetector(scenario.outside)
         self._hosts: Mapping[str, str] = {}
         self._direct: Mapping[str, str]
@@ -168,7 +174,7 @@ class Deployment:
         self._cleanup.enter_context(closing(self._network.listen(host, port, accept)))
 
     def _route(self, shared: str, pid: int) -> Address:
-        """Return where a process's connection to a shared address leads."""
+        """Return the address to which a process's connection to a shared address should be forwarded."""
         if not pid and not read_procfs("self/stat"):
             self._unattributed = shared
         if pid in self._fake.pids() or any(pid in process_tree(command.pid) for command in self._direct_commands):
@@ -216,7 +222,10 @@ class Deployment:
         }
 
     def _environment(self, variables: Mapping[str, str]) -> dict[str, str]:
-        """Return a process's environment. Only ``[env]`` passes on the addresses of the user's own servers."""
+        """Return the environment for a process.
+
+        Inherited variables that point to the user's own servers are removed, unless ``[env]`` passes them on.
+        """
         environment = {name: value for name, value in os.environ.items() if not _is_address(name, value)}
         environment |= {**variables, **framework_variables(variables), **self._hosts}
         for name, value in self._scenario.env.items():
@@ -252,7 +261,7 @@ class Deployment:
         self.traffic.touch()
 
     async def start_second_copies(self, apps: list[str]) -> None:
-        """Start those that are not running, and wait until they are ready. Raises SecondCopyError."""
+        """Start the apps' second copies if necessary, and wait until they are ready. Raises SecondCopyError."""
         copies = [self.second_copies[app] for app in apps if not self.second_copies[app].is_running]
         for copy in copies:
             first = self.first_copies[copy.tap.app]
@@ -330,7 +339,7 @@ class Deployment:
                 self._commands.remove(command)
 
     async def execute(self, key: str, text: str) -> str | None:
-        """Run the command of a scenario's key directly on the servers. If it fails, return a description of that."""
+        """Run a command such as ``schema``, bypassing the proxies. Return a description of its failure, or None."""
         if not text:
             return None
         with self.command(text, self._direct) as command:
@@ -365,7 +374,7 @@ class Deployment:
                 f"a process has connected to {self._unattributed}, but without procfs the search cannot tell which;"
                 " give the application the search's variables under [env]"
             )
-        # The response to a recorded request ends the wait by itself, unless a pause blocks that request.
+        # The response to a recorded request sets ``changed``, so a long interval is enough unless a request is paused.
         awaits_response = self.open_requests and not self.traffic.run.pauses
         interval = LONG_TICK if awaits_response or self.is_starting or self.silence > waits.BACKOFF else TICK
         with suppress(TimeoutError):
@@ -408,7 +417,8 @@ class Deployment:
         """Return whether all processes have started, and have done nothing but poll for some idle seconds."""
         if self.silence < silence or self.is_starting:
             return False
-        # A competitor that waits for the locks of a paused request is idle: that is the correct program.
+        # During a pause, a pending request may be waiting for the paused request's locks. That is correct behaviour, so
+        # it counts as idle without the long wait for a response.
         wait = silence if self.traffic.run.pauses else waits.RESPONSE_WAIT
         return all(self.clock.now - arrival >= wait for arrival in self.traffic.pending.values())
 

@@ -15,24 +15,27 @@ from quorate.runtime.process.syscalls import cpu_count, process_ids, process_sta
 TICK: Final = 0.02
 """The seconds between two samples. Each wait is too long by up to this time, and a sample costs about a millisecond."""
 LONG_TICK: Final = 0.1
-"""The same during a start or a long silence, when frequent samples would only take the apps' processor time."""
+"""The seconds between samples during a startup or a long silence, when frequent samples would waste CPU time."""
 _DELAY_MAX: Final = TICK
-"""A sample's delay counts no more than this, because the proxies were delayed with it."""
+"""The most extra time that a late sample can add. If the search was delayed, its proxies were delayed too."""
 _SLOWDOWN_MAX: Final = 5.0
-"""The most by which load stretches a timeout. In a container, the load is that of the whole host."""
+"""The largest factor by which load can extend a timeout. It is limited because a container sees the host's load."""
 _POLLING_RATE: Final = 0.1
-"""The clock's speed while a busy application repeats an empty poll. A loop without a sleep is never idle."""
+"""The speed of the idle clock while the application is busy with polls that find nothing.
+
+Without this, the clock would never advance for an app that polls in a loop without sleeping.
+"""
 
 
 class _Status(NamedTuple):
     can_run: bool
-    """Whether it is running, or is waiting for a processor or for the disk."""
+    """Whether the thread is running, or is waiting for a processor or for the disk."""
     parent: int
     threads: int
 
 
 def _status(name: str) -> _Status:
-    """Return fields 3, 4 and 20 of proc_pid_stat(5) for a process or thread. One that has ended has no parent."""
+    """Return fields 3, 4 and 20 of proc_pid_stat(5) for a process or thread. If it has ended, its parent is 0."""
     fields = process_status(name)
     return _Status(fields[0] in b"RD", int(fields[1]), int(fields[17])) if fields else _Status(False, 0, 0)
 
@@ -78,10 +81,11 @@ process_tree: Final = _ProcessTable().tree
 
 
 class IdleClock:
-    """The idle time of some process trees, in seconds.
+    """Measures the idle time of several process trees, in seconds.
 
-    It takes a step when each tree has been seen idle since the previous step. Under load, every timer keeps its
-    process waiting for a processor, so all trees are hardly ever idle at the same moment.
+    The clock advances once each tree has been seen idle since the previous advance. The trees need not be idle at the
+    same moment, because that hardly ever happens on a loaded machine: each timer that fires makes its process wait for
+    a processor.
     """
 
     def __init__(self) -> None:

@@ -37,7 +37,7 @@ class ReapedProcess:
                 env=environment,
                 cwd=cwd,
                 preexec_fn=host_names.preexec(environment),
-                # It must survive Ctrl-C, and a SIGKILL of this group.
+                # The reaper must survive Ctrl-C, and a SIGKILL of the search's process group, in order to clean up.
                 start_new_session=True,
             )
         self.pid = self._number()
@@ -53,7 +53,10 @@ class ReapedProcess:
         return int(line)
 
     def poll(self) -> int | None:
-        """Return the exit status, once, when the command and its descendants have ended. Until then, return None."""
+        """Return the exit status if the command and its descendants have ended, or else None.
+
+        The status can be read only once.
+        """
         poll = select.poll()
         poll.register(self._socket, select.POLLIN)
         return self._number() if poll.poll(0) else None

@@ -1,8 +1,12 @@
-"""A program that runs a command, and then ends all processes that the command has left, also in other sessions.
+"""A program that runs a command, and afterwards kills all of its descendants, even those in other sessions.
 
-Its arguments are the command. Its standard input is a socket, to which it writes the command's PID. The command starts
-when a byte arrives, so that the two numbers never arrive together. At the end, the reaper writes the exit status. If
-the socket is closed before that, for example because the search was killed, the reaper ends the command.
+The reaper's arguments are the command. Its standard input is a socket to the search, which is used as follows:
+
+1. The reaper writes the command's PID.
+2. The search sends one byte, and the command starts. This ensures that the PID is read separately from the status.
+3. When the command has ended, the reaper writes its exit status.
+
+If the socket closes earlier, for example because the search was killed, the reaper kills the command.
 """
 
 import os
@@ -25,7 +29,8 @@ def _become(argv: list[str]) -> None:
     os.write(0, b"%d\n" % os.getpid())
     if os.read(0, 1):
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them.
+        # Python ignores these signals, and the command would inherit that.
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):
             signal.signal(number, signal.SIG_DFL)
         try:
             os.execvp(argv[0], argv)
@@ -40,7 +45,7 @@ def main(argv: list[str]) -> None:
     if not (command := os.fork()):
         _become(argv)
     os.close(opener)
-    os.read(gate, 1)  # The pipe closes when the command starts. Until then, the socket's byte is for the child.
+    os.read(gate, 1)  # Wait until exec closes the pipe, so that only the child sees the start byte.
 
     def end_on_close() -> None:
         select.select([0], [], [])

@@ -1,7 +1,7 @@
-"""The reverse proxy behind ``$WEB``, from which the search knows when a request is open, and what it has returned.
+"""The reverse proxy behind ``$WEB``. It tells the search when an HTTP request is open, and what the response was.
 
-It relays the bytes unchanged, and only reads along. A protocol that is not HTTP/1 therefore works too. Its connection
-then counts as one open request without a response.
+The proxy parses the bytes but relays them unchanged, so protocols other than HTTP/1 work too. A connection with such a
+protocol counts as one open request without a response.
 """
 
 from collections import deque
@@ -34,7 +34,7 @@ class WebExchange:
     method: str
     target: bytes
     status: int = 502
-    """If the server closes the connection without a response, the users of a reverse proxy see this status."""
+    """The response's status. It stays 502, as with a real reverse proxy, if the server closes without responding."""
     location: bytes = b""
     body: bytearray = field(default_factory=bytearray)
 
@@ -48,10 +48,11 @@ class WebExchange:
 
 
 def decisive_response(action: str, exchanges: list[WebExchange]) -> DataEntry | None:
-    """Return the response by which an action is judged: a server error, or else that to its last writing request.
+    """Return the one response by which an action is judged, or None if it sent no request.
 
-    Other requests may come between those of one action without any race, so its responses need not all be those of the
-    same serial order.
+    This is the last server error, or else the response to the last write, or else the last response. Only one is
+    compared because another action may legitimately run between two requests of this action. The responses would then
+    not all match the same serial run.
     """
     if not exchanges:
         return None
@@ -100,7 +101,7 @@ class ReverseProxy:
 
 
 class _Reader(Rewriter):
-    """Follows both directions of one connection. Each message gets a new parser, so pipelining needs no care."""
+    """Parses both directions of one connection. Each message gets a new parser, which also handles pipelining."""
 
     def __init__(self, exchanges: list[WebExchange]) -> None:
         self._exchanges = exchanges

@@ -46,7 +46,10 @@ log = logging.getLogger(__name__)
 _LOCK_DELAY: Final = 15.0
 """The seconds for which Consul, by default, refuses the lock of an expired session to all others."""
 _NO_SOCKET: Final = "/dev/null/use-127.0.0.1-in-place-of-localhost"
-"""For ``localhost``, MySQL's C library would use the socket of the user's own server. Its error shows this path."""
+"""An invalid socket path, whose name tells the user what to change when it appears in an error message.
+
+Without it, MySQL's C library would connect to the socket of the user's own server for the host ``localhost``.
+"""
 
 
 class Snapshot(NamedTuple):
@@ -65,7 +68,7 @@ class Destination(NamedTuple):
 
 
 class Servers:
-    """A cluster that starts at once. Call ``connect`` before anything else, and ``close`` in any case."""
+    """The servers of one job, which the constructor starts. Call ``connect`` first, and always call ``close``."""
 
     def __init__(self, description: ClusterDescription, fake_port: int) -> None:
         self.fake_port = fake_port
@@ -80,12 +83,12 @@ class Servers:
         self.kafka: KafkaStore | None = None
         self.pids: list[int] = []
         self.ports: dict[str, int] = {}
-        """The ports that commands know, by their variables."""
+        """The ports of ``$WEB``, ``$HTTP_URL`` and similar variables, by the variable's name."""
         self.clock_shift = 0
         """The seconds by which the clocks of the apps and of the SQL servers are ahead."""
         self._supervisor = SupervisorProcess(description)
         self.shared: dict[str, Destination] = {}
-        """The server for each address in the application's own settings. The search must listen on these."""
+        """Maps each address in the application's own settings to its server. The search listens on these addresses."""
         self.host_names: dict[str, str] = {}
         """The IP address in ``shared`` for each name of a container."""
         self._stores = StoreSet()
@@ -126,7 +129,7 @@ class Servers:
             self.shared[shared] = Destination(member.service if has_data else "", address)
 
     def _add_names(self, members: Collection[MemberStatus]) -> None:
-        """Give each container a second address, on which the search listens, and to which its names lead."""
+        """Make each container's host names resolve to a new address on which the search listens."""
         if not members or not host_names.is_supported():
             return
         hosts = {split_host_port(named)[0] for member in members for named in member.named}
@@ -192,7 +195,7 @@ class Servers:
         return Snapshot(await self._stores.save(), self.ports)
 
     def relocated(self, snapshot: Snapshot) -> Snapshot:
-        """Return a snapshot whose rows have this job's ports. A dump of Redis cannot be edited."""
+        """Return the snapshot with this job's ports in its SQL rows. Redis dumps cannot be edited, so they are kept."""
         ports = {port: self.ports.get(variable, port) for variable, port in snapshot.ports.items()}
         databases = {
             store: {name: relocate(content, ports) for name, content in tables.items()}
@@ -205,13 +208,13 @@ class Servers:
         return await self._stores.catalog()
 
     async def restore(self, snapshot: Snapshot, spared_tables: Collection[str]) -> None:
-        """Put saved data back, and ``mark``. Raises StoreBusyError if the application holds a lock."""
+        """Restore a snapshot, and forget earlier messages. Raises StoreBusyError if the application holds a lock."""
         await self._shift_clock(0)
         await self._stores.restore(snapshot.stores, spared_tables)
         await self.mark()
 
     async def mark(self) -> None:
-        """Leave all earlier messages out of the data."""
+        """Make ``read`` ignore all messages that have been sent so far."""
         for each in self._stores.servers:
             await each.store.mark()
         await self.forget_messages()
@@ -221,7 +224,7 @@ class Servers:
         return [each for each in self._stores.servers if not each.is_upstream]
 
     async def forget_messages(self) -> None:
-        """Leave the earlier HTTP calls and publications out of the data."""
+        """Make ``read`` ignore the HTTP calls, mails and Redis publications that have been sent so far."""
         self._recorder.calls.clear()
         await self.messages.mark()
 

@@ -13,7 +13,7 @@ from quorate.testing import kafka_admin
 
 
 class ClientSessions:
-    """The sessions of one process, as its requests show them."""
+    """The sessions of one process, learned from its requests."""
 
     def __init__(self) -> None:
         self.zookeeper: set[tuple[int, bytes]] = set()
@@ -56,10 +56,10 @@ class ClientSessions:
                 await kafka_admin.remove_members(client, group, members)
 
     async def skip_earlier_runs(self, client: KafkaClient, starts: Mapping[str, Mapping[int, int]]) -> None:
-        """Commit the offsets at which this run started, where an empty group is behind them.
+        """Advance the offsets of the process's empty consumer groups to where this run started.
 
-        A client commits on a timer. After a kill, it would get the records of earlier runs again, and these could both
-        hide a lost record and feign a doubled one.
+        Kafka clients commit on a timer, so a killed consumer would receive the records of earlier runs again. These
+        records could hide a lost record, or look like duplicates.
         """
         for name, topics in list(self._topics.items()):
             with suppress(NotFoundError):

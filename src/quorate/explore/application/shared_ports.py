@@ -1,7 +1,7 @@
-"""The addresses that an application has in its own settings, such as a port that its compose file publishes.
+"""Handles the addresses that are fixed in an application's settings, such as a port that its compose file publishes.
 
-Each process has a proxy of its own, so that the search knows who has sent a request. All processes share such an
-address, so each connection is passed on to the proxy of the process that has opened it.
+Normally each process has its own proxy, which tells the search which process sent a request. A fixed address is shared
+by all processes, so each connection to it is forwarded to the proxy of the process that opened it.
 """
 
 from collections.abc import Callable

@@ -1,7 +1,7 @@
 """Watches the requests that a job's processes send to their servers.
 
-It tells work from polling, records the work as steps, and injects the one fault of an experiment. A request counts as
-polling if the idle application has sent it too, and has got a response of the same form.
+This module distinguishes work from polling, records the work as steps, and injects the fault of an experiment. A
+request counts as polling if the idle application has sent it too, and received a response of the same form.
 """
 
 import asyncio
@@ -30,14 +30,14 @@ from quorate.faults.protocols.sql_request import SqlRequest
 from quorate.faults.request import Request, RequestOutcome
 
 _READS_MAX: Final = OCCURRENCES + 1
-"""A read that is repeated more often with no effect in between is a poll, even if the idle application sent none."""
+"""A read that repeats more often than this with no effect in between counts as a poll, even if it was not learned."""
 _JOINS: Final = ("JoinGroup", "ConsumerGroupHeartbeat")
 _SUBSCRIPTIONS: Final = ("LISTEN", "SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "addWatch", *_JOINS)
 _UPKEEP: Final = ("Heartbeat", "ConsumerGroupHeartbeat", "ping", "PING")
 
 
 class Injection(Enum):
-    """The thing that a proxy must do to a request. The value is its label in reports."""
+    """The fault that a proxy must inject into a request. The value is its label in reports."""
 
     PAUSE = "paused"
     PAUSE_COMMIT = "paused before its commit"
@@ -50,7 +50,7 @@ _INJECTIONS: Final = {
     Kind.LOST_RESPONSE: Injection.LOSE_RESPONSE,
     Kind.ERROR: Injection.REFUSE,
 }
-"""All other kinds begin with a pause, during which the runner acts."""
+"""The injection for each kind of experiment. The other kinds pause the request, so that the runner can act."""
 
 
 class Signature(NamedTuple):
@@ -61,7 +61,7 @@ class Signature(NamedTuple):
 
 
 class Sleep(NamedTuple):
-    """A silence during the work, with the app that has ended it."""
+    """A silence between two requests. ``app`` is the app that sent the second request."""
 
     app: str
     seconds: float
@@ -99,15 +99,15 @@ class Trace:
     """The steps of the present task."""
     occurrences: Counter[Point] = field(default_factory=Counter)
     direct: list[Footprint] = field(default_factory=list)
-    """The present task's requests that are no steps. See ``Workload.direct``."""
+    """The footprints of the current task's requests that are not steps. See ``Workload.direct``."""
     sleeps: list[tuple[Sleep, Point]] = field(default_factory=list)
-    """The silences after which the application still had an effect, each with that effect."""
+    """The silences that were followed by an effect, each paired with that effect."""
     silences: list[Sleep] = field(default_factory=list)
     """The silences since the latest effect."""
     hit: Call | None = None
     """The request into which the fault was injected."""
     after_hit: list[Call] = field(default_factory=list)
-    """The requests since then. Those during a pause are the evidence of an overlap."""
+    """The requests since the fault. They show whether a competitor really ran during the pause."""
     pauses: list[Callable[[], None]] = field(default_factory=list)
     """For each paused request, the function that releases it."""
     defers_background: bool = False
@@ -124,11 +124,11 @@ class Traffic:
         self.messages = messages
         self.has_open_request = has_open_request
         self.changed = asyncio.Event()
-        """Set when a fault has been injected, or a recorded request has moved on, to end the present wait at once."""
+        """Set to end the current wait early, when a fault is injected or a recorded request arrives or ends."""
         self.catalog = Catalog()
         self.run = Trace()
         self.pending: dict[Call, float] = {}
-        """The arrival of each request to which a server should respond at once."""
+        """The arrival time of each request that awaits its response, except for long polls."""
         self.step_count = 0
         """The number of steps in all runs, and between them."""
         self.active_at = 0.0
@@ -136,7 +136,7 @@ class Traffic:
         self.background: dict[Signature, list[float]] = {}
         """The polls and heartbeats of the idle application, with the times at which they were seen."""
         self.is_learning = True
-        """Whether every request joins the background."""
+        """Whether every request is currently added to ``background``."""
         self.unprompted: set[str] = set()
         """The apps that have touched data while no request was open and no fault had been injected."""
         self.learned_footprints: set[Footprint] = set()
@@ -165,12 +165,12 @@ class Traffic:
         self.touch()
 
     def touch(self) -> None:
-        """Note that something has happened to which the application may react."""
+        """Restart the measurement of silence, because something has happened to which the application may react."""
         self.active_at = self.clock.now
         self._forget_reads()
 
     def _forget_reads(self) -> None:
-        """Count the reads anew. A poll that has begun with the fault, such as a standby's, stays a poll."""
+        """Reset the counts of repeated reads. After a fault, reads that already count as polls keep their counts."""
         self._reads = Counter({read: n for read, n in self._reads.items() if self.run.hit and n > _READS_MAX})
 
     def note(self, sender: str, text: str) -> None:
@@ -209,7 +209,7 @@ class Traffic:
     # ---- The life of a request
 
     def before(self, call: Call) -> Injection | None:
-        """Note a request that the server has not seen yet, and return its fault."""
+        """Record a request before the server sees it. Return the fault to inject, or None."""
         run, point = self.run, call.point
         call.label = self._label(call)
         in_flight = sum(other.point == point for other in self.pending)
@@ -229,7 +229,7 @@ class Traffic:
         return self._injection(call, run.occurrences[point] + in_flight + 1, at_response=False)
 
     def after(self, call: Call, outcome: RequestOutcome) -> Injection | None:
-        """Note a response that the client has not seen yet, and return its fault."""
+        """Record a response before the client sees it. Return the fault to inject, or None."""
         self.abandon(call)
         request, run, point = call.request, self.run, call.point
         if not call.tap.app:
@@ -270,7 +270,10 @@ class Traffic:
         self.pending.pop(call, None)
 
     def executed(self, call: Call, *, has_rows: bool) -> bool:
-        """Return whether a transaction stays paused before its commit. A poll that has found nothing does not."""
+        """Return whether to hold the commit of a transaction whose statements have just been executed.
+
+        A poll that has found no rows is not held, because the experiment targets the poll that finds work.
+        """
         if self.run.experiment is None or (self.run.experiment.step.is_poll and not has_rows):
             return False
         self._hit(call, Injection.PAUSE_COMMIT.value)
@@ -341,7 +344,7 @@ def _is_transaction(request: Request) -> bool:
 
 
 class Tap(FaultPolicy):
-    """The policy of one process's proxy.
+    """The fault policy of one process's proxy. It reports each request to ``Traffic``, and injects the chosen fault.
 
     Args:
         traffic: The traffic of the whole job.
@@ -359,11 +362,11 @@ class Tap(FaultPolicy):
         self.services: set[str] = set()
         """The services that the process has ever used."""
         self.is_consumer = False
-        """Whether it has ever joined a Kafka group."""
+        """Whether the process has ever joined a Kafka group."""
         self.is_subscriber = False
-        """Whether it has ever asked a server to wake it when there is work."""
+        """Whether the process has ever asked a server to wake it when there is work."""
         self.sent: set[Point] = set()
-        """The points that it has reached since its start."""
+        """The kinds of requests that the process has sent since it started."""
         self.long_polls: set[Point] = set()
         self.committed_at = -1.0
         """The time of its latest OffsetCommit."""
@@ -381,7 +384,7 @@ class Tap(FaultPolicy):
     def call(self, service: str, request: Request) -> Call:
         """Describe a request that the process sends now."""
         point, footprint = Point.of(self.app, service, request), footprint_of(service, request, self.traffic.catalog)
-        # A poller may word its query differently once it has a cursor, so all reads of a polled table are one point.
+        # A poller may change its query once it has a cursor, so all reads of a polled table count as one point.
         any_read = point._replace(variant="")
         if not footprint.writes and (self.traffic.is_learning or self.traffic.is_polled(any_read)):
             point = any_read

@@ -15,7 +15,7 @@ Headers = Sequence[tuple[bytes, bytes]]
 
 READ_BYTES: Final = 64 << 10
 HEAD_MAX: Final = 1 << 20
-"""The size of a message's headers. A browser sends the cookies of every program that it has visited on this host."""
+"""The maximum size of the headers. It is large because a browser sends the cookies of all programs on this host."""
 _FRAMING: Final = (
     b"connection",
     b"content-length",

@@ -36,7 +36,7 @@ class Lane(NamedTuple):
 
 
 class Row(NamedTuple):
-    """One step. A gap has no sender, nor has an event of a process without a lane."""
+    """One row of the diagram. ``sender`` is None for omitted steps, and for a process that has no lane."""
 
     event: Event
     sender: Lane | None
@@ -75,7 +75,7 @@ def diagram_of(outcome: ExperimentOutcome) -> Diagram:
 
 def _service(entry: DataEntry, events: Sequence[Event]) -> str:
     if entry.kind is EntryKind.RECORD:
-        # An entry of a Redis stream is a record too. One of Kafka always has a value.
+        # Both Redis streams and Kafka have records. A Kafka record always has a field named "value".
         is_stream = any(event.text == f"XADD {entry.resource}" for event in events)
         if is_stream or not any(name.partition(".")[0] == "value" for name in entry.fields):
             return "redis"

@@ -1,4 +1,4 @@
-"""The report for programs. docs/testing/findings.md documents its shape, to which a release may only add fields."""
+"""The JSON report. Its format is documented in docs/testing/findings.md, and later releases may only add fields."""
 
 import json
 from typing import Final

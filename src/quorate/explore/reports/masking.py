@@ -1,7 +1,8 @@
-"""The boundary between a search and its reports: every event and every result passes through ``masked``.
+"""Removes secrets from events and results before they reach a report.
 
-It copies the whole structure and masks each string in it, so a new field is masked without further code. The reports
-get only such copies, and may therefore shorten any text.
+``masked`` copies the whole structure and masks each string in it, so a new field needs no extra code. Masking must come
+before shortening, because a truncated secret would not be recognised. The reports get only masked copies, so they can
+safely shorten any text.
 """
 
 import re
@@ -22,7 +23,10 @@ _LONG_OUTPUT_LINE: Final = re.compile(r"(\n    .{1000}).+")
 
 @dataclass(frozen=True)
 class _MaskedDifference(Difference):
-    """Keeps the order of the original signature, which a line for ``accept`` must match."""
+    """A difference with a stored signature.
+
+    Computing it from masked names could reorder its parts, and the suggested ``accept`` line would then not match.
+    """
 
     masked_signature: str = ""
 
@@ -32,8 +36,9 @@ class _MaskedDifference(Difference):
 
 
 def masked(value: T, secrets: Secrets) -> T:
-    """Return a copy of a result or an event without secrets, in which the findings' steps have their values."""
-    _Masker(secrets).copy(value)  # This pass only learns, because a secret may appear before the field that names it.
+    """Return a copy of a result or an event with its secrets masked, and with the values of its steps decoded."""
+    # The first pass only collects secrets, because a secret may appear before the field that identifies it as one.
+    _Masker(secrets).copy(value)
     return cast(T, _Masker(secrets).copy(value))
 
 
@@ -54,7 +59,7 @@ class _Masker:
                 attributes = (value.changes, value.serial, value.impossible, value.signature)
                 return _MaskedDifference(*map(self.copy, attributes))
             case ActionResult(response=DataEntry() as response):
-                # The steps show the bodies. Masking those of all outcomes would take long.
+                # Keep only the status. Masking every body would be slow, and a finding's steps already show them.
                 status = replace(response, fields={"status": str(value.status)})
                 return self._container(value._replace(response=status))
             case ExperimentOutcome():

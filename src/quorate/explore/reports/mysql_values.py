@@ -53,7 +53,7 @@ def rows(execution: Execution) -> list[list[tuple[str, str | bytes]]]:
 
 
 def _complete(values: Iterable[str | bytes]) -> list[str | bytes]:
-    """Return the values that were captured completely. A part of a secret could not be recognised."""
+    """Return only the values that were captured completely, because a truncated secret could not be masked."""
     complete: list[str | bytes] = []
     with suppress(IndexError, struct.error):
         complete.extend(values)

@@ -51,7 +51,7 @@ def _integers(stream: BytesIO, size: int) -> list[int]:
 
 
 def _values(stream: BytesIO, count: int | None = None) -> list[bytes | None]:
-    """Return the values that were captured completely. A part of a secret could not be recognised."""
+    """Return only the values that were captured completely, because a truncated secret could not be masked."""
     values: list[bytes | None] = []
     for _ in range(int.from_bytes(stream.read(2)) if count is None else count):
         head = stream.read(4)

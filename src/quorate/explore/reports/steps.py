@@ -145,7 +145,7 @@ def _http(event: Event, capture: Capture, formatter: Formatter) -> tuple[str, st
     method, target, _ = head.split(b" ", 2)
     headers = re.findall(rb"\n([\w-]+): *([^\r]*)", head)
     if any(name.lower() == b"transfer-encoding" for name, _ in headers):
-        body = b""  # The end of a chunk may divide a secret.
+        body = b""  # Omit a chunked body, because a secret that spans two chunks could not be masked.
     formatter.secrets.learn_request(target, headers, body)
     call = messages.call(method.decode(), payloads.text(target), None, body)
     status = capture.received[9:12].decode()

@@ -17,7 +17,7 @@ _LINE_INTERVAL: Final = 15.0
 """The seconds between two lines about the progress, where there is no terminal for a bar."""
 _BAR: Final = "{percentage:3.0f}% |{bar}| {n} of {total} experiments, {remaining} left"
 _FULL_FINDINGS_MAX: Final = 5
-"""With more findings, those of the two lowest ranks get a short form."""
+"""If there are more findings than this, those of the two lowest severities are printed in a short form."""
 _RED, _GREEN, _YELLOW = "1;31", "1;32", "1;33"
 _STYLES: Final = (
     (r"^FINDING \d+:.*", _RED),
@@ -28,7 +28,7 @@ _STYLES: Final = (
     (r"(?<=^ {12})(?:missing|extra|doubled|stale|changed)\b", _RED),
     (r"(?<=^  )(?:Rank|Routes|Fault|Actions|Data|Check|Steps|Recovery|Fix|Replay|Harmless\?)(?= )", "1"),
 )
-"""The colours are added last, because the text must first be rid of the application's own control characters."""
+"""Patterns and their ANSI styles. They are applied last, after the application's control characters are escaped."""
 
 
 class TerminalReport:
@@ -61,7 +61,7 @@ class TerminalReport:
             self._bar.refresh()
 
     def finish(self, result: Result) -> None:
-        """Print the findings that an interruption has held back, the coverage, and the summary."""
+        """Print the findings that have not been printed yet, the coverage, and the summary."""
         self._close_bar()
         has_many = len(result.findings) > _FULL_FINDINGS_MAX
         for finding in result.findings[self._printed_findings :]:

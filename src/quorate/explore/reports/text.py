@@ -60,12 +60,12 @@ def rank(found: Finding) -> str:
 
 
 def is_summary(found: Finding) -> bool:
-    """Return whether a finding stands for all requests that are not atomic, with its outcome as one example."""
+    """Return whether this is the finding that summarizes all non-atomic requests. Its outcome is then one example."""
     return found.outcome.severity is Severity.NOT_ATOMIC
 
 
 def damage_by_route(found: Finding) -> dict[str, list[str]]:
-    """Return the damaged tables, keys and topics for each route or action that has met a fault."""
+    """Return the damaged tables, keys and topics for each route or action into which a fault was injected."""
     damage: defaultdict[str, set[str]] = defaultdict(set)
     for outcome in found.outcomes:
         if outcome.actions and outcome.difference:
@@ -143,7 +143,7 @@ def _contrast(value: str | None, expected: str | None) -> tuple[str, str]:
 
 
 def acceptance(found: Finding) -> list[str]:
-    """Return the lines of a scenario that make a finding's differences pass. No line excuses a failed check."""
+    """Return the scenario settings that would accept a finding's differences. A failed check cannot be accepted."""
     differences = _acceptable(found)
     if not differences:
         return []
@@ -173,7 +173,11 @@ def _toml(values: Iterable[str]) -> str:
 
 
 def excerpt(events: Sequence[Event], around: int) -> list[Event]:
-    """Return the events near a fault, on the damaged data, and of the processes. A gap has no sender."""
+    """Return the events that are worth showing in a report.
+
+    These are the requests near the fault, the requests that touch damaged data, and events such as starts and kills.
+    Each sequence of omitted events is replaced by one event without a sender.
+    """
     faults = [index for index, event in enumerate(events) if event.fault] or [0]
     distances = [min(abs(index - fault) for fault in faults) for index in range(len(events))]
     on_damage = [index for index, event in enumerate(events) if event.touches_damage]
@@ -279,7 +283,7 @@ def _explained(outcomes: Sequence[ExperimentOutcome]) -> list[str]:
 
 
 def summary(result: Result) -> str:
-    """Return the last line. Only a complete search reads as a clean result."""
+    """Return the report's last line. If the search was incomplete, the line says so."""
     untested = (Verdict.NOT_TESTED, Verdict.UNDECIDED, Verdict.IRREGULAR, Verdict.EQUIVALENT)
     tested = [outcome for outcome in result.outcomes if outcome.verdict not in untested]
     races = sum(outcome.race for outcome in tested)

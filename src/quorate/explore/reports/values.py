@@ -79,7 +79,7 @@ class Formatter:
         return f"<{len(value)} characters>" if len(value) > _MASKED_LENGTH_MAX else self.secrets.mask_field(name, value)
 
     def abridged(self, names: Sequence[str], items: Sequence[str]) -> str:
-        """Join the items of some columns. Of a long list, only the first and the damaged ones remain."""
+        """Join ``items``, whose columns are ``names``. A long list is reduced to its start and the damaged columns."""
         if len(items) <= _NARROW:
             return ", ".join(items)
         damaged = [index for index, name in enumerate(names) if name.rpartition(".")[2] in self.damaged]

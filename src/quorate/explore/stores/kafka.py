@@ -9,11 +9,15 @@ from quorate.explore.stores.store import Store, StoreError
 from quorate.inspection.kafka import KafkaClient, Login, Record
 
 _TRACING_HEADERS: Final = ("traceparent", "tracestate", "baggage", "b3", "x-b3-", "x-datadog-", "sentry-trace")
-"""Each attempt has a new span, which does not make its record a new message."""
+"""Headers that are not compared. A retry has a new tracing span, but it is still the same message."""
 
 
 class KafkaStore(Store):
-    """All topics of a cluster. Deleting one would disturb its consumers, so a run only gets new starting offsets."""
+    """The records in all topics of a cluster.
+
+    Topics are not restored, because deleting one would disturb its consumers. Instead, each run reads only the records
+    after the offsets at which it started.
+    """
 
     def __init__(self, variables: Mapping[str, str]) -> None:
         """Connect as the application does, with the ``variables`` of ``KafkaService.env``."""

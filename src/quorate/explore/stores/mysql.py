@@ -40,7 +40,7 @@ _TABLES: Final = """
     SELECT table_schema, table_name, table_type FROM information_schema.tables
     WHERE table_schema {} AND table_name NOT IN ('quorate_decisions', 'quorate_registers', 'quorate_txn')
 """
-"""The application's tables. The log of two-phase commit is left out, because a coordinator refuses a restored one."""
+"""Lists the application's tables, except the two-phase commit log, which a coordinator rejects after a restore."""
 _COLUMNS: Final = """
     SELECT table_schema, table_name, column_name, data_type, column_key = 'PRI',
         coalesce(generation_expression, '') <> '', extra LIKE '%auto_increment%'
@@ -90,7 +90,10 @@ class _Column(NamedTuple):
 
     @property
     def expression(self) -> str:
-        """The value in hexadecimal, or a hyphen for NULL. The text of a FLOAT would have only six digits."""
+        """The SQL expression that reads the column as hexadecimal, or as a hyphen for NULL.
+
+        A FLOAT is converted to DOUBLE first, because its text would have only six digits.
+        """
         value = _quoted(self.name) + (" + 0e0" if self.type == "float" else "")
         encoded = f"CAST({value} AS BINARY)" if self.is_binary else f"CONVERT({value} USING utf8mb4)"
         return f"IFNULL(HEX({encoded}), '-')"
@@ -134,7 +137,7 @@ def _values(row: str) -> list[bytes | None]:
 
 @lru_cache(maxsize=1 << 16)
 def _entry(table: _Table, row: str) -> DataEntry:
-    """Parse a row. Most rows are the same in every run."""
+    """Parse a row. The result is cached, because most rows are the same in every run."""
     fields = {}
     for column, value in zip(table.columns, _values(row), strict=True):
         fields.update(payloads.fields(column.name, None if value is None else column.decode(value)))
@@ -144,7 +147,7 @@ def _entry(table: _Table, row: str) -> DataEntry:
 
 @lru_cache(maxsize=1 << 10)
 def _dump(table: _Table, rows: tuple[str, ...]) -> bytes:
-    """Return a table's content as JSON. It names the columns, so that it can be loaded after a fix has added one."""
+    """Return a table's content as JSON. The column names are included, so it still loads after a column is added."""
     texts = [
         [None if value is None else value.decode(errors="surrogateescape") for value in _values(row)] for row in rows
     ]
@@ -173,7 +176,10 @@ def _select_all(tables: tuple[_Table, ...]) -> str:
 
 
 class MySqlStore(SqlStore):
-    """All databases of a server, or with ``only_named`` the one in the URL. ``restore`` needs an administrator."""
+    """The tables in all databases of a server. With ``only_named``, only the database in the URL is used.
+
+    ``restore`` needs an administrator's privileges.
+    """
 
     def __init__(self, url: str, *, only_named: bool = False) -> None:
         self._url = urlsplit(url)
@@ -181,7 +187,7 @@ class MySqlStore(SqlStore):
         self._schemas = f"= '{escape_string(self._database)}'" if only_named else _OWN_SCHEMAS
         self._connection: pymysql.Connection[Any] | None = None
         self._lock = threading.Lock()
-        """The thread of a cancelled call may still be using the connection."""
+        """Protects the connection, which the thread of a cancelled call may still be using."""
         self._schema_changes: object = None
         self._known_tables: list[_Table] = []
 

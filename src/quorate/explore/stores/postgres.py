@@ -39,7 +39,7 @@ _TABLES: Final = """
         AND relname NOT IN ('quorate_decisions', 'quorate_registers', 'quorate_txn')
     ORDER BY nspname, relname
 """
-"""The application's tables. The log of two-phase commit is left out, because a coordinator refuses a restored one."""
+"""Lists the application's tables, except the two-phase commit log, which a coordinator rejects after a restore."""
 _OBJECTS: Final = """
     SELECT relname::text, relkind = 'v' OR relispartition OR relrowsecurity,
         relhasrules OR relispartition OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid = class.oid AND NOT tgisinternal)
@@ -74,7 +74,7 @@ class _Table(NamedTuple):
 
 
 class _Version(NamedTuple):
-    """The same data of a table in two forms. Comparing the rows is much faster than a COPY of each table."""
+    """A table's data in two forms: ``content`` to restore it, and ``rows`` to check quickly whether it has changed."""
 
     content: bytes
     """A line with the names of the columns, followed by the output of COPY."""
@@ -86,7 +86,7 @@ _EMPTY: Final = _Version(b"", [])
 
 @lru_cache(maxsize=1 << 16)
 def _entry(table: _Table, row: str) -> DataEntry:
-    """Parse a row. Most rows are the same in every run."""
+    """Parse a row. The result is cached, because most rows are the same in every run."""
     fields = {}
     for column, value in json.loads(row, parse_float=str).items():
         binary = _BYTEA.fullmatch(value) if isinstance(value, str) else None
@@ -95,7 +95,7 @@ def _entry(table: _Table, row: str) -> DataEntry:
 
 
 class PostgresStore(SqlStore):
-    """One database. ``restore`` needs a superuser."""
+    """The tables in one database. ``restore`` needs a superuser's privileges."""
 
     def __init__(self, url: str) -> None:
         self._url = url
@@ -197,7 +197,7 @@ class PostgresStore(SqlStore):
 
 
 async def _dump(cursor: _Cursor, table: _Table) -> bytes:
-    """Return a table's content. It names the columns, so that it can be loaded after a fix has added one."""
+    """Return a table's content. The column names are included, so it still loads after a column is added."""
     await cursor.execute(_COLUMNS, (table.schema, table.name))
     [(columns,)] = await cursor.fetchall()
     async with cursor.copy(SQL("COPY {} TO STDOUT").format(table.identifier)) as copy:

@@ -44,7 +44,10 @@ for _, key in ipairs(redis.call('KEYS', '*')) do
     end
 end
 """
-"""Shortens the TTLs, and lengthens the idle time after which a consumer claims the entries of a dead one."""
+"""A script that simulates the passing of time.
+
+It shortens the TTLs. It also raises the idle time of pending stream entries, so that other consumers claim them.
+"""
 _TIMEOUT: Final = 30 * SECOND
 
 
@@ -59,7 +62,7 @@ class RedisStore(Store):
         self._client = SentinelInspector(self._address, timeout=_TIMEOUT / SECOND, user=user, password=password)
 
     async def save(self) -> Contents:
-        """Return the TTL in milliseconds, which is -1 for none, and the dump of each ``database/key``."""
+        """Map each ``database/key`` to its TTL in milliseconds, or -1 if it has none, followed by its dump."""
         return {
             f"{database}/{_argument(key)}": b"%d %s" % (ttl_ms, dump)
             for database, keys in (await self._in_each_database(_DUMP)).items()

@@ -16,7 +16,7 @@ class StoreError(QuorateError):
 
 
 class StoreBusyError(StoreError):
-    """The application holds a lock that prevents the restore. It will succeed once the processes are stopped."""
+    """The application holds a lock that prevents a restore. Stop its processes, and then restore again."""
 
 
 class Store(ABC):
@@ -27,7 +27,7 @@ class Store(ABC):
     """
 
     async def save(self) -> Contents:
-        """Return the present data. A store of messages has none that a run could start from."""
+        """Return the current data for ``restore``. Stores of messages return nothing, because they are not restored."""
         return {}
 
     async def restore(self, contents: Contents) -> None:
@@ -67,8 +67,11 @@ class SqlStore(Store):
 
     @abstractmethod
     async def advance_sequences(self) -> None:
-        """Make the ids from now on recognizable. The traffic is recorded before this, because tests may expect id 1."""
+        """Advance the sequences to ``FIRST_NEW_ID`` or above, so that new ids can be recognized.
+
+        This happens only after the traffic is recorded, because the user's tests may expect ids to start at 1.
+        """
 
     async def other_databases(self) -> Mapping[str, "SqlStore"]:
-        """Return the stores of the server's databases that need a connection of their own. ``close`` covers them."""
+        """Return a store for each database that needs its own connection. ``close`` closes these stores too."""
         return {}

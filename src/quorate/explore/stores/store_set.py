@@ -10,18 +10,18 @@ from quorate.explore.stores.store import Contents, SqlStore, Store
 
 
 class PlacedStore(NamedTuple):
-    """A store, and its place among the others."""
+    """A store, with the service and the prefix that identify it in a cluster."""
 
     service: str
     store: Store
     prefix: str = ""
-    """The start of the names of its entries, such as ``cache/``. The first server or database of a kind has none."""
+    """The prefix for the store's resource names, such as ``cache/``. It is empty for the first store of a kind."""
     is_upstream: bool = False
-    """Whether it is on one of the user's servers, which are only read."""
+    """Whether the store is on one of the user's own servers, which the search reads but never restores."""
 
     @property
     def name(self) -> str:
-        """Its key in a snapshot, which begins with the service."""
+        """The store's key in a snapshot. It begins with the name of the service."""
         return f"{self.service} {self.prefix}".strip()
 
 

@@ -26,7 +26,10 @@ class ZooKeeperStore(Store):
         self._client = ZooKeeperClient(variables["ZOOKEEPER_HOSTS"], credentials=credentials)
         self._seed: Contents = {}
         self._folders: set[str] = set()
-        """The empty znodes that have had children. A recipe creates its folder once, and then relies on it."""
+        """The empty znodes that have had children.
+
+        They are never deleted, because a client recipe, such as a lock, creates its parent znode only once.
+        """
 
     async def save(self) -> Contents:
         return {znode.path: znode.data for znode in await self._znodes()}
@@ -46,7 +49,7 @@ class ZooKeeperStore(Store):
 
     async def read(self) -> list[DataEntry]:
         present = {znode.path: znode.data for znode in await self._znodes()}
-        # An empty znode of the seed may become a folder during any run, so only its absence is an entry.
+        # An empty znode in the seed may get children in any run, so it is reported only if it has been deleted.
         empty_in_seed = {path for path, data in self._seed.items() if not data}
         entries = [_entry(path, {"deleted": "true"}) for path in sorted(empty_in_seed - present.keys())]
         for path, data in present.items():

@@ -1,4 +1,7 @@
-"""The fix for a wrong outcome. It follows from how the data differs, because one fault can expose many mistakes."""
+"""Suggests a fix for a wrong outcome.
+
+The advice depends mainly on how the data differs, because the same fault can expose many different mistakes.
+"""
 
 from enum import Enum
 
@@ -105,7 +108,8 @@ def diagnose(outcome: ExperimentOutcome) -> Diagnosis:
         return _diagnose_race(outcome, difference)
 
     kinds = {change.kind for change in difference.changes}
-    # Rows that have only ids and times all look alike. Beside other new data, one more of them is no sign of a copy.
+    # Rows that contain only ids and times look equal after masking. If there is other extra data too, an additional row
+    # of this sort is not taken for a duplicate.
     copies = [change.entry for change in difference.changes if change.kind is ChangeKind.DOUBLED]
     has_content = any(set(entry.fields.values()) - {NEW_ID, TIME} for entry in copies)
     if has_content or (copies and ChangeKind.EXTRA not in kinds):

@@ -1,12 +1,14 @@
-"""The verdict on one run: its data and its responses must equal those of some fault-free serial run.
+"""Decides whether a run is correct: its data and its responses must equal those of some fault-free serial run.
 
-That serial run must have every action that has reported success. How much else must match depends on the experiment.
+That serial run must include every action that reported success. The other rules depend on the experiment.
 
-After a **failure**, a caller that got an error cannot know what has happened, so its action may be absent or complete.
-A message may be repeated, because no sender can avoid that after a lost response.
+After a **failure**, a caller that received an error cannot know what happened. Its action may therefore have taken
+effect either completely or not at all. A message may be repeated, because no sender can avoid that after a lost
+response.
 
-In a **race**, nothing was refused or lost. Each response must then be that of the serial run too, and a call or a mail
-may be repeated only under an idempotency key. An action may report a conflict instead, if it changes nothing.
+In a **race**, nothing was refused or lost, so the responses must match the serial run too. The exception is an action
+that reports a conflict and changes nothing. An outgoing HTTP call may be repeated only if it has an idempotency key or
+an idempotent method, and a mail may not be repeated.
 """
 
 import re
@@ -33,11 +35,14 @@ from quorate.explore.verdict.hidden_values import wrong_references, wrong_times
 from quorate.explore.verdict.noise import Groups, Noise, by_resource, without_ids_and_times, without_times
 
 _CORRELATION: Final = re.compile(r"headers\..*correlation[-_]?id", re.IGNORECASE)
-"""It names a conversation, not a message. An id in any other header may be the one by which receivers drop copies."""
+"""Matches correlation id headers, which may differ between copies of a message because they identify a conversation.
+
+Ids in other headers must be equal, because receivers may use them to drop duplicates.
+"""
 _RETRY_RECORD: Final = re.compile(r"attempt|retry|retries|(^|_)tries|(^|_)try$|last_?error|^errors\b", re.IGNORECASE)
 _STATUS_FIELDS: Final = ("body.ok", "body.success", "body.code", "body.errcode")
 _IDEMPOTENT_METHODS: Final = ("PUT ", "DELETE ")
-"""RFC 9110, section 9.2.2."""
+"""The methods that are safe to repeat (RFC 9110, section 9.2.2)."""
 _TRY_AGAIN: Final = (409, 412, 423, 429)
 
 
@@ -64,13 +69,13 @@ class Checker:
     noise: Noise
     seed: Sequence[DataEntry]
     serial_runs: Sequence[Observation]
-    """They must include each subset of the actions."""
+    """The allowed results. There must be a run for each subset of the actions, because any action may fail."""
     is_race: bool = False
     has_workers: bool = False
     clock_shift: int = 0
     """The seconds by which the clocks have advanced during the run."""
     true_dates: Mapping[str, str] = field(default_factory=dict)
-    """For each date that an advanced clock may have shown, the one that the true clock shows."""
+    """Maps each date that the advanced clock may have shown to the date that the fault-free runs saw."""
 
     def compare(self, observation: Observation) -> Comparison:
         """Return how a run differs from the nearest serial run that is allowed for its actions."""
@@ -140,11 +145,13 @@ class Checker:
         writing = [other for other in successes if other.has_written and not self._is_reader(action)]
         shape = self._shape(action)
         if not writing:
-            # All of a reader's values are its result. Only fields of its own can tell an error.
+            # The values in a read-only action's response depend on the data, so they cannot indicate an error. Only a
+            # field that no successful response has can do so.
             usual = {_top_level(name) for other in successes for name in self._shape(other)}
             return any(name.startswith("body.") and _top_level(name) not in usual for name in shape)
         shared = set.intersection(*(set(self._shape(other).items()) for other in writing))
-        # After a swallowed error, the other values may show the damage, while the status field still claims success.
+        # After a failure, prefer the body's status fields. If the application has swallowed the error, they still claim
+        # success, even though other values differ.
         status = {item for item in shared if item[0] in _STATUS_FIELDS and not self.is_race}
         return not (status or shared) <= set(shape.items())
 
@@ -173,7 +180,10 @@ class Checker:
         return changes
 
     def _reports_conflict(self, action: ActionResult, twin: ActionResult | None) -> bool:
-        """Return whether an action has declined its work. ``twin`` is the same action in the serial run."""
+        """Return whether an action was legitimately rejected because of the concurrent action.
+
+        ``twin`` is the same action in the serial run, if that run includes it.
+        """
         if action.succeeded or (twin and twin.has_written and not self.has_failed(twin)):
             return False
         results = [other for run in self.serial_runs for other in run.actions if other.name == action.name]
@@ -181,14 +191,14 @@ class Checker:
             return False
         if not self._is_reader(action):
             return True
-        # A reader that misses its data for a moment has seen a half-done write, which is not a conflict.
+        # If a read-only action briefly finds no data, it has seen a half-done write. That is a bug, not a conflict.
         is_list = any(name.startswith("body.*") for name in self._shape(action))
         return action.status in _TRY_AGAIN or (action.status < 400 and not is_list)
 
     # ---- Data
 
     def _data(self, data: Sequence[DataEntry]) -> tuple[Counter[DataEntry], Counter[DataEntry]]:
-        """Return the masked data without the permitted copies of messages, and these copies."""
+        """Mask the data, and split it into the entries to compare and the permitted duplicates of messages."""
         entries: Counter[DataEntry] = Counter()
         copies: Counter[DataEntry] = Counter()
         sent: set[tuple[DataEntry, tuple[str, ...]]] = set()
@@ -281,7 +291,8 @@ class Checker:
         if entry.ttl is None:
             return None
         if change.kind is ChangeKind.MISSING:
-            # A cache has plain strings, and a database behind it. Any other key is the only copy of its data.
+            # A key is taken for a cache only if it is a string and there are SQL rows from which to rebuild it. Any
+            # other key may be the only copy of its data.
             is_string = "value" in {name.partition(".")[0] for name in entry.fields}
             may_be_cache = is_string and any(other.kind is EntryKind.ROW for other in (*found, *self.seed))
             if may_be_cache or entry.ttl < waits.CALLER_TIMEOUT:
@@ -329,7 +340,7 @@ def _pairings(
 
 
 def _response_change(response: DataEntry, expected: DataEntry | None) -> Change:
-    """Describe a wrong response. If its status is wrong, the body is that of an error page, and says no more."""
+    """Describe a wrong response. If the status is wrong, the body is omitted, because it is usually an error page."""
     if expected and expected.fields.get("status") == response.fields.get("status"):
         return Change(ChangeKind.CHANGED, response, expected)
     status = replace(response, fields={"status": response.fields.get("status", "")})
@@ -344,7 +355,10 @@ def _same_identity(entry: DataEntry, other: DataEntry) -> bool:
 
 
 def _distance(difference: Difference) -> tuple[bool, bool, int, int, int]:
-    """Order differences by size. A tie goes to the longer run: "the event is missing" says more than "a row is new"."""
+    """Return the sort key that puts the smallest difference first.
+
+    In a tie, the serial run with more actions wins, because "the event is missing" is more helpful than "a row is new".
+    """
     columns = sum(len(change.columns) for change in difference.changes)
     size = len(difference.changes)
     return bool(difference.impossible), difference.has_wrong_data, size, -len(difference.serial), columns

@@ -11,7 +11,7 @@ from quorate.explore.verdict.comparison import Tolerated
 from quorate.faults.capture import Capture
 
 ANY_APP: Final = "an app"
-"""The sender of the calls to a URL that a command has stored, such as that of a webhook."""
+"""The sender's name if it is unknown which app called a URL, such as a webhook that a command has stored."""
 
 
 @dataclass(frozen=True)
@@ -52,7 +52,7 @@ class Verdict(Enum):
     IRREGULAR = "skipped, as fault-free runs lack it too"
     """A read of background work was not paused, because the application sends it only now and then."""
     WRONG = "wrong"
-    """The outcome was wrong, and a replay has confirmed it, or another outcome with the same cause."""
+    """The outcome was wrong. A replay has confirmed either this outcome or another one with the same cause."""
     UNCONFIRMED = "not repeated"
     NOT_TESTED = "not tested"
     """The fault was not injected, or the requests of a race did not overlap. ``ExperimentOutcome.failure`` says why."""
@@ -85,9 +85,9 @@ class ExperimentOutcome:
     """The fault point, without the occurrence: ``web: postgres COMMIT orders``."""
     verdict: Verdict
     actions: Sequence[ActionResult] = ()
-    """The actions that ran, beginning with the one that met the fault."""
+    """The actions that ran, beginning with the one into which the fault was injected."""
     app: str = ""
-    """The app that met the fault."""
+    """The app that sent the request into which the fault was injected."""
     occurrence: int = 1
     when: str = ""
     """For work that a timer starts: the time that had passed."""
@@ -96,7 +96,7 @@ class ExperimentOutcome:
     with_own_job: bool = False
     """Whether the only competitor in the race was the action's own background work."""
     may_be_optional: bool = False
-    """Whether the step is one that a server may do without: it follows the request's first write, or its response."""
+    """Whether the step may be best-effort work, because it follows the request's first write or its response."""
     severity: Severity = Severity.DATA_LOSS
     difference: Difference | None = None
     failure: str = ""
@@ -105,13 +105,13 @@ class ExperimentOutcome:
     replay: str = ""
     """The command that repeats this experiment."""
     recovery: str = ""
-    """The chances that the application had to recover, and any clock that could not be moved, as sentences."""
+    """Sentences for the report that say how the search let the application recover, and which clocks it cannot move."""
     tolerated: frozenset[Tolerated] = frozenset()
     duration: float = 0.0
 
     @property
     def symptom(self) -> str:
-        """The thing that is wrong, without its values."""
+        """A short description of the damage, without values."""
         return self.difference.signature if self.difference else "a failed check"
 
     @property
@@ -131,7 +131,7 @@ class Finding:
 
     number: int
     outcome: ExperimentOutcome
-    """The worst of them, which the report shows in full."""
+    """The most severe outcome, which the report shows in full."""
     others: list[ExperimentOutcome] = field(default_factory=list)
 
     @property
@@ -142,7 +142,7 @@ class Finding:
         """Return whether an outcome has the same cause, and is no worse."""
         if Severity.NOT_ATOMIC is outcome.severity is self.outcome.severity:
             return True
-        # A milder outcome shares too little with this cause to draw further ones into it.
+        # Compare only with the most severe outcomes. Matching the milder ones would pull in unrelated bugs.
         worst = [known for known in self.outcomes if known.severity <= self.outcome.severity]
         return outcome.severity >= self.outcome.severity and any(same_cause(outcome, known) for known in worst)
 
@@ -154,11 +154,11 @@ class Result:
     name: str
     outcomes: list[ExperimentOutcome] = field(default_factory=list)
     findings: list[Finding] = field(default_factory=list)
-    """The worst come first. Only those of the first rank keep their numbers while the search goes on."""
+    """The findings, most severe first. Until the search ends, only those of the highest severity have fixed numbers."""
     gaps: list[str] = field(default_factory=list)
     """The things that the search should have tested, but could not. They make it incomplete."""
     limits: list[str] = field(default_factory=list)
-    """The things that it has left out by design, or because the scenario says so."""
+    """The things that the search has left out by design, or because the scenario says so."""
     not_compared: list[str] = field(default_factory=list)
     untried: int = 0
     """The number of experiments that the budget or an interruption has left without a verdict."""
@@ -215,10 +215,11 @@ def route_of(name: str) -> str:
 
 
 def same_cause(outcome: ExperimentOutcome, other: ExperimentOutcome) -> bool:
-    """Return whether one change of the application would probably fix both ``outcome`` and the earlier ``other``.
+    """Return whether one code change would probably fix both ``outcome`` and the earlier ``other``.
 
-    A cause is a gap in one piece of code. Different faults in that gap damage the same data, and an earlier fault
-    damages more of it than a later one. A race and a failure need different fixes, even in the same place.
+    A typical cause is two steps in the application that should be atomic but are not. Different faults between these
+    steps damage the same data, and an earlier fault damages more of it than a later one. A race and a failure never
+    have the same cause, because they need different fixes.
     """
     if outcome.race != other.race:
         return False
@@ -231,13 +232,14 @@ def same_cause(outcome: ExperimentOutcome, other: ExperimentOutcome) -> bool:
     same_app = outcome.app == other.app or ANY_APP in (outcome.app, other.app)
     same_symptom = outcome.difference.signature == other.difference.signature
     resources, other_resources = _resources(outcome.difference), _resources(other.difference)
-    # Columns count, so that a finding about a number of attempts does not hide real damage to the same table.
+    # Compare columns rather than tables, so that a finding about a retry counter does not hide real damage in its
+    # table.
     share_damage = bool(_damage(outcome.difference) & _damage(other.difference))
     if outcome.race:
         if _doubled_rows(outcome.difference) & _doubled_rows(other.difference):
-            return True  # One unique key fixes them all.
+            return True  # One unique constraint would fix both outcomes.
         if not outcome.difference.has_wrong_data and (outcome.point == other.point or same_action):
-            return True  # A wrong response is the mildest outcome of that gap. It never explains wrong data.
+            return True  # A wrong response is a milder symptom of the same race.
         # Either side of a race can be the one that is paused, and a stale write undoes what the other wrote.
         both_undo = bool(_stale(outcome.difference) & _stale(other.difference))
         same_write = outcome.point == other.point and (both_undo or share_damage)
@@ -252,7 +254,7 @@ def same_cause(outcome: ExperimentOutcome, other: ExperimentOutcome) -> bool:
     if _doubles(outcome.difference) != _doubles(other.difference):
         return False  # Work that is lost and work that is repeated have opposite fixes.
     if _only_adds(outcome.difference) != _only_adds(other.difference):
-        return False  # A logged error comes with every failure, and explains none.
+        return False  # Extra data alone, such as a logged error, can follow any failure, whatever its cause.
     if same_action and not any(action.succeeded for action in [*outcome.actions, *other.actions]):
         return True  # The action is not atomic, in whichever step and service it stops.
     if not same_app or not share_damage:

@@ -1,7 +1,7 @@
-"""Compares what the masks hide. Generated ids and times differ in every run, but their relations must not.
+"""Checks the generated ids and times that masking removes from the main comparison.
 
-An order line that points to the wrong new order, and a subscription that ends in 30 days instead of 60, both look right
-once their ids and times are masked.
+These values differ in every run, but the relations between them must stay the same. Without this check, the search
+would miss an order line that points to the wrong new order, or a subscription that ends in 30 days instead of 60.
 """
 
 from collections import Counter, defaultdict
@@ -14,7 +14,7 @@ from quorate.explore.data import TIME, Change, ChangeKind, DataEntry, EntryKind
 from quorate.explore.verdict.noise import HiddenValue
 
 _UNIQUE_LENGTH: Final = 6
-"""A shorter random value may occur twice by chance."""
+"""The minimum length of a value that counts as an id. A shorter random value may occur twice by chance."""
 _TIME_TOLERANCE: Final = 1800
 """The seconds by which a time may differ, because the runs are minutes apart, and a retry's delay has jitter."""
 
@@ -34,7 +34,10 @@ def wrong_references(found: Sequence[HiddenValue], expected: Sequence[HiddenValu
 
 
 def _uses(values: Sequence[HiddenValue]) -> Counter[tuple[_Field, ...]]:
-    """Count the lists of fields in which an id occurs. Only a row's key and a caller's result count as ids."""
+    """For each generated id, list the fields that contain it, and count how often each such list occurs.
+
+    A value counts as an id only if it identifies an entry or appears in a response.
+    """
     fields = defaultdict(list)
     ids = set()
     for entry, name, text, placeholder in values:

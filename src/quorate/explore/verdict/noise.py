@@ -1,8 +1,11 @@
 """Learns which parts of the data differ between fault-free runs, and masks them.
 
-A field is compared exactly until two runs of the same schedule, on the same seed, disagree about it. It then gets the
-narrowest mask under which all repetitions agree. The patterns for ids and times only narrow a mask. They never cause
-one, so a balance that looks like a Unix time, or a date that the user has chosen, stays visible.
+A field is compared exactly until it differs between two runs with the same schedule and seed. It then gets the
+narrowest mask that makes all such runs equal. The masks, from narrow to wide, hide ids and times, single words, the
+whole value, or the field itself.
+
+A value is never masked only because it looks like an id or a time. So a balance that resembles a Unix time, or a date
+that the user has chosen, is still compared.
 """
 
 import re
@@ -16,7 +19,7 @@ from typing import Final, NamedTuple
 from quorate.explore.data import NEW_ID, RANDOM, TIME, DataEntry, EntryKind
 
 NAME: Final = "(name)"
-"""The field with the true name of an entry whose resource stands for many names, such as ``session:<id>``."""
+"""The field that keeps an entry's original name after its resource is normalized, for example to ``session:<id>``."""
 
 _ID: Final = r"""
     [0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}           # a UUID
@@ -32,7 +35,7 @@ _TIME: Final = r"""
     | (?<!\d) (?:1[6-9]|2[01])\d{8} (?:\d{3}){0,3} (?:\.\d+)? (?!\d)    # Unix time from 2020 to 2039, in s to ns
 """
 _ID_OR_TIME: Final = re.compile(f"(?P<id>{_ID})|(?P<time>{_TIME})", re.VERBOSE)
-"""One pattern, so that digits inside an id are never taken for a time."""
+"""Matches an id or a time. A single pattern ensures that digits inside an id are never taken for a time."""
 _WORD: Final = re.compile(_ID_OR_TIME.pattern + r"""|[^\s"'<>,;&?]+""", re.VERBOSE)
 _VALUE: Final = re.compile(r".+", re.DOTALL)
 _PLACEHOLDERS: Final = {"id": NEW_ID, "time": TIME, None: RANDOM}
@@ -79,7 +82,7 @@ def without_times(text: str) -> str:
 
 @lru_cache(maxsize=8)
 def _normal_forms(ignore: Hashable, random_names: Hashable) -> dict[DataEntry, DataEntry | None]:
-    """Return the cache for some rules. The cases of a search share it, because most of their rows are the same."""
+    """Return the cache of normalized entries for these rules. Cases share it, because most of their rows are equal."""
     return {}
 
 
@@ -106,7 +109,7 @@ class Noise:
         self.process_resources: set[str] = set()
         """The resources that only describe the running processes, such as a table of workers."""
         self.housekeeping: set[str] = set()
-        """The resources that only the application's own maintenance writes, at times of its own choosing."""
+        """The resources that only the application's periodic maintenance writes, at unpredictable times."""
         self._ignore = ignore
         self._repetitions: dict[Hashable, list[Sequence[DataEntry]]] = defaultdict(list)
         self._grouped: dict[Hashable, list[Groups]] = defaultdict(list)
@@ -115,10 +118,10 @@ class Noise:
         self._varying: set[str] = set()
         """The resources in which some repetitions differ."""
         self._chosen_masks: dict[str, dict[str, _Mask]] | None = {}
-        """None if they must be chosen again, because there is a new repetition."""
+        """The cached masks by resource and field, or None if they must be computed again."""
         self._masked_forms: dict[DataEntry, DataEntry] = {}
         self._traces: set[DataEntry] = set()
-        """The shapes of the entries that a mere restart adds to a resource that also has other data, or removes."""
+        """The entries that a restart alone adds or removes, in resources whose other entries are still compared."""
         self._normal_forms = _normal_forms(tuple(ignore), ())
 
     # ---- Masking
@@ -160,8 +163,8 @@ class Noise:
                 resource = NEW_ID.join(match.groups())
         if self._is_ignored(resource) or self._is_ignored(entry.resource):
             return None
-        # Several fields can share a name: those that are named by ids, and the items of a response's list, whose order
-        # a query without ORDER BY leaves to chance. Their values are then the lines of one field.
+        # Several fields can get the same normalized name. This happens if their names contain ids, and for the items of
+        # a list in a response, whose order is arbitrary without ORDER BY. Their values are sorted and joined.
         values = defaultdict(list)
         for name, value in entry.fields.items():
             shared = without_ids_and_times(_INDEX.sub(".*", name) if entry.kind is EntryKind.RESPONSE else name)
@@ -203,7 +206,7 @@ class Noise:
     # ---- Learning
 
     def learn_seed(self, seed: Sequence[DataEntry]) -> None:
-        """Take the ids and times of a seed for constants, so that a write to the wrong row is a difference."""
+        """Treat the ids and times in the seed as constants, so that masking does not hide a write to the wrong row."""
         for entry in seed:
             self._seed_tokens.update(_ids_and_times(entry))
         self._chosen_masks = None
@@ -220,7 +223,7 @@ class Noise:
         self._chosen_masks = None
 
     def adopt(self, other: "Noise") -> None:
-        """Learn all that another instance has learned so far, on another seed."""
+        """Add everything that another instance has learned, possibly from a different seed."""
         self.process_resources |= other.process_resources
         self.housekeeping |= other.housekeeping
         self._seed_tokens |= other._seed_tokens
@@ -282,7 +285,8 @@ class Noise:
             for columns in repeated:
                 runs_by_part = Counter(part for column in columns for part in _parts(pattern, column))
                 constants.update(part for part, runs in runs_by_part.items() if runs > 1)
-            # A value may repeat and yet be no constant: the id of a process, or a time in whole seconds.
+            # First try to keep the repeated values visible. Mask them too if that fails, because a PID or a time in
+            # whole seconds can repeat without being constant.
             for mask in (_Mask(pattern, frozenset(constants)), _Mask(pattern)):
                 if all(_agree(mask, columns) for columns in repeated):
                     return mask
@@ -291,7 +295,10 @@ class Noise:
     def learn_restart(
         self, before: Sequence[DataEntry], after: Sequence[DataEntry], writes: Sequence["Writes"]
     ) -> None:
-        """Learn what a restart of the idle apps changes. Whatever an action ``writes`` is still compared."""
+        """Learn to ignore the data that a restart of the idle apps changes.
+
+        ``writes`` holds the changes that the actions make. That data is still compared.
+        """
         self.learn(key := object(), before)
         self.learn(key, after)
         old, new = self._groups(before), self._groups(after)
@@ -397,7 +404,7 @@ def _common_pattern(name: str, other: str) -> re.Pattern[str] | None:
         return None
     (index,) = differing
     before, after = "".join(segments[:index]), "".join(segments[index + 1 :])
-    # The pattern is narrow, so that `queue:17` does not swallow `queue:waiting`.
+    # Keep the pattern narrow, so that the one for `queue:17` does not also match `queue:waiting`.
     shortest, longest = sorted([len(segments[index]), len(other_segments[index])])
     is_number = (segments[index] + other_segments[index]).isdigit()
     random = r"\d+" if is_number else f"[^:/. ]{{{shortest},{longest}}}"

@@ -1,8 +1,8 @@
 """Ranks a wrong outcome by its damage.
 
-The first rank is for the outcomes that are hardly ever intended: a write that was acknowledged is lost, or an effect
-happens twice. Whatever an application may have accepted on purpose comes later, such as an optional step whose error it
-ignores, or a row that outlives a concurrent deletion.
+The highest severity is for outcomes that are almost never intended: an acknowledged write is lost, or an effect happens
+twice. Outcomes that the developers may have accepted on purpose rank lower. Examples are an optional step whose error
+is ignored, and a row that survives a concurrent deletion.
 """
 
 from quorate.explore.data import NEW_ID, TIME, Change, ChangeKind, Difference
@@ -23,7 +23,7 @@ def _of_race(outcome: ExperimentOutcome, difference: Difference) -> Severity:
     if not difference.has_wrong_data:
         if has_deletion or not difference.impossible:
             return Severity.WRONG_RESPONSE
-        # Two callers were promised what only one can have. A caller that has sent one request twice may not mind.
+        # Both requests succeeded, although only one should. This is less severe if the same request was sent twice.
         is_double_submission = len(set(difference.impossible)) == 1
         return Severity.WRONG_DATA if is_double_submission else Severity.DATA_LOSS
     kinds = {change.kind for change in difference.changes if not is_only_a_time(change)}
@@ -32,7 +32,8 @@ def _of_race(outcome: ExperimentOutcome, difference: Difference) -> Severity:
     if outcome.actions and all(action.name.startswith("GET ") for action in outcome.actions):
         return Severity.WRONG_DATA  # Such requests write caches and statistics.
     if has_deletion:
-        # A new row, such as one of a history, may still describe what was deleted meanwhile.
+        # In a race with a deletion, only damage to existing entries is severe. A new row, such as a history entry, may
+        # legitimately describe the deleted data.
         kinds &= {change.kind for change in difference.changes if _is_in_old_entry(change)}
     have_all_succeeded = all(action.succeeded for action in outcome.actions)
     return Severity.DATA_LOSS if kinds and have_all_succeeded else Severity.WRONG_DATA

@@ -1,16 +1,22 @@
-"""Turns the traffic that a team already has into cases for the search. See docs/testing/traffic.md.
+"""Turns recorded HTTP traffic, such as a team's API tests, into cases for the search. See docs/testing/traffic.md.
 
-``recorder``
-    Passes one request at a time to the application, and saves the data before each.
-``kinds``
-    Groups the requests that do the same thing.
-``references`` and ``pairs``
-    Find the rows that a request names, and point a request of one test at the rows of another.
-``archive``
-    Keeps the result in a file, for later replays.
-``cases``
-    Replays each kind, and offers its faults and its conflicting pairs to the scheduler.
+Each request is replayed on a snapshot of the data from just before it. That snapshot contains the request's session and
+rows, so the search does not need to understand cookies, CSRF tokens or ids.
 
-A request is replayed on the data from just before it, which has its session and its rows. So cookies, CSRF tokens and
-ids need not be understood.
+This package uses these terms, in addition to those of ``quorate.explore``:
+
+- A **route** is a method and a path without ids, such as ``PUT /notes/{id}``.
+- A **kind** is a group of requests that have the same route and make the same writes.
+- A **sample** is one recorded request of a kind, together with its snapshot.
+- A **pair** is two requests to race. The **host** provides the snapshot, and the **guest** is adapted to run on it.
+- A statement is **ambient** if most requests send it, such as the query that checks the login.
+
+The modules are:
+
+- ``recorder`` passes one request at a time to the application, and saves the data before each.
+- ``kinds`` groups the requests into kinds.
+- ``references`` finds the rows that a request names, and ``pairs`` points a guest at the rows of a host.
+- ``archive`` saves the recording in a file, for later replays.
+- ``cases`` replays each kind, and gives its faults and its conflicting pairs to the scheduler.
+- ``reduction`` drops the experiments that cannot show anything new.
 """

@@ -1,8 +1,10 @@
-"""Replays each kind of recorded request, and offers its faults and its conflicting pairs to the scheduler.
+"""Replays each kind of recorded request, and gives its faults and its conflicting pairs to the scheduler.
 
-A case is a snapshot with one or two requests, which the rest of the search treats like a seed with its actions. Each
-kind is replayed on processes that did not serve the traffic, because a secret in their memory would otherwise make
-every race pass. A kind that does not work there makes the search incomplete.
+Here, a case is a snapshot with one or two requests. The rest of the search treats these as a seed and its actions.
+
+Each kind is first replayed on new processes. This detects a request that depends on the memory of the original process,
+such as a generated secret. Such a request would be rejected in the experiments, so every race would pass. If a kind
+cannot be replayed, the search is reported as incomplete.
 """
 
 import base64
@@ -45,7 +47,7 @@ _JWT_CLAIMS: Final = re.compile(rb"eyJ[\w-]+\.(eyJ[\w-]+)\.")
 
 
 class _Replayed(NamedTuple):
-    """A kind that works when it runs alone."""
+    """A kind of request that has been replayed successfully on its own."""
 
     kind: RequestKind
     baseline: Baseline
@@ -59,7 +61,11 @@ class _Replayed(NamedTuple):
         return bool(effects_of(self.workload.steps) or self.workload.irregular)
 
     def includes(self, other: "_Replayed") -> bool:
-        """Return whether it is of the same route as a kind that updates nothing, and sends all of its statements."""
+        """Return whether this kind makes it unnecessary to race ``other`` against other kinds.
+
+        That is so if both have the same route, this kind sends all statements of ``other``, and ``other`` updates no
+        existing entry.
+        """
         points = {step.point for step in self.workload.steps}
         has_all = all(step.point in points or step.point.operation == "COMMIT" for step in other.workload.steps)
         return has_all and not other.kind.updated and route_of(self.kind.name) == route_of(other.kind.name)
@@ -72,7 +78,7 @@ class _WorkingPair(NamedTuple):
     baseline: Baseline
     guest_first: Sequence[Recording]
     guest_changes_data: bool
-    """False if an update has only written the values that the row already had, which no race could lose."""
+    """False if the guest's update wrote only values that the row already had. Losing that update would be invisible."""
 
 
 class TrafficCases:
@@ -143,7 +149,11 @@ class TrafficCases:
         await self._learn_idle_noise()
 
     async def _replay_share(self, job: Job, waiting: list[RequestKind]) -> None:
-        """Replay some kinds. Without workers, one wait for late work serves them all, unless it finds any."""
+        """Replay kinds from the shared ``waiting`` list until it is empty.
+
+        If the application has no workers, the job saves time by waiting for background work only once, at the end. If
+        it then sees any, it replays its kinds again with a wait after each.
+        """
         job.replace_processes()
         has_workers = bool(self._profile.background_apps)
         if self._profile.polled and waiting:
@@ -160,7 +170,7 @@ class TrafficCases:
                 await self._replay_kind(job, kind, waits_long=True)
 
     async def _has_late_work(self, job: Job, kinds: Sequence[RequestKind]) -> bool:
-        """Run each kind once more, and wait. Return whether there were more steps than the kinds have had so far."""
+        """Run each kind again and wait. Return whether the number of steps differs from that of the earlier replays."""
         expected = job.deployment.traffic.step_count
         for replayed in [self._replayed[kind.name] for kind in kinds if kind.name in self._replayed]:
             await replayed.baseline.load(job)
@@ -219,7 +229,7 @@ class TrafficCases:
     # ---- The sources of experiments
 
     def sources(self) -> list[Source]:
-        """Return the cases in the order in which races are most likely: updates of one table come first."""
+        """Return the sources of experiments, most promising first. Pairs that update the same table lead the list."""
         ranked: list[tuple[int, Source]] = []
         replays = list(self._replayed.values())
         # If a route sometimes adds or deletes more rows, only its largest kind is raced with the other routes.
@@ -301,7 +311,7 @@ class TrafficCases:
     async def _combine(self, candidates: Iterable[Pair], names: Sequence[str], job: Job) -> Batch | None:
         """Return the races of the first pair whose requests both work alone."""
         if job.has_had_fault:
-            job.replace_processes()  # Their failures would otherwise be blamed on the pair.
+            job.replace_processes()  # Otherwise, an error left over from that fault would be attributed to the pair.
         fallbacks = []
         for pair in candidates:
             working = await self._try_pair(job, pair, names)
@@ -327,7 +337,8 @@ class TrafficCases:
         guest_first = await job.record((guest_name, host_name))
         alone = guest_first[0].observation
         if not _works(guest_first[0], pair.status, must_write=True):
-            # If the logins have expired meanwhile, every pair would be skipped in silence.
+            # Check that the host still works. If all logins have expired, every pair would otherwise be skipped
+            # silently.
             if alone.actions[0].status in _REFUSED_LOGIN:
                 _require_success(pair.sample, (await job.record((host_name,)))[0], must_write=True)
             return None
@@ -368,7 +379,10 @@ def _joint_profile(profiles: dict[str, Profile]) -> Profile:
 
 
 def _serial_runs(alone: Recording, following: Recording, usual: _Replayed) -> reduction.SerialRuns:
-    """Drop the steps that no other run has had, as for a cold cache, but keep the request's writes."""
+    """Return a request's steps in both serial orders, without one-off steps such as filling a cold cache.
+
+    Writes during the request are always kept.
+    """
     known = {step.point for step in [*usual.workload.steps, *following.workload.steps]}
     steps = own_steps(alone.workload.steps, usual.kind.ambient)
     regular = [step for step in steps if step.point in known or (step.in_request and step.footprint.writes)]
@@ -376,7 +390,10 @@ def _serial_runs(alone: Recording, following: Recording, usual: _Replayed) -> re
 
 
 def _works(replay: Recording, status: int, *, must_write: bool) -> bool:
-    """Return whether the last request of a run has succeeded. A redirect to the login page writes nothing."""
+    """Return whether the last request of a run has succeeded.
+
+    The status alone is not enough, because a redirect may lead to the login page. ``must_write`` detects that case.
+    """
     action = replay.observation.actions[-1]
     return action.status // 100 == status // 100 and (action.has_written or not must_write)
 

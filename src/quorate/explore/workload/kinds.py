@@ -27,7 +27,7 @@ _SAMPLES_MAX: Final = 12
 _SUSPECTS_MAX: Final = 4
 _TARGETS_MAX: Final = 4
 _ROUTES_MIN: Final = 3
-"""A statement of fewer routes is not ambient, even if there are hardly any others."""
+"""The number of routes that must send a statement before it can count as ambient, even in a small recording."""
 _ADDED: Final = "+"
 _REMOVED: Final = "-"
 
@@ -38,13 +38,13 @@ class Sample(NamedTuple):
     """One recorded request of a kind, with what is needed to replay it, and to combine it with another."""
 
     number: int
-    """Its position in the traffic."""
+    """The request's position in the recorded traffic, starting at 1."""
     request: WebRequest
     status: int
     snapshot: Snapshot
     references: Sequence[Reference]
     targets: Mapping[Column, Sequence[str]]
-    """The rows of its snapshot at which a concurrent request should aim, beginning with those that it uses itself."""
+    """For each column, the ids in the snapshot that a guest request should use. The sample's own rows come first."""
 
 
 class Contender(NamedTuple):
@@ -53,7 +53,7 @@ class Contender(NamedTuple):
     sample: Sample
     route: str
     rule: tuple[int, int]
-    """Its status and its number of steps, which tell the reasons for a rejection apart."""
+    """The request's status and number of steps. Together they distinguish different reasons for a rejection."""
     request: WebRequest
 
 
@@ -65,7 +65,7 @@ class RequestKind(NamedTuple):
     samples: Sequence[Sample]
     ambient: frozenset[Point]
     updated: frozenset[str]
-    """The tables and keys in which it modifies entries."""
+    """The tables and keys in which these requests modify existing entries."""
     has_written: bool
     contenders: Sequence[Contender]
 
@@ -78,7 +78,7 @@ class RecordedTraffic(NamedTuple):
     bookkeeping: Sequence[str]
     """The columns and tables that the ambient statements change. They are not compared."""
     unreached: Mapping[str, int]
-    """The writing routes whose logins were always refused, or that always failed, each with a status."""
+    """The last status of each writing route that only ever got an authentication error or a server error."""
     gaps: Sequence[str]
     limits: Sequence[str]
 
@@ -109,7 +109,10 @@ class _Analysis:
 
     @cached_property
     def changes(self) -> dict[Column, bool]:
-        """The changed columns, each with whether more than a time has changed. A whole entry has a sign as its name."""
+        """Maps each changed column to whether anything but a timestamp has changed in it.
+
+        An added or removed entry appears as a column named ``+`` or ``-``.
+        """
         originals = {_identity(entry): entry for entry in self.old}
         changes: dict[Column, bool] = {}
         for entry in self.new:
@@ -125,7 +128,7 @@ class _Analysis:
 
 
 def own_steps(steps: Iterable[Step], ambient: Collection[Point]) -> list[Step]:
-    """Return the steps without the ambient ones. A repetition of such a statement is the request's own."""
+    """Return the steps without the first occurrence of each ambient statement. Later ones count as real work."""
     return [step for step in steps if step.point not in ambient or step.occurrence > 1]
 
 
@@ -187,7 +190,7 @@ def _is_unreached(status: int) -> bool:
 
 
 def _rejected_after(analyses: Sequence[_Analysis], ambient: Collection[Point]) -> dict[_Analysis, list[_Analysis]]:
-    """Return, for each write, the requests that have soon afterwards read its tables, and were rejected."""
+    """Map each writing request to the later requests that used the same tables and were rejected."""
     rejected: dict[_Analysis, list[_Analysis]] = defaultdict(list)
     writers: list[tuple[_Analysis, Footprint]] = []
     for analysis in analyses:
@@ -204,7 +207,7 @@ def _rejected_after(analyses: Sequence[_Analysis], ambient: Collection[Point]) -
 
 
 def _may_have_limit(analysis: _Analysis, bookkeeping: set[Column]) -> bool:
-    """Return whether a request updates a value, or adds up earlier rows."""
+    """Return whether a request may enforce a limit, such as a quota, because it updates, sums or counts rows."""
     updates = any(column.name not in (_ADDED, _REMOVED) for column in analysis.changes.keys() - bookkeeping)
     return updates or any({"sum", "count"}.intersection(step.point.variant.split()) for step in analysis.recorded.steps)
 
@@ -220,7 +223,7 @@ def _limits(rejected_routes: Collection[str], ambient: Collection[Point]) -> lis
 
 
 def _ambient_points(analyses: Sequence[_Analysis]) -> set[Point]:
-    """Return the reads of most routes, and the writes that even most of the reading routes send."""
+    """Return the statements that most routes send. A write is included only if most read-only routes send it too."""
     active = [analysis for analysis in analyses if analysis.recorded.steps]
     readers = [analysis for analysis in active if analysis.recorded.request.method in SAFE_METHODS]
     writes = {step.point for analysis in active for step in analysis.recorded.steps if step.footprint.writes}
@@ -238,9 +241,10 @@ def _sent_by_most(analyses: Sequence[_Analysis]) -> set[Point]:
 
 
 def _without_real_writes(analyses: Sequence[_Analysis], ambient: set[Point]) -> tuple[set[Point], set[Column]]:
-    """Return the statements that remain ambient, and their bookkeeping: times, new log entries, and expiring keys.
+    """Return the ambient statements that are safe to ignore, and the bookkeeping columns that they change.
 
-    Any other data that most of the reading requests change, such as metered credits, must be searched and compared.
+    Bookkeeping means timestamps, new log entries and expiring keys. A statement that changes other data, such as
+    metered credits, is removed from the ambient ones, so that it is searched and its data is compared.
     """
     readers = []
     for analysis in analyses:
@@ -278,7 +282,7 @@ def _ambient_for(analysis: _Analysis, ambient: Collection[Point], bookkeeping: s
 
 def _signature(analysis: _Analysis, steps: Sequence[Step], bookkeeping: set[Column]) -> tuple[str, ...]:
     changes = [column for column, is_real in analysis.changes.items() if is_real and column not in bookkeeping]
-    # The tables that a deletion reaches depend on the data, so only its sign counts.
+    # For added and removed entries, ignore the table, because the tables that a deletion reaches depend on the data.
     names = {name if name in (_ADDED, _REMOVED) else f"{table}.{name}" for table, name in changes}
     return tuple(
         sorted(names | {str(step.point) for step in steps if step.is_effect and step.point.operation != "OffsetCommit"})
@@ -327,14 +331,14 @@ def _resource(entry: DataEntry) -> str:
 
 
 def _footprint_name(entry: DataEntry) -> str:
-    """Return the name under which a footprint has an entry. That lacks a schema, or the number of a Redis database."""
+    """Return the name that footprints use for an entry. It has no schema and no Redis database number."""
     if entry.kind is EntryKind.ROW:
         return _table_name(entry.resource)
     return stable_name(entry.resource.removeprefix(entry.prefix)).removeprefix("*/").lower()
 
 
 def _footprint_names(columns: Iterable[Column]) -> set[str]:
-    """Return the names under which a footprint may have some columns, each of which belongs to a key or a table."""
+    """Return the names that footprints may use for the tables or keys of these columns."""
     return {name for column in columns for name in (column.table.lower(), _table_name(column.table))}
 
 

@@ -35,7 +35,7 @@ class Pair(NamedTuple):
     guest: RequestKind
     request: WebRequest
     status: int
-    """The status that the guest's request has got in the traffic."""
+    """The status that the guest's request received when it was recorded."""
 
 
 def of_two_kinds(first: RequestKind, second: RequestKind) -> Iterator[Pair]:
@@ -111,7 +111,11 @@ def _fits(guest: Sample, host: Sample) -> bool:
 
 
 def _distance(samples: Sequence[Sample]) -> tuple[int, bool, int]:
-    """Prefer a host that names the guest's tables itself. Then prefer a later guest, whose work is not yet done."""
+    """Return the sort key for a host and a guest. Lower values are more likely to work together.
+
+    The best host names the same tables as the guest. Next, a guest that was recorded after the host is preferred,
+    because the host's snapshot does not yet contain its changes.
+    """
     host, guest = samples
     unnamed = _named_values(guest).keys() - _named_values(host).keys()
     return len(unnamed), guest.number < host.number, abs(guest.number - host.number)

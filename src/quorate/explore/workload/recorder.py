@@ -28,13 +28,13 @@ from quorate.explore.runner import Job, effects_of
 from quorate.faults.protocols.http import SAFE_METHODS
 
 _FAMILIAR: Final = 2
-"""The number of requests with the same route and writes after which the next is expected to behave as before."""
+"""After this many requests with the same route and writes, the recorder assumes that the next one behaves alike."""
 _BODY_MAX: Final = 64 << 20
 _CONNECTION_HEADERS: Final = (b"connection", b"keep-alive")
 
 
 class RecordedRequest(NamedTuple):
-    """A request with all that it has done."""
+    """A request with its steps, and the data before and after it."""
 
     request: WebRequest
     status: int
@@ -168,7 +168,10 @@ class Recorder:
         waiting.may_respond.set()
 
     async def _wait_for_work(self, name: str) -> None:
-        """Wait for a request's background work. After a familiar request, only the usual silence is needed."""
+        """Wait for a request's background work.
+
+        If similar requests have been seen, wait only as long as they needed.
+        """
         run = self._deployment.traffic.run
         silences = self._silences[name, frozenset(effects_of(step for step in run.steps if step.in_request))]
         starts_jobs = self._job.profile.background_apps and any(silences)

@@ -1,9 +1,9 @@
-"""Leaves out the races of a pair that cannot end differently from a serial run or another race. It does no I/O.
+"""Drops the races that must give the same result as a serial run or another race. This module does no I/O.
 
-Footprints name whole tables, so most of their conflicts are between different rows or columns. The two serial runs of a
-pair show which are real: if a statement returns the same result with and without the other request before it, that
-request does not affect it. The rule is applied only to SQL, and not to a table whose intermediate states a serial run
-would hide.
+Footprints name whole tables, so most of their conflicts are not real: the statements use different rows or columns. The
+two serial runs of a pair show which conflicts are real. If a statement returns the same result whether or not the other
+request ran first, that request does not affect it. This rule is applied only to SQL. It is not applied to a table that
+a request may change and then change back, because a serial run hides the intermediate state.
 
 Prior art: Flanagan and Godefroid, "Dynamic Partial-Order Reduction for Model Checking Software" (2005).
 """
@@ -18,7 +18,10 @@ from quorate.explore.plan import Experiment, Kind, Step, Workload
 from quorate.explore.scenario import SQL_SERVICES
 
 _LOOP_MIN: Final = 3
-"""A statement that is sent this often is paused only once. Two occurrences are often the two sides of a transfer."""
+"""A statement that is sent at least this often counts as a loop, and only its first occurrence is paused.
+
+Two occurrences are not enough, because they are often the debit and the credit of a transfer.
+"""
 
 
 class SerialRuns(NamedTuple):
@@ -29,7 +32,7 @@ class SerialRuns(NamedTuple):
 
 
 def dependent_steps(first: SerialRuns, second: SerialRuns) -> tuple[Workload, Workload]:
-    """Return the workloads of a pair, in which the independent steps have no footprints."""
+    """Return the workloads of a pair. Steps that cannot conflict get empty footprints, so they cause no races."""
     unsettled = union([_rewritten(first.alone.steps), _rewritten(second.alone.steps)])
     steps = [_without_unaffected(runs, unsettled) for runs in (first, second)]
     # A new row matters only to a statement that reads or changes it.
@@ -47,7 +50,8 @@ def dependent_steps(first: SerialRuns, second: SerialRuns) -> tuple[Workload, Wo
 def _without_unaffected(runs: SerialRuns, unsettled: Footprint) -> list[Step]:
     steps: list[Step] = []
     for step in runs.alone.steps:
-        # After its own update, a request reads the same in both serial runs, but not if the other comes between.
+        # Keep a read that follows the request's own update. It returns the same in both serial runs, but the other
+        # request could still write between the update and the read.
         own_updates = union(earlier.footprint for earlier in steps if not _only_publishes(earlier))
         is_plain_read = not step.footprint.writes and not step.footprint.conflicts_with(union([unsettled, own_updates]))
         steps.append(_without_footprint(step) if is_plain_read and _is_unaffected(step, runs) else step)
@@ -86,10 +90,11 @@ def _without_footprint(step: Step) -> Step:
 
 
 def is_needed(race: Experiment, paused: Sequence[Step], competitor: Footprint) -> bool:
-    """Return whether a race can end differently from the others of its pair. ``paused`` has its request's steps.
+    """Return whether a race can give a result that the pair's other races cannot.
 
-    A competitor sees the same data before a write that reads nothing, and between that write and its commit. It may
-    then have to wait for the write's lock, which is like a pause of the competitor itself.
+    ``paused`` holds the steps of the paused request. A pause between a blind write, which reads nothing, and its commit
+    is usually redundant, because the competitor sees the same data as during a pause before the write. The competitor
+    may also have to wait for the write's lock, but the races that pause the competitor cover that.
     """
     step = race.step
     if step.occurrence > 1 and Counter(other.point for other in paused)[step.point] >= _LOOP_MIN:

@@ -1,7 +1,7 @@
-"""Finds the values with which a request names rows or keys, and replaces them. This module does no I/O.
+"""Finds and replaces the values with which a request refers to rows or keys. This module does no I/O.
 
-These rules are guesses, so nothing depends on them but the choice of what to try. A request with replaced values is
-used only if it works when it runs alone, and is compared only with its own fault-free runs.
+The rules are heuristics, but they only choose which requests to try, so a wrong guess cannot cause a false finding. A
+modified request is used only if it works when it runs alone, and it is compared only with its own fault-free runs.
 """
 
 import re
@@ -42,7 +42,7 @@ class Slot(NamedTuple):
 
 
 class Column(NamedTuple):
-    """A column of a table. For a segment of keys, the table is a pattern such as ``cart:*``."""
+    """A column of a table. For a part of a key's name, ``table`` is a pattern such as ``cart:*``."""
 
     table: str
     name: str = ""
@@ -97,7 +97,11 @@ def columns_of(entry: DataEntry) -> Iterator[tuple[Column, str]]:
 
 
 def references(request: WebRequest, entries: Sequence[DataEntry], changed: Collection[DataEntry]) -> list[Reference]:
-    """Return the values that name one of ``entries``, which are those of the tables and keys that a request uses."""
+    """Return the values in a request that identify one of ``entries``.
+
+    ``entries`` holds the data of the tables and keys that the request uses, and ``changed`` the entries that it
+    changed.
+    """
     values = [slot for slot in slots(request) if not _API_VERSION.fullmatch(slot.value)]
     holders: dict[str, list[tuple[Column, DataEntry]]] = {slot.value: [] for slot in values}
     for entry in entries:
@@ -106,7 +110,7 @@ def references(request: WebRequest, entries: Sequence[DataEntry], changed: Colle
                 holders[value].append((column, entry))
     found = []
     for slot in values:
-        # A small number is the key of a row in most tables, so the names and the changes decide.
+        # A small number is a primary key in most tables. Prefer a table that matches the label, and a changed row.
         scores = [
             (_resembles(slot.label, column.table), _is_key(column, entry), entry in changed, column)
             for column, entry in holders[slot.value]
@@ -150,7 +154,7 @@ def _singular(name: str) -> str:
 
 
 def links_of(entry: DataEntry) -> set[tuple[str, str]]:
-    """Return a row's key and its references in one form, in which ``users.id`` and ``user_id`` are equal."""
+    """Return a row's primary and foreign keys, normalized so that ``users.id`` and ``user_id`` compare equal."""
     links = set()
     for name, value in entry.fields.items():
         if entry.identity == (name,):

@@ -1,1 +1,1 @@
-"""Replaces the addresses that servers announce with the proxy's, so that no client goes past the proxy."""
+"""Replaces the addresses that servers announce with those of the proxy, so that clients cannot bypass it."""

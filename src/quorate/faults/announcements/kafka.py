@@ -27,7 +27,10 @@ _FRAME_MAX: Final = 256 << 20
 _NEWEST: Final = {
     int(api): newest for api, (_, newest, _) in VERSIONS.items() if api not in (Api.SHARE_FETCH, Api.SHARE_ACKNOWLEDGE)
 }
-"""The newest version that may pass, by API key. The responses of share groups have addresses, and no schema here."""
+"""The newest version that the proxy allows, by API key.
+
+The APIs of share groups are excluded, because their responses contain addresses that Quorate cannot decode.
+"""
 _REWRITTEN: Final = {
     Api.API_VERSIONS: 0,
     Api.METADATA: 0,
@@ -65,7 +68,8 @@ class KafkaRewriter(Rewriter):
                 raise
             header = error.header
             if header.api is Api.API_VERSIONS:
-                # The broker must refuse it even if it knows this version. The client then tries an older one.
+                # The proxy cannot decode this version. Replace it with one that the broker rejects, so that the client
+                # retries with an older version.
                 self._awaited.append(RequestHeader(header.api, 0, header.correlation_id, None))
                 return frame[:6] + NEVER.to_bytes(2) + frame[8:]
             body = 0  # An older version has no address.

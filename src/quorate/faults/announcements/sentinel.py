@@ -9,7 +9,10 @@ from quorate.sentinel.protocol.resp import ReplyParser, encode, to_bulk, to_text
 
 
 class SentinelRewriter(Rewriter):
-    """Rewrites one connection to a sentinel. Replies are recognized by their form, because messages come between."""
+    """Rewrites the addresses on one connection to a sentinel.
+
+    Replies are recognized by their structure rather than their order, because Pub/Sub messages can arrive between them.
+    """
 
     def __init__(self, route: Route) -> None:
         self._route = route
@@ -30,7 +33,7 @@ class SentinelRewriter(Rewriter):
         for line in BytesIO(data):
             self._lines.append(line)
             for reply in self._replies.feed(line):
-                # The forms that have an address are the same in RESP2 and RESP3, except for their own types.
+                # Encoding as RESP3 also suits a RESP2 client, because the types in its replies look the same in both.
                 pieces += [encode(reply, 3)] if self._rewrite(reply) else self._lines
                 self._lines = []
         return b"".join(pieces)

@@ -56,7 +56,7 @@ class ConsulAdapter(HttpConnection):
         )
 
     def end_session(self, session: str, request: HttpRequest) -> tuple[bytes, bytes]:
-        """Consul treats a destroyed session like an expired one, including the lock delay."""
+        """Return a request that destroys the session. Consul treats that like an expiry, including the lock delay."""
         (_, raw_target, _), headers, _ = request.head
         query = urlencode([pair for pair in target(raw_target)[1] if pair[0] in ("dc", "token")])
         lines = [f"PUT {_DESTROY}{quote(session, safe='')}?{query} HTTP/1.1".encode(), b"content-length: 0"]

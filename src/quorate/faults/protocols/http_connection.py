@@ -50,7 +50,10 @@ def _head(data: bytes | bytearray) -> Head | None:
 
 @lru_cache(maxsize=64)
 def _parse_head(raw: bytes) -> Head:
-    """Return a head that must not be changed. That of a request is needed twice, and clients repeat theirs."""
+    """Parse a head. The result is cached, so callers must not modify it.
+
+    The cache helps because each request's head is parsed twice, and clients often send the same head again.
+    """
     headers = {name.lower(): value.rstrip() for name, value in _HEADER.findall(raw)}
     return Head(raw[: raw.index(b"\n")].split(None, 2), headers, len(raw))
 
@@ -77,7 +80,10 @@ class HttpRequest(Request):
 
 
 class HttpConnection(Adapter[HttpRequest]):
-    """An HTTP/1.1 connection. A request is one message. A response without a length is its head and its chunks."""
+    """The base class of adapters for HTTP/1.1.
+
+    A request is always one message. A response without a length is split into its head and its chunks.
+    """
 
     def __init__(self) -> None:
         self._chunks: list[slice] = []
@@ -159,7 +165,7 @@ class HttpConnection(Adapter[HttpRequest]):
         )
 
     def no_op(self, request: HttpRequest) -> bytes:
-        """Return a request for a missing page, after which the connection stays open if it would have."""
+        """Return a request for a page that does not exist, with the keep-alive behaviour of the original request."""
         (method, _, version), headers, _ = request.head
         lines = [b"%b %b %b" % (method if method == b"HEAD" else b"GET", NO_OP_PATH, version.strip())]
         lines += [b"%b: %b" % (name, headers[name]) for name in (b"host", b"connection") if name in headers]

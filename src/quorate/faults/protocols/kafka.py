@@ -37,7 +37,8 @@ RETRIABLE: Final = {
     "FindCoordinator": "COORDINATOR_NOT_AVAILABLE",
 }
 PERMANENT: Final = {
-    # After an authorization error, librdkafka's next call raises, which would hide an ignored delivery report.
+    # An authorization error is avoided here. It makes librdkafka's next call raise, which would hide that the
+    # application ignores delivery reports.
     "Produce": "MESSAGE_TOO_LARGE",
     **dict.fromkeys(("OffsetCommit", "TxnOffsetCommit"), "OFFSET_METADATA_TOO_LARGE"),
     **dict.fromkeys(("AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn"), "PRODUCER_FENCED"),
@@ -67,7 +68,7 @@ def _selector(field: str, parent: str) -> str:
 
 
 class _Step(NamedTuple):
-    """A step of a walk through a message: a field with a ``meaning``, or a structure with such fields ``within`` it."""
+    """A field to visit in a message. It either has a ``meaning``, or is a structure with such fields ``within`` it."""
 
     name: str
     is_array: bool
@@ -88,7 +89,7 @@ def _steps(fields: Sequence[Field], parent: str, meaning_of: Callable[[str, str]
 
 @cache
 def _name_fields(api: Api) -> list[_Step]:
-    """Return the fields of a request that have a selector, which is their meaning."""
+    """Return the request fields that selectors can match. The ``meaning`` of each is the selector's name."""
     return _steps(schemas_of(api)[0].fields, "", _selector)
 
 
@@ -220,7 +221,7 @@ class KafkaAdapter(Adapter[KafkaRequest]):
         return encode_request(Api.API_VERSIONS, 0, header.correlation_id, header.client_id, {})
 
     def end_session(self, session: str, request: KafkaRequest) -> tuple[bytes, bytes]:
-        """Since Kafka 4.0, LeaveGroup also removes a member that uses the protocol of KIP-848."""
+        """Return a LeaveGroup request. Since Kafka 4.0, it also removes a member that uses the KIP-848 protocol."""
         group, _, member = session.rpartition("\0")
         fields = {"group_id": group, "member_id": member}
         message = encode_request(Api.LEAVE_GROUP, 1, _OWN_CORRELATION_ID, request.client, fields)
@@ -240,7 +241,7 @@ class KafkaAdapter(Adapter[KafkaRequest]):
 
 
 def _memberships(request: Message, fields: Message) -> list[str]:
-    """Return the group of a request together with the member in ``fields``, if that is in the group already."""
+    """Return the session name for the request's group and the member in ``fields``, if that member has joined."""
     named = request.get("group_id") and fields.get("member_id") and fields.get("member_epoch", 1) > 0
     return [f"{request['group_id']}\0{fields['member_id']}"] if named else []
 
@@ -258,7 +259,10 @@ def _first_error(fields: Message, steps: Sequence[_Step]) -> int:
 
 
 def _fetch_error(request: Message, code: ErrorCode) -> Message:
-    """Return the error for each partition. Consumers take an error at the top level for one of the fetch session."""
+    """Return a Fetch response with the error in each partition.
+
+    Consumers would interpret a top-level error as a problem with the fetch session.
+    """
     failed = {"error_code": code, "high_watermark": -1, "records": b""}
     responses = [
         {

@@ -1,9 +1,11 @@
 """The requests of MySQL and MariaDB, as rules see them.
 
-A request is one command. Whether it may write is predicted from its SQL. Whether it did is taken from the row counts
-and the status flags of its results, because a transaction has no BEGIN when autocommit is off.
+A request is one command. The adapter predicts from the SQL whether the command may write. It learns whether the command
+really wrote from the row counts and status flags in the response. The flags are needed because a transaction has no
+BEGIN when autocommit is off.
 
-A packet does not say what it is, so a generator reads each response. It is sent the body of one packet after another.
+The meaning of a packet depends on the packets before it. Each response is therefore parsed by a generator, which
+receives the packets' bodies one at a time through ``send``.
 """
 
 import zlib
@@ -60,7 +62,7 @@ class _PreparedStatement:
     sql: bytes
     parameter_count: int = 0
     parameter_types: bytes = b""
-    """A client sends them only when they change."""
+    """The types from the latest execution. They are kept because a client sends them only when they change."""
     has_long_data: bool = False
 
 
@@ -72,7 +74,10 @@ class MySqlRequest(SqlRequest):
     prepared: _PreparedStatement | None = None
     execution: Execution = field(default_factory=lambda: Execution(Prepared()))
     on_executed: Callable[[bool], None] | None = None
-    """Set by ``HoldCommit``, which puts it between a BEGIN and a COMMIT. The three responses then count as one."""
+    """The callback of ``HoldCommit``, which wraps the command in BEGIN and COMMIT.
+
+    If it is set, the adapter treats the three responses as one.
+    """
     is_question: bool = False
     has_long_data: bool = False
 
@@ -167,7 +172,7 @@ class MySqlAdapter(Adapter[MySqlRequest]):
         for earlier in self._awaited:
             for statement in earlier.statements:
                 session.execute(statement)
-        # A BEGIN would release the locks on tables.
+        # ``HoldCommit`` cannot be used after LOCK TABLES, because its BEGIN would release the locks.
         is_whole = session.commits_each_statement and not session.locks_tables and len(statements) == 1
         request.describe([script], [write for one in statements for write in session.execute(one)[0]], OPERATIONS)
         request.is_transaction = is_whole and request.write and request.operation in ("SELECT", *CHANGES)
@@ -176,7 +181,7 @@ class MySqlAdapter(Adapter[MySqlRequest]):
     # ---- Responses
 
     def response_size(self, buffer: bytearray) -> int:
-        """Return the size of a whole response, or of a part that must not wait for the rest."""
+        """Return the size of a whole response, or of a part that must be forwarded now. Return 0 to wait for more."""
         while (at := self._response_end) + wire.HEAD <= len(buffer):
             start, end = at + wire.HEAD, wire.end_of(buffer, at)
             if not self._awaited:  # The greeting, or the error before the server closes the connection.
@@ -261,7 +266,8 @@ class MySqlAdapter(Adapter[MySqlRequest]):
                 remaining.appendleft(statement)
                 continue
             if has_result_set and self._session.commits_each_statement and not request.on_executed:
-                status &= ~wire.IN_TRANSACTION  # The server may end the rows before the statement's own transaction.
+                # The server may send the end of the rows before it commits, so the flag is out of date.
+                status &= ~wire.IN_TRANSACTION
             _, effect = self._session.execute(statement, status, has_rows=count > 0)
             if statement.writes and count:
                 request.changed_tables += tuple(statement.tables)
@@ -321,7 +327,7 @@ class MySqlAdapter(Adapter[MySqlRequest]):
         return wire.packet(bytes([wire.PING]))
 
     def can_fail(self, request: MySqlRequest, name: str) -> bool:
-        """Decline after long data, which the server would keep and add to the statement's next execution."""
+        """Return False after COM_STMT_SEND_LONG_DATA, whose data the server would keep for the next execution."""
         return not request.has_long_data
 
     def error(self, request: MySqlRequest, name: str, response: bytes) -> bytes:
@@ -343,7 +349,7 @@ def _add_to_digest(request: MySqlRequest, body: bytes) -> None:
 
 
 def _execution(prepared: _PreparedStatement, body: bytes) -> Execution:
-    """Return the capture of a COM_STMT_EXECUTE. Long data is missing from it, so no parameter can then be found."""
+    """Return the capture of a COM_STMT_EXECUTE. If a parameter was sent as long data, no parameter can be decoded."""
     at = wire.NULL_BITMAP + (prepared.parameter_count + 7) // 8
     if body[at : at + 1] == b"\1":
         prepared.parameter_types = body[at + 1 : at + 1 + 2 * prepared.parameter_count]

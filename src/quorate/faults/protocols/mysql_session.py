@@ -15,7 +15,10 @@ _COMMITS: Final = (
 
 @dataclass(slots=True)
 class Session:
-    """The state that decides which statement commits. A copy can predict that for statements that have yet to run."""
+    """Tracks a connection's transaction, to tell which statement commits.
+
+    To predict the effect of statements that have not run yet, execute them on a copy of this object.
+    """
 
     autocommit: bool = True
     in_transaction: bool = False

@@ -27,7 +27,7 @@ COMMENT_OR_VALUE: Final = re.compile(
     | (?<![\w$])\d[\w.]* | \?""",
     re.VERBOSE | re.DOTALL | re.IGNORECASE,
 )
-"""The server executes the text in ``/*! … */``, so only these brackets count as comments."""
+"""Matches comments and values. The server executes the text in ``/*! … */``, so only its delimiters are removed."""
 CHANGES: Final = ("INSERT", "REPLACE", "UPDATE", "DELETE")
 DEFINITIONS: Final = ("CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "GRANT", "REVOKE")
 

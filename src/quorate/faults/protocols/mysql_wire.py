@@ -81,7 +81,10 @@ def status(body: bytes) -> int:
 
 
 def row_count(body: bytes) -> int:
-    """Return the rows of an OK packet. For an UPDATE these are the matched ones, with or without CLIENT_FOUND_ROWS."""
+    """Return the row count of an OK packet.
+
+    For an UPDATE, this counts matched rows, regardless of CLIENT_FOUND_ROWS.
+    """
     matched = _MATCHED.search(body)
     return int(matched[1]) if matched else read_length(BytesIO(body[1:]))
 
@@ -98,7 +101,7 @@ def as_autocommitted(responses: bytes) -> bytes:
 
 
 def program_name(login: bytes) -> str:
-    """Return that connection attribute of a HandshakeResponse."""
+    """Return the ``program_name`` connection attribute of a HandshakeResponse, or "" if it is missing."""
     value = login.partition(b"\x0cprogram_name")[2]
     return value[1 : 1 + value[0]].decode(errors="replace") if value else ""
 

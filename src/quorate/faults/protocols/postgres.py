@@ -1,10 +1,11 @@
 """PostgreSQL's requests, as rules see them. The source is the manual's chapter "Frontend/Backend Protocol".
 
-A request is all that one ReadyForQuery answers: a Query, or the messages up to a Sync. The part before a Flush passes
-at once, because the client may wait for its results. Outside a transaction block, that part is committed only by the
-Sync, so a fault at the Sync still decides on all of it.
+A request is either one Query message, or all messages up to a Sync. The server ends each response with ReadyForQuery.
+Messages before a Flush are forwarded immediately, because the client may wait for their results. Outside a transaction
+block, the server commits them only at the Sync, so a fault at the Sync still affects the whole request.
 
-Whether a request may write is predicted from its SQL. Whether it did is taken from the command tags.
+The adapter predicts from the SQL whether a request may write. It learns from the command tags in the response whether
+the request really wrote.
 """
 
 import zlib
@@ -54,16 +55,19 @@ _BUILT_IN_WRITERS: Final = frozenset(("pg_notify", "lo_create", "lo_from_bytea",
 _WRITERS_QUERY: Final = (
     "select distinct proname from pg_catalog.pg_proc where oid >= 16384 and provolatile = 'v' and prolang > 13"
 )
-"""Only a volatile function may write. The numbers exclude built-in functions, and those in C, such as uuid-ossp's."""
+"""Lists the volatile functions, because only they can write.
+
+The conditions on ``oid`` and ``prolang`` exclude built-in functions and those written in C, such as uuid-ossp's.
+"""
 _UNKNOWN: Final = Script([], "")
 
 
 @dataclass(slots=True, kw_only=True)
 class PostgresRequest(SqlRequest):
-    """All that one ReadyForQuery answers."""
+    """One Query message, or all messages up to a Sync."""
 
     extended: bool = False
-    """Whether it ends with a Sync."""
+    """Whether the request uses the extended protocol, and so ends with a Sync."""
     on_progress: Callable[[Sequence[str], str], None] | None = None
     """Called after each of its statements, with the command tags so far, and the name of the error or ""."""
 
@@ -73,7 +77,7 @@ class _Results:
     """The server's messages since its last ReadyForQuery."""
 
     tags: list[str] = field(default_factory=list)
-    """The command tag of each statement that has succeeded. That of an unfinished or empty one is empty."""
+    """The command tag of each successful statement. The tag is "" for a suspended or empty statement."""
     error: str = ""
     digest: int | None = 0
 
@@ -101,7 +105,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         self._repeats_sync = False
         """True if the server has ignored a Sync during COPY, so that the next one belongs to the same request."""
         self._block: list[Statement] | None = None
-        """The writes of the transaction block that the requests so far leave open, or None if there is none."""
+        """The writes in the open transaction block, as predicted from the requests, or None outside a block."""
         self._has_changes = False
         """Whether the responses so far say that the open transaction has changed something."""
         self._writers: frozenset[str] | None = None
@@ -229,7 +233,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
     # ---- Responses
 
     def response_size(self, buffer: bytearray) -> int:
-        """Return the size of a whole response, or of a part that must not wait for the rest."""
+        """Return the size of a whole response, or of a part that must be forwarded now. Return 0 to wait for more."""
         if self._declined:
             self._declined -= 1
             return 1
@@ -271,7 +275,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
             self._completed = self._awaited.popleft()
             self._completed.digest = self._results.digest if self.keeps_values else None
             self._completed.outcome = self._conclude(self._completed.statements, is_idle)
-            if not self._awaited:  # The server's word replaces the prediction.
+            if not self._awaited:  # Replace the predicted transaction state with the one that the server reports.
                 self._block = None if is_idle else self._block or []
 
     def _report_progress(self) -> None:
@@ -319,7 +323,10 @@ class PostgresAdapter(Adapter[PostgresRequest]):
     # ---- Faults
 
     def no_op(self, request: PostgresRequest) -> bytes:
-        """Return a request that leaves the transaction as a real error would: ended by a commit, and else failed."""
+        """Return a request that leaves the transaction in the same state as a real error would.
+
+        A refused commit rolls the transaction back. Any other refused statement leaves it in the failed state.
+        """
         statements, request.statements = request.statements, ()
         if statements[0].command in ENDS:
             return wire.own_request("rollback")
@@ -332,14 +339,17 @@ class PostgresAdapter(Adapter[PostgresRequest]):
 
 
 def _is_long_poll(statements: Sequence[Statement]) -> bool:
-    """Return whether a request ends with a read-only DO block. That neither writes nor returns rows, so it waits."""
+    """Return whether a request ends with a read-only DO block.
+
+    Such a block can neither write nor return rows, so its purpose is assumed to be waiting.
+    """
     return statements[-1].command == "DO" and any(
         statement.names == {"set", "transaction", "read", "only"} for statement in statements
     )
 
 
 def _commits_last(request: PostgresRequest) -> bool:
-    """Return whether only a request's Sync, the end of its Query, or a COMMIT at the end of its Query commits it."""
+    """Return whether a request commits only at its very end: at its Sync, or at the end of its Query."""
     commands = [statement.command for statement in request.statements]
     if not request.extended and commands[-1] == "COMMIT":
         commands.pop()

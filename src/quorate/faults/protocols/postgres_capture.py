@@ -20,7 +20,7 @@ class ExecutionTracker:
         self._portals: dict[bytes, Execution] = {}
         self._executions: list[Execution] = []
         self._awaited: deque[Prepared | Execution | None] = deque()
-        """The descriptions and the results that the server owes. None stands for ReadyForQuery."""
+        """The descriptions and results that the server has yet to send, in order. None stands for ReadyForQuery."""
 
     def sent(self, kind: int, body: bytes) -> None:
         """Note a message of the client."""
@@ -71,7 +71,7 @@ class ExecutionTracker:
                 self._awaited.popleft()
         elif kind == wire.ROW:
             first.rows.append(body)
-        elif kind == wire.ROW_DESCRIPTION:  # Of a Query with several statements, the last rows are kept.
+        elif kind == wire.ROW_DESCRIPTION:  # If a Query has several statements, only the last result's rows are kept.
             first.statement.columns, first.rows = body, []
         elif kind in (wire.COMPLETE, wire.EMPTY, wire.SUSPENDED):
             first.tag = body[:-1]

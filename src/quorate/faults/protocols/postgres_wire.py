@@ -39,7 +39,10 @@ def messages(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def own_request(*statements: str) -> bytes:
-    """Return a request that, unlike a Query, leaves the client's unnamed statement alone."""
+    """Return a request that runs the proxy's own statements.
+
+    It uses a named prepared statement, because a simple Query would destroy the client's unnamed one.
+    """
     close = message(CLOSE, b"P" + _OWN_NAME) + message(CLOSE, b"S" + _OWN_NAME)
     pieces = [close]
     for statement in statements:
@@ -65,7 +68,7 @@ def error_code(body: bytes) -> str:
 
 
 class PlaintextRewriter(Rewriter):
-    """Declines encryption in the server's place. A client that requires it then fails with its own message."""
+    """Declines encryption on behalf of the server. A client that requires encryption then reports its own error."""
 
     def __init__(self) -> None:
         self._start: bytes | None = b""

@@ -21,7 +21,8 @@ from quorate.sentinel.protocol.resp import ProtocolError, ReplyParser, command, 
 from quorate.sentinel.protocol.split_args import words
 
 _COMMANDS: Final[tuple[tuple[bool, slice | int, str], ...]] = (
-    # Whether the commands write; the arguments that are keys or channels, or the one that counts the following keys.
+    # Each row says whether the commands write, where their keys or channels are, and what the commands are called. A
+    # slice selects the keys among the arguments. An integer is the index of the argument that gives the number of keys.
     (
         True,
         slice(1, 2),
@@ -65,7 +66,7 @@ _OTHERS: Final = """ACL BGREWRITEAOF BGSAVE CLIENT CLUSTER COMMAND CONFIG DISCAR
 
 OPERATIONS: Final = {name: name for name in (*_DATA, *_SUBSCRIPTIONS, *_OTHERS.split())}
 MODULE_COMMAND: Final = re.compile(r"[A-Z]{1,16}\.[A-Z_]{1,24}")
-"""The further operations, such as ``JSON.SET``. Until the server has been asked, they count as writes."""
+"""Matches the commands of modules, such as ``JSON.SET``. They count as writes until the server has described them."""
 ERRORS: Final = (
     "BUSY",
     "ERR",
@@ -81,7 +82,7 @@ ERRORS: Final = (
 SELECTORS: Final = ("key", "script", "command", "client")
 RETRIABLE: Final = dict.fromkeys(_DATA.keys() - {"PUBLISH", "SPUBLISH"}, "LOADING")
 PERMANENT: Final = {name: "MISCONF" if _DATA[name][0] and name in RETRIABLE else "NOPERM" for name in _DATA}
-"""Unlike OOM, a failed disk hits every write, also one that deletes."""
+"""Writes get MISCONF, the error for a failed disk, because Redis would not refuse a deletion with OOM."""
 
 _PROBE: Final = b"INFO replication\r\n"
 """The status probe of ``cluster.services.redis``. Client libraries send no inline commands."""
@@ -89,7 +90,7 @@ _SENTINEL: Final = re.compile(r"sentinel-\w{8}-(cmd|pubsub|hello)")
 _PUBLICATION: Final = re.compile(rb"[*>][34]\r\n\$\d+\r\n([ps]?(?:message|subscribe|unsubscribe))\r\n")
 _UNSEEN: Final = ("AUTH", "REPLCONF", "PSYNC", "SYNC", "MONITOR")
 _QUESTION: Final = "question"
-"""Stands for the adapter's own COMMAND among the client's commands, which are in upper case."""
+"""Marks the adapter's own COMMAND request. It cannot clash with a client's commands, which are in upper case."""
 _SCRIPTS: Final = ("EVAL", "EVAL_RO", "EVALSHA", "EVALSHA_RO", "FCALL", "FCALL_RO")
 _BLOCKING: Final = re.compile(r"B[LRZ]M?(POP|MOVE).*")
 _NO_EFFECT_IF_EMPTY: Final = re.compile(
@@ -98,7 +99,7 @@ _NO_EFFECT_IF_EMPTY: Final = re.compile(
 )
 """The writes that have changed nothing if their reply is null, 0 or empty. That does not hold for a script."""
 _EMPTY: Final = re.compile(rb"(_|[$*]-1|[:*~%]0|\*[23]\r\n\$3\r\n0-0(\r\n\*0)+)\r\n")
-"""The last form is that of XAUTOCLAIM."""
+"""Matches a reply that is null, 0 or empty. The last alternative is the empty reply of XAUTOCLAIM."""
 _SHAPE_ITEMS: Final = 16
 
 
@@ -188,7 +189,7 @@ def _script_name(name: str, script: bytes) -> str:
 
 
 def _catalog(reply: bytes) -> dict[str, Described | None]:
-    """Return the commands in a reply to COMMAND, with None for those that touch no data. A refusal has none."""
+    """Parse a reply to COMMAND. Commands that touch no data map to None. An error reply gives an empty result."""
     found: dict[str, Described | None] = {}
     with suppress(ProtocolError):
         rows = next(iter(ReplyParser().feed(reply)), None)
@@ -229,7 +230,10 @@ def _has_effect(request: RedisRequest, reply: bytes) -> bool:
 
 
 class RedisAdapter(Adapter[RedisRequest]):
-    """A connection with RESP2 or RESP3. The commands of a transaction are written by its EXEC, which has their keys."""
+    """One connection that uses RESP2 or RESP3.
+
+    In a transaction, only EXEC counts as a write. It is given the keys of all queued commands.
+    """
 
     service = "redis"
 
@@ -247,7 +251,7 @@ class RedisAdapter(Adapter[RedisRequest]):
         self._channels: dict[str, set[str]] = {}
         """The subscriptions, by the command that adds them."""
         self._confirmations = 0
-        """The further replies to the last command, which gets one for each channel."""
+        """The number of replies still expected for the last (un)subscribe command, which gets one per channel."""
         self._pushes = False
         """True if publications come as RESP3 pushes, and not as arrays."""
         self._queued_bytes = b""
@@ -259,7 +263,10 @@ class RedisAdapter(Adapter[RedisRequest]):
         return self._responses.size(buffer)
 
     def question(self, message: bytes) -> bytes:
-        """Ask before a command that the table lacks, and before a transaction, within which that is impossible."""
+        """Return a COMMAND request if ``message`` is a command that the built-in table lacks.
+
+        The adapter also asks before MULTI, because it cannot ask inside a transaction.
+        """
         if self._catalog or self._has_requested or self._queued is not None:
             return b""
         name = b"".join(_arguments(message)[:1]).upper().decode("latin-1")
@@ -276,7 +283,8 @@ class RedisAdapter(Adapter[RedisRequest]):
         options = [word.upper() for word in arguments[1:-1]] if name in ("CLIENT", "HELLO") else []
         if b"SETNAME" in options:
             self._name = to_text(arguments[options.index(b"SETNAME") + 2])
-        # Rules are not for replicas and sentinels. After the other commands, replies no longer pair with commands.
+        # Stop inspecting the connections of replicas and sentinels, because rules do not apply to them. Also stop after
+        # a command such as MONITOR, because replies can then no longer be matched with commands.
         self.opaque = bool(
             name in ("REPLCONF", "PSYNC", "SYNC", "MONITOR")
             or options[:1] == [b"REPLY"]
@@ -286,14 +294,15 @@ class RedisAdapter(Adapter[RedisRequest]):
         if self.opaque:
             return None
         request = self._describe("" if message == _PROBE else name, arguments)
-        request.own = self._first and name == "PING"  # A replica begins so, before it can be recognized.
+        request.own = self._first and name == "PING"  # A replica sends PING before it identifies itself.
         self._first = False
         self._awaited.append((name, list(request.names["key"])))
         return self._in_transaction(name, request)
 
     def capture(self, request: RedisRequest, message: bytes) -> Capture:
         """Keep the commands of a transaction for its EXEC."""
-        own = message[:CAPTURE_MAX] if request.operation else command("UNKNOWN")  # It may be a password.
+        # An unknown command is not captured, because it may contain a password.
+        own = message[:CAPTURE_MAX] if request.operation else command("UNKNOWN")
         with_queued = (self._queued_bytes + own)[:CAPTURE_MAX]
         self._queued_bytes = with_queued if request.is_queued else b""
         return Capture(with_queued if request.queued else own)
@@ -305,7 +314,7 @@ class RedisAdapter(Adapter[RedisRequest]):
             writes = _DATA[name][0] if name in _DATA else "." in name and name not in self._catalog
             blocks, keys = bool(_BLOCKING.fullmatch(name)), _keys(name, arguments)
         else:
-            return RedisRequest("", {"key": []})  # It may be a password.
+            return RedisRequest("", {"key": []})  # An unknown command is not logged, because it may contain a password.
         names = {"key": [to_text(key) for key in keys]}
         request = RedisRequest(name, names, write=writes, client=self._name, blocking=blocks)
         request.conditional = writes and bool(_NO_EFFECT_IF_EMPTY.fullmatch(name))
@@ -368,11 +377,15 @@ class RedisAdapter(Adapter[RedisRequest]):
             return RequestOutcome("aborted")  # A watched key has changed.
         if not response.startswith(b"-"):
             return RequestOutcome(effect=_has_effect(request, response), shape=_shape(response))
-        code = re.match(rb"-([A-Z]{1,20})\s", response)  # A script chooses its errors, which may hold values.
+        # Keep only the error code, because the message of a script's error may contain application data.
+        code = re.match(rb"-([A-Z]{1,20})\s", response)
         return RequestOutcome(code[1].decode() if code else "ERR")
 
     def no_op(self, request: Request) -> bytes:
-        """Return a command that lacks its argument. Like any refused command, it makes an open transaction fail."""
+        """Return DISCARD in place of EXEC, and otherwise an ECHO without its argument.
+
+        The server rejects that ECHO, which makes an open transaction fail, just as a real error would.
+        """
         return command("DISCARD" if request.operation == "EXEC" else "ECHO")
 
     def error(self, request: Request, name: str, response: bytes) -> bytes:

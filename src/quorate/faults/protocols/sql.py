@@ -34,9 +34,9 @@ class Statement(NamedTuple):
     """One statement. Names have no schema."""
 
     command: str = ""
-    """Its main keyword in upper case. For a query with WITH, that of its first change, if it has one."""
+    """The main keyword, in upper case. For a WITH query, this is its first modifying command, or else SELECT."""
     tables: Sequence[str] = ()
-    """The tables that it changes, or else those that it reads."""
+    """The tables that the statement changes. If it changes none, these are the tables that it reads."""
     calls: Sequence[str] = ()
     """The names before parentheses, which include all functions that it calls."""
     writes: bool = False
@@ -50,7 +50,7 @@ class Statement(NamedTuple):
     names: frozenset[str] = frozenset()
     """All of its identifiers and keywords. They include every table that it names, whatever the syntax."""
     autocommit: bool | None = None
-    """The value that it gives to that variable of MySQL."""
+    """The value that the statement assigns to MySQL's ``autocommit`` variable, or None if it assigns none."""
 
 
 class Script(NamedTuple):
@@ -91,7 +91,7 @@ def _words(text: str) -> Iterator[str]:
 
 
 def _split(text: str) -> Iterator[list[str]]:
-    """Yield the words of each statement. Those in a rule's parentheses or in BEGIN ATOMIC are only parts of one."""
+    """Yield the words of each statement. A semicolon inside parentheses or BEGIN ATOMIC does not end a statement."""
     words: list[str] = []
     depth = 0
     for word in _words(text):

@@ -11,7 +11,7 @@ SELECTORS: Final = ("table", "function", "client")
 ENDS: Final = ("COMMIT", "ROLLBACK", "PREPARE_TRANSACTION", "XA_PREPARE", "XA_COMMIT", "XA_ROLLBACK")
 """The commands whose purpose is to end a transaction."""
 PART_BYTES: Final = 1 << 20
-"""A longer batch or result passes in parts, so that the proxy's memory stays bounded."""
+"""The size above which a batch or result is forwarded in parts, so that the proxy's memory stays bounded."""
 _TEXT_MAX: Final = 300
 
 
@@ -21,12 +21,12 @@ class SqlRequest(Request):
 
     statements: Sequence[Statement] = ()
     is_transaction: bool = False
-    """Whether it is a whole transaction that writes, and whose commit ``HoldCommit`` can separate from the rest."""
+    """Whether the request is a whole writing transaction, whose commit ``HoldCommit`` can delay."""
     outcome: RequestOutcome = field(default_factory=RequestOutcome)
     changed_tables: tuple[str, ...] = ()
-    """The tables in which MySQL has changed rows for it. Some of its engines do not wait for a commit."""
+    """The tables in which the request has changed rows. Only MySQL needs this, for engines without transactions."""
     digest: int | None = None
-    """A checksum of its rows and row counts, if the adapter ``keeps_values`` and has seen them whole."""
+    """A checksum of the result's rows and row counts, or None if they were not captured completely."""
 
     def describe(self, scripts: Sequence[Script], committed: Sequence[Statement], operations: Collection[str]) -> None:
         """Set the fields that rules select by, from its ``statements`` and the writes that these would commit."""

@@ -71,7 +71,8 @@ class ZooKeeperAdapter(Adapter[Request]):
             self._greeted = True
             return None
         xid, op = _REQUEST.unpack_from(message)
-        self._own |= HELPER_XID <= xid < 2 * HELPER_XID  # A ping has a fixed xid.
+        # The flag stays set, because a helper's pings have the same fixed xid as those of any client.
+        self._own |= HELPER_XID <= xid < 2 * HELPER_XID
         if op not in OPERATIONS:
             return None
         try:
@@ -91,7 +92,7 @@ class ZooKeeperAdapter(Adapter[Request]):
 
     def outcome(self, request: Request, response: bytes) -> RequestOutcome:
         code, at = _ERROR.unpack_from(response)[0], 20
-        # The header of a multi that failed has no error. The operations before the one that failed have none either.
+        # A failed multi has no error in its header, so find the first operation whose result has one.
         while not code and request.operation == "multi" and response.startswith(pack(">i?", -1, False), at):
             code, at = _PART.unpack_from(response, at)[3], at + _PART.size
         return RequestOutcome(_ERROR_NAMES.get(code, str(code))) if code else SUCCESS[request.write]
@@ -100,7 +101,7 @@ class ZooKeeperAdapter(Adapter[Request]):
         return pack(">i4siic?", 14, request.id, Op.EXISTS, 1, b"/", False)
 
     def end_session(self, session: str, request: Request) -> tuple[bytes, bytes]:
-        """ZooKeeper expires a session with this very request, which it then submits itself."""
+        """Return a closeSession request, which is also what ZooKeeper submits internally when a session expires."""
         return pack(">i4si", 8, _OWN_XID, Op.CLOSE_SESSION), _OWN_XID
 
     def error(self, request: Request, name: str, response: bytes) -> bytes:
