@@ -61,6 +61,7 @@ $(TIERS) soak coverage mutants: export PYTHONDONTWRITEBYTECODE =
 .PHONY: up compile demo shop simulate $(TIERS) test-all soak coverage mutants bytecode lint docs diagrams wheel bench bench-deps clean
 .NOTPARALLEL:
 
+up: export QUORATE_DEMO_SETUP := $(CURDIR)/scripts/deps/demo
 up: bytecode
 	@PATH="$$PATH:$$PWD/.deps/databases/postgresql/bin" exec $(BIN)/quorate up --faults $(ARGS)
 

@@ -8,6 +8,7 @@
     replay: ["Watch a recorded run", "观看录制的运行"],
     invitation: ["The demo starts real servers and clients. You then follow their messages at your own pace.", "演示会启动真实的服务器和客户端，你可以按自己的节奏逐条查看它们的消息。"],
     readOnly: ["This console is read-only. To run demos, start it with --write or --faults.", "此控制台是只读的。要运行演示，请在启动时加上 --write 或 --faults。"],
+    installing: ["The first run installs what the demo needs…", "首次运行，正在安装演示所需的软件…"],
     starting: ["The processes are starting…", "正在启动进程…"],
     running: ["Running", "运行中"],
     passed: ["All checks passed", "全部校验通过"],
@@ -253,7 +254,7 @@
     const allowed = "allowed" in player.dataset;
     set(find("#run"), { hidden: !allowed, disabled: run.running, textContent: word(steps.length && !run.recorded ? "again" : "run"), className: steps.length ? "" : "primary" });
     find("#replay").hidden = run.recorded || run.running || (steps.length > 0 && !failure);
-    set(find(".empty"), { hidden: steps.length > 0, textContent: word(run.running ? "starting" : allowed ? "invitation" : "readOnly") });
+    set(find(".empty"), { hidden: steps.length > 0, textContent: word(run.running ? (run.installing ? "installing" : "starting") : allowed ? "invitation" : "readOnly") });
     find(".screen").hidden = find(".history").hidden = !steps.length;
     const parts = steps.filter(({ kind }) => kind === "part");
     parts.forEach((part, number) => {

@@ -22,6 +22,10 @@ from quorate.runtime.process import pdeathsig
 _LEASE: Final = 5 * SECOND
 """A run ends if no page has asked for its events for this long. So it survives a reload, but not a closed page."""
 _POLL_INTERVAL: Final = 100 * MILLISECOND
+_SETUP: Final = "QUORATE_DEMO_SETUP"
+"""The environment variable with a program that takes a demo's name, and installs what that demo needs."""
+
+_installing = asyncio.Lock()
 
 
 class DemoRun:
@@ -38,14 +42,28 @@ class DemoRun:
         """Return the events so far, whether more may follow, and the reason if the command failed. Renew the lease."""
         self._wanted_until = time.monotonic() + _LEASE / SECOND
         events = [json.loads(line) for line in self._output.split(b"\n")[:-1]]
-        return {"events": events, "running": self.state != "stopped", "error": self._error}
+        return {
+            "events": events,
+            "running": self.state != "stopped",
+            "installing": self.state == "installing",
+            "error": self._error,
+        }
 
     async def close(self) -> None:
         self._wanted_until = 0
         await self._task
 
+    async def _install(self, name: str) -> None:
+        """Run the setup to its end, so that no package is half installed. If it fails, the demo names what it lacks."""
+        if program := os.environ.get(_SETUP):
+            self.state = "installing"
+            async with _installing:
+                await asyncio.to_thread(subprocess.call, [program, name], stdin=subprocess.DEVNULL, env=_environment())
+            self.state = "running"
+
     async def _run(self, name: str) -> None:
         try:
+            await self._install(name)
             with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
                 process = _start(name, output.fileno(), errors.fileno())
                 while process.returncode is None:
@@ -62,13 +80,17 @@ class DemoRun:
             self.state = "stopped"
 
 
+def _environment() -> dict[str, str]:
+    return {key: value for key, value in os.environ.items() if key != console_launcher.TOKEN}
+
+
 def _start(name: str, output: int, errors: int) -> "subprocess.Popen[bytes]":
     return subprocess.Popen(
         launcher.quorate("demo", name, "--json"),
         stdin=subprocess.DEVNULL,
         stdout=output,
         stderr=errors,
-        env={key: value for key, value in os.environ.items() if key != console_launcher.TOKEN},
+        env=_environment(),
         start_new_session=True,
         # After SIGTERM, the command removes its processes and files.
         preexec_fn=pdeathsig.die_with_parent(signal.SIGTERM),
