@@ -94,7 +94,7 @@ def lose_the_leader(demo: Demo, kafka: KafkaService, topic: Topic) -> None:
     kafka.heal()
     leader.start()
     topic.await_replicas()
-    demo.event(leader, "has restarted, and made its log equal to the new leader's")
+    demo.event(leader, "has restarted, and must make its log equal to the new leader's")
     demo.node(leader, status="up")
     topic.show()
 
@@ -138,7 +138,7 @@ def run(demo: Demo) -> None:
         demo.check(acknowledged > min(ends), text, count=acknowledged, least=min(ends))
         kafka.heal()
         topic.await_replicas()
-        demo.event(follower, "is connected again, has caught up, and rejoins the ISR")
+        demo.event(follower, "is connected again, and must catch up to rejoin the ISR")
         demo.node(follower, status="up")
         topic.show()
 

@@ -30,10 +30,10 @@ def increment(kv: Client) -> None:
     kv.put("counter", b"%d" % (int(item.value) + 1), version=item.version)  # raises ConflictError if it has changed
 
 
-def show(demo: Demo, kv: Client, copies: dict[str, Item]) -> None:
+def show(demo: Demo, kv: Client, copies: dict[str, Item], store: str = "store") -> None:
     """Report the counter in the store, and the copy that each client has."""
     stored = read(kv)
-    demo.node("store", leads=True, facts={"value": int(stored.value), "version": stored.version})
+    demo.node(store, leads=True, facts={"value": int(stored.value), "version": stored.version})
     for name, copy in copies.items():
         age = "current" if copy.version == stored.version else "stale"
         demo.node(name, facts={"value": int(copy.value), "version": copy.version, "copy": age})
@@ -86,7 +86,6 @@ def run(demo: Demo) -> None:
             kv.put("counter", b"0")
             for writer in [threads.submit(write) for _ in range(WRITERS)]:
                 writer.result()
-            show(demo, kv, {})
             return {"made": WRITERS * EACH, "total": int(read(kv).value)}
 
         demo.part("Without it: read, add one, write")
@@ -98,6 +97,7 @@ def run(demo: Demo) -> None:
             "store", "{writers} clients each add 1 to the same counter, {each} times.", writers=WRITERS, each=EACH
         )
         found = count(increment_blindly)
+        show(demo, kv, {})
         demo.anomaly(found["total"] < found["made"], "{made} increments, but the counter is {total}", **found)
 
         demo.clear()
@@ -113,6 +113,7 @@ def run(demo: Demo) -> None:
         demo.say("The {writers} clients run again, and retry after each conflict.", writers=WRITERS)
         retry = Retry(deadline=TIMEOUT / SECOND)
         found = count(retry(increment)) | {"conflicts": retry.metrics.conflicts}
+        show(demo, kv, {})
         exact = found["total"] == found["made"] and found["conflicts"] > 0
         demo.check(exact, "{made} increments, {conflicts} retries, and the counter is {total}", **found)
         if demo.postgres:
@@ -140,3 +141,4 @@ def run(demo: Demo) -> None:
         found = count(increment_with_fault) | {"conflicts": retry.metrics.conflicts}
         exact = found["total"] == found["made"]
         demo.check(exact, "{made} increments, {conflicts} retries, and the counter is {total}", **found)
+        show(demo, kv, {}, cluster.kv.leader.name)

@@ -25,6 +25,7 @@ class PaxosState:
         self._folders = {member.name: str(Path(member.log).with_name("data")) for member in store}
         self._logs = {name: ReplicaLog() for name in self._folders}
         self._seen: set[tuple[str, str, str]] = set()
+        self._won_ballots: set[str] = set()
 
     def show(self) -> None:
         """Report the current state of all members."""
@@ -46,7 +47,9 @@ class PaxosState:
             self._read(name, int(last[1]))
         if decided := re.search(r"decided (\d+)", line):
             self._logs[name].committed = max(self._logs[name].committed, int(decided[1]))
-        self._report(name, _SENDERS.get(sent["kind"], "follower"), sent["ballot"])
+        # A leader also sends Prepare, to a member that has missed its election.
+        has_won = sent["kind"] == "Prepare" and sent["ballot"] in self._won_ballots
+        self._report(name, "leader" if has_won else _SENDERS.get(sent["kind"], "follower"), sent["ballot"])
 
     def _read(self, name: str, last: int | None = None) -> None:
         with opened(self._folders[name]) as disk:
@@ -54,6 +57,8 @@ class PaxosState:
         self._logs[name].update(dict(enumerate(map(_label, journal.entries), journal.start + 1)), last)
 
     def _report(self, name: str, role: str, ballot: str) -> None:
+        if role == "leader":
+            self._won_ballots.add(ballot)
         log = self._logs[name].ranges()
         self._demo.node(
             name, role=role, leads=role == "leader", facts={"ballot": ballot}, log=log, marker="commit point"

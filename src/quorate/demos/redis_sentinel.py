@@ -102,7 +102,7 @@ def run(demo: Demo) -> None:
     demo.clear()
     demo.part("The mechanism: sentinels watch the master, and the client waits for the replicas")
     demo.say("The command WAIT reports how many replicas have received the writes of its connection.")
-    demo.say("The client counts a write as done only when both replicas have it.")
+    demo.say("The client counts a write as done only when all running replicas have it.")
     with deployment() as (sentinels, client):
         state = SentinelState(demo, sentinels)
         state.show()

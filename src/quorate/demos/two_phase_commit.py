@@ -33,6 +33,10 @@ class Narrated(Participant):
 
     demo: Demo
 
+    def balances(self) -> dict[str, int]:
+        """Read the participant's accounts, if it has any."""
+        return {}
+
     def prepare(self, branch: Branch) -> Generator[Any, Any, Any]:
         self.demo.message("coordinator", self.name, "PREPARE: can you commit?")
         try:
@@ -48,7 +52,9 @@ class Narrated(Participant):
 
     def commit(self, branch: Branch) -> Generator[Any, Any, None]:
         yield from super().commit(branch)  # type: ignore[safe-super]
+        balances = self.balances()
         self.demo.message("coordinator", self.name, "COMMIT: applies the change")
+        self.demo.node(self.name, facts=balances)
         show_locks(self.demo, self.name, prepared=False)
 
     def rollback(self, branch: Branch) -> Generator[Any, Any, None]:
@@ -59,6 +65,14 @@ class Narrated(Participant):
 
 class Bank(Narrated, Kv):
     """A bank with one account."""
+
+    def __init__(self, name: str, hosts: str) -> None:
+        super().__init__(name, hosts)
+        self.bank_hosts = hosts
+
+    def balances(self) -> dict[str, int]:
+        with Client(self.bank_hosts, timeout=TIMEOUT / SECOND) as bank:
+            return {item.key.title(): int(item.value) for item in bank.list()}
 
 
 class Ledger(Narrated, Postgres):
