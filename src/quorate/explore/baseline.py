@@ -5,11 +5,11 @@ and ids. The knowledge of which fields are noise is shared between all jobs.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 
 from quorate.explore.application.apps import ApplicationError
-from quorate.explore.data import DataEntry, Observation
+from quorate.explore.data import DataEntry, EntryKind, Observation
 from quorate.explore.footprints import union
 from quorate.explore.plan import Experiment, Later, Point, Schedule, Step
 from quorate.explore.runner import Case, Job, Recording, effects_of
@@ -51,6 +51,18 @@ class Baseline:
 
     def has(self, job: Job, schedule: Schedule) -> bool:
         return bool(self._recordings[job, schedule])
+
+    def has_changed_rows(self, prefix: str) -> bool:
+        """Return whether some fault-free run has changed a row of the SQL store with this prefix."""
+
+        def rows(data: Iterable[DataEntry]) -> Counter[DataEntry]:
+            return Counter(entry for entry in data if entry.kind is EntryKind.ROW and entry.prefix == prefix)
+
+        return any(
+            rows(data) != rows(self._seeds.get(job, job.seed))
+            for (job, _), recordings in self._recordings.items()
+            for _, data in (recording.observation for recording in recordings)
+        )
 
     def knows_noise(self, experiment: Experiment) -> bool:
         return self._repeated.issuperset(filter(None, experiment.serial_schedules))

@@ -1,7 +1,7 @@
 """Lists what a search has not tested or compared, so that users know how much a passing result proves."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from quorate.explore import waits
 from quorate.explore.baseline import Baseline
@@ -17,12 +17,21 @@ def describe(
     profile: Profile,
     workloads: Sequence[Workload],
     apps: Mapping[str, AppTraits],
-    baselines: Iterable[Baseline],
+    baselines: Collection[Baseline],
 ) -> None:
     """Add the gaps, the limits, and the data that was not compared to a result."""
     result.gaps += _gaps(job, workloads)
     result.limits += _limits(job, profile, workloads, apps)
     locations: dict[str, list[str]] = defaultdict(list)
+    written = {step.point.service for workload in workloads for step in workload.steps if step.is_effect}
+    for server in job.servers.upstream_databases:
+        variable = "PGDATABASE" if server.service == "postgres" else "MYSQL_DATABASE"
+        locations["The other databases of these upstream servers"].append(server.service)
+        if server.service in written and not any(each.has_changed_rows(server.prefix) for each in baselines):
+            result.gaps.append(
+                f"The writes to {server.service}, because none has changed the database that {variable} names."
+                " Set it to the application's database."
+            )
     for baseline in baselines:
         for reason, names in baseline.noise.not_compared.items():
             locations[reason] += map(route_of, names)

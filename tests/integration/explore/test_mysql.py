@@ -153,3 +153,21 @@ def test_report_says_that_a_procedure_is_not_searched_inside(tmp_path: Path) -> 
     app = scenario.with_suffix(".py")
     app.write_text(app.read_text().replace(update, "CALL book()"))
     assert "of a stored procedure, at web: mysql CALL book" in explore(scenario, 0, "--jobs=1", FIXED="1")
+
+
+@pytest.mark.parametrize("cluster", ["mariadb"], indirect=True)
+@pytest.mark.parametrize(("named", "status"), [("quorate", 1), ("other %s", 3)])
+def test_search_of_the_wrong_upstream_database_is_incomplete(
+    cluster: Cluster, url: str, tmp_path: Path, named: str, status: int
+) -> None:
+    execute(url, "CREATE TABLE hall (free int); CREATE TABLE `other %s`.hall (free int)").close()
+    scenario = port_recipe("sql_check_then_act", tmp_path)
+    scenario.write_text(re.sub("schema = .*", "", scenario.read_text()))
+    shared = tmp_path / "_shared.py"
+    shared.write_text(shared.read_text().replace("url.path[1:]", '"quorate"'))
+    reset = "--reset=python _shared.py 'DELETE FROM hall; INSERT INTO hall VALUES (1)'"
+    variables = cluster.mysql.env() | {"MYSQL_DATABASE": named, "FIXED": "0"}
+    app = scenario.with_suffix(".py")
+    app.write_text(app.read_text().replace("409", "200"))  # Only the data shows the bug.
+    output = explore(scenario, status, f"--upstream=mysql={cluster.mysql.addresses[0]}", reset, **variables)
+    assert ("MYSQL_DATABASE" in output) == (named != "quorate")

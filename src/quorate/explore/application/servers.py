@@ -223,6 +223,11 @@ class Servers:
     def _own(self) -> list[PlacedStore]:
         return [each for each in self._stores.servers if not each.is_upstream]
 
+    @property
+    def upstream_databases(self) -> list[PlacedStore]:
+        """The user's own SQL servers. Only one database of each is compared."""
+        return [each for each in self._stores.servers if each.is_upstream and each.service in SQL_SERVICES]
+
     async def forget_messages(self) -> None:
         """Make ``read`` ignore the HTTP calls, mails and Redis publications that have been sent so far."""
         self._recorder.calls.clear()
