@@ -14,7 +14,7 @@ from quorate.runtime.net.container import MACHINE, ContainerNetwork
 DOCKER_HOST: Final = "host.docker.internal"
 _ADDRESS: Final = r"|\d+\.\d+\.\d+\.\d+|\[?[\da-fA-F]*:[\da-fA-F]*:[\da-fA-F:.]*\]?"
 _PORTS: Final = re.compile(rf"(?:(?:(?:{_ADDRESS}):)?(\d*)(?:-(\d+))?:)?(\d+)(?:-(\d+))?(?:/(?i:(tcp|udp|sctp)))?")
-_HOST_NAME: Final = re.compile(r"(?!localhost$|[\d.]+$)[\w.-]+", re.ASCII)
+_HOST_NAME: Final = re.compile(r"(?!localhost$|[\d.]+$)[\w.-]+", re.ASCII | re.IGNORECASE)
 _LAST_PORT: Final = 65535
 
 

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Mapping
 from typing import Final
+from urllib.parse import quote
 
 _EUREKA: Final = "EUREKA_CLIENT_SERVICEURL_DEFAULTZONE"
 
@@ -26,14 +27,15 @@ def framework_variables(variables: Mapping[str, str]) -> dict[str, str]:
         # the name of an environment variable.
         found["SPRING_APPLICATION_JSON"] = f'{{"eureka.client.service-url.defaultZone": "${{{_EUREKA}}}"}}'
     if "PGHOST" in variables:
-        url = "jdbc:postgresql://{PGHOST}:{PGPORT}/{PGDATABASE}".format_map(variables)
+        url = "jdbc:postgresql://{PGHOST}:{PGPORT}/".format_map(variables) + quote(variables["PGDATABASE"], safe="")
         found["SPRING_DATASOURCE_URL"] = url
         found["SPRING_DATASOURCE_USERNAME"] = variables["PGUSER"]
         found["SPRING_DATASOURCE_PASSWORD"] = variables["PGPASSWORD"]
     elif "MYSQL_HOST" in variables:
         # The first option is for MySQL 9 without TLS. With the second, MariaDB's driver accepts the URL too.
         options = "allowPublicKeyRetrieval=true&permitMysqlScheme=true"
-        url = "jdbc:mysql://{MYSQL_HOST}:{MYSQL_TCP_PORT}/{MYSQL_DATABASE}".format_map(variables)
+        url = "jdbc:mysql://{MYSQL_HOST}:{MYSQL_TCP_PORT}/".format_map(variables)
+        url += quote(variables["MYSQL_DATABASE"], safe="")
         found["SPRING_DATASOURCE_URL"] = f"{url}?{options}"
         found["SPRING_DATASOURCE_USERNAME"] = variables["MYSQL_USER"]
         found["SPRING_DATASOURCE_PASSWORD"] = variables["MYSQL_PWD"]

@@ -35,8 +35,8 @@ _SAFE_NAME: Final = re.compile(
     r"|lower_case_table_names|explicit_defaults_for_timestamp|default_(time_zone|storage_engine)|server_id|sync_binlog"
     r"|enforce_gtid_consistency|expire_logs_days|(general|slow_query|back)_log|event_scheduler|external_locking)"
 )
-_SAFE_VALUE: Final = re.compile(r"[\w,=+: -]*|\d+\.\d+")
-"""Matches only values that cannot be a path outside the data directory."""
+_SAFE_VALUE: Final = re.compile(r"([\w,=+:-]|(?<=,) (?=\w))*|\d+\.\d+")
+"""Matches only values that cannot be a path outside the data directory, or a further option in a shell script."""
 _SET_NAMES: Final = re.compile(r"(?i)set (names \w+( collate \w+)?|collation_connection ?= ?\w+);?")
 _ZONE: Final = re.compile(r"(?!SYSTEM)[A-Z][\w/+-]*")
 _USE: Final = re.compile(r"(?im)^\s*use\s+`?(?!mysql\b)([\w-]+)")
@@ -135,6 +135,8 @@ class MySql(Server):
 
     def _database(self, home: Home) -> mysql.InitialData:
         container, name = self.container, self._variable("DATABASE")
+        if not name.isprintable():  # The server splits the statements that create the database at line ends.
+            raise ConfigError(f"MYSQL_DATABASE is {name!r}, expected a name without control characters")
         scripts = list(init_scripts(container, "", self._shell_script, "surrogateescape"))  # A dump may have BLOBs.
         if path := self._settings.get("init_file"):
             scripts.insert(0, Script(container.files.read_text(path), "", path))
