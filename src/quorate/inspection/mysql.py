@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 
 _DENIALS: Final = (1044, 1045, 1142, 1227)
 """The error codes for a database, a login, a table and a privilege."""
+_MISSING: Final = (1049, 1146)
+"""The error codes for an unknown database and an unknown table."""
 
 
 def admin_login(credentials: Mapping[str, str]) -> dict[str, str]:
@@ -51,7 +53,16 @@ def session(address: str, login: Mapping[str, str], timeout_s: float) -> Iterato
 
 
 def check_writable(address: str, login: Mapping[str, str], timeout_s: float) -> None:
-    """Log in, and raise InspectionError if the server is read-only. Any real write would leave a table behind."""
+    """Log in, and raise InspectionError if the server would refuse or block a write. Nothing is changed."""
     with session(address, login, timeout_s) as cursor:
-        if cursor.execute("show global variables where variable_name = 'read_only' and value <> 'OFF'"):
+        switches = "variable_name in ('read_only', 'innodb_read_only')"
+        if cursor.execute(f"show global variables where {switches} and value <> 'OFF'"):
             raise InspectionError(f"MySQL at {address} is read-only")
+        # The server checks the transaction's mode and waits for a global read lock before it looks for the table.
+        table = "quorate_status" if login["database"] else "quorate_status.quorate_status"
+        cursor.execute("set lock_wait_timeout = %s", [max(1, int(timeout_s / 2))])
+        try:
+            cursor.execute(f"alter table {table}")
+        except cursor.connection.Error as error:
+            if error.args[0] not in _MISSING:
+                raise

@@ -17,8 +17,11 @@ from quorate.cluster.services import mysql as entry
 from quorate.compose.composition import Composition
 from quorate.compose.files import Permission
 from quorate.errors import ConfigError, UsageError
+from quorate.inspection.errors import InspectionError
+from quorate.inspection.mysql import check_writable, session
 from quorate.testing import Cluster, ClusterError, MySqlService
 from quorate.testing.fixture_clusters import FixtureClusters
+from quorate.testing.frameworks import framework_variables
 from quorate.testing.specs import SPECS, spec_of
 
 pytestmark = pytest.mark.slow
@@ -72,6 +75,22 @@ def check_upstream(server: MySqlService) -> None:
     assert "primary" in output
 
 
+def check_blocked_writes(server: MySqlService, product: str) -> None:
+    variables = server.env()
+    login = {"user": variables["MYSQL_USER"], "password": variables["MYSQL_PWD"], "database": ""}
+    mode = "tx_read_only" if product == "mariadb" else "transaction_read_only"
+    with session(server.addresses[0], login, TIMEOUT_S) as cursor:
+        for block, unblock in (
+            (f"set global {mode} = 1", f"set global {mode} = 0"),
+            ("flush tables with read lock", "unlock tables"),
+        ):
+            cursor.execute(block)
+            with pytest.raises(InspectionError):
+                check_writable(server.addresses[0], login, 3)
+            cursor.execute(unblock)
+            check_writable(server.addresses[0], login, TIMEOUT_S)
+
+
 def test_the_next_test_gets_an_empty_database_whose_commits_survive_a_crash(product: str) -> None:
     clusters = FixtureClusters()
     lease = clusters.acquire(spec_of(product, 1))
@@ -92,6 +111,7 @@ def test_the_next_test_gets_an_empty_database_whose_commits_survive_a_crash(prod
         with pytest.raises(pymysql.OperationalError, match="Access denied"):
             query(f"mysql://root@{server.addresses[0]}")
         check_upstream(server)
+        check_blocked_writes(server, product)
     finally:
         lease.cluster.close()
         clusters.close()
@@ -134,6 +154,23 @@ def test_init_files_and_unknown_settings_need_a_permission(tmp_path: Path) -> No
     (tmp_path / "1.sql").write_text("select 1")
     with pytest.raises(ConfigError, match="--compose-allow programs"):
         compose(tmp_path, "mysql", "mysqld")
+
+
+def test_a_value_stays_one_word_and_a_name_one_line(tmp_path: Path) -> None:
+    compose(tmp_path, "mysql", "mysqld")
+    file = tmp_path / "compose.yaml"
+    file.write_text(file.read_text().replace("my_shop", r'"my\nshop"'))
+    with pytest.raises(ConfigError, match="without control characters"):
+        Composition([file])
+    (tmp_path / "my.cnf").write_text("[mysqld]\nsql_mode = ANSI, TRADITIONAL\ninnodb_page_size = two words\n")
+    with pytest.raises(ConfigError, match="innodb_page_size is not known to be safe"):
+        compose(tmp_path, "mysql", "mysqld")
+
+
+@pytest.mark.parametrize("prefix", ["PG", "MYSQL_"])
+def test_the_name_of_a_database_adds_no_option_to_a_url(prefix: str) -> None:
+    variables = {prefix + name: "1" for name in ("HOST", "PORT", "TCP_PORT", "USER", "PASSWORD", "PWD")}
+    assert ":1/a%3Fb" in framework_variables(variables | {f"{prefix}DATABASE": "a?b"})["SPRING_DATASOURCE_URL"]
 
 
 def test_mariadb_stands_in_for_mysql_except_on_its_data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
