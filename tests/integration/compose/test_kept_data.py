@@ -92,6 +92,12 @@ def test_a_renamed_container_keeps_its_address(tmp_path: Path) -> None:
         assert produce(tmp_path, renamed)["new"].address == old.address
 
 
+def test_no_container_takes_the_name_localhost(tmp_path: Path) -> None:
+    names = produce(tmp_path, {"a": {"image": "redis", "hostname": "LocalHost"}})["a"].names
+    assert "a" in names
+    assert "localhost" not in names
+
+
 def test_an_empty_redis_server_never_leads_one_with_data(tmp_path: Path) -> None:
     services = STACKS["redis"].services({"a": 1, "b": 2})
     members = produce(tmp_path, services, "sentinel")
@@ -102,3 +108,12 @@ def test_an_empty_redis_server_never_leads_one_with_data(tmp_path: Path) -> None
     for _ in range(2):
         produce(tmp_path, services)
         assert ["replicaof" in Path(members[name].folder, "redis.conf").read_text() for name in "ab"] == [True, False]
+
+
+@pytest.mark.parametrize(("before", "file", "after"), [("no", "dump.rdb", "yes"), ("yes", "appendonly.aof", "no")])
+def test_redis_does_not_start_empty_beside_its_data(before: str, file: str, after: str, tmp_path: Path) -> None:
+    old, new = ({"a": {"image": "redis", "command": f"redis-server --appendonly {each}"}} for each in (before, after))
+    Path(produce(tmp_path, old)["a"].folder, file).write_text("data")
+    with pytest.raises(UsageError, match=f"would start empty.*@a was written with `appendonly {before}`"):
+        produce(tmp_path, new)
+    produce(tmp_path, old)

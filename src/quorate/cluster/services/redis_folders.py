@@ -42,10 +42,23 @@ class Storage(NamedTuple):
         # If persistence is off, a replica's RDB file is only left over from a full sync, so it is ignored.
         return [] if settings.get("save") == "" else [settings.get("dbfilename", "dump.rdb")]
 
+    def _files(self) -> list[Path]:
+        return [self.folder / name for pattern in self.patterns() for name in glob(pattern, root_dir=self.folder)]
+
+    def check_format(self) -> None:
+        """Raise UsageError if the server keeps its data, but has files only for the other value of ``appendonly``."""
+        if not self.patterns() or self._files():
+            return
+        for value in ("yes", "no"):
+            if Storage(self.folder, {**self.settings, "appendonly": value}).has_data():
+                raise UsageError(
+                    f"Redis would start empty, because {self.folder} was written with `appendonly {value}`. Start it"
+                    " with that setting, and convert the data with `CONFIG SET appendonly` and `SAVE`; or delete it"
+                )
+
     def has_data(self) -> bool:
         """Return whether the server would load data at its start."""
-        names = [name for pattern in self.patterns() for name in glob(pattern, root_dir=self.folder)]
-        for path in [self.folder / name for name in names]:
+        for path in self._files():
             if path.is_file() and path.resolve().is_relative_to(self.folder.resolve()):
                 with suppress(FileNotFoundError), path.open("rb") as file:  # A running server replaces its files.
                     if not _is_empty(file.read(_HEAD_BYTES)):
@@ -68,7 +81,9 @@ class Group(NamedTuple, Generic[_Server]):
 
         Raises:
             UsageError: Several servers could become the master, and their files do not show which has all writes.
+                Or ``check_formats`` fails.
         """
+        self.check_formats()
         last, full = self._last_master(), self.with_data()
         if last is not None and not (full and self._is_emptied(last)):
             return last
@@ -80,6 +95,12 @@ class Group(NamedTuple, Generic[_Server]):
                 " Keep the one that was written last, and move the others away; it then becomes the master"
             )
         return next(iter(full or self.servers))
+
+    def check_formats(self) -> None:
+        """Raise UsageError if a change of ``appendonly`` hides all data of the group."""
+        if not self.with_data():
+            for storage in self.servers.values():
+                storage.check_format()
 
     def prepare(self, server: _Server, configure: Callable[[], object]) -> str:
         """Return the reason why a server must not start yet, or "" if it may start.

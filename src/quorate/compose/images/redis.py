@@ -161,6 +161,7 @@ class Redis(Server):
         if self.service == "sentinel" or self._follows:
             return
         group, epoch = self._kept()
+        group.check_formats()
         master = group.elected() if epoch or group.with_data() else self
         # If the master changes, increase the epoch, so that it wins over the epoch that a skipped sentinel has stored.
         self._epoch = epoch if group.saved in (None, master) else epoch + 1
