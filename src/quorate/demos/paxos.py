@@ -108,7 +108,8 @@ def run(demo: Demo) -> None:
             book(majority, "seat/8", b"bob")
             demo.event("client", "the write of {key} is chosen, and acknowledged", key="seat/8")
         state.show()
-        with demo.following(store, REPLICATION, until=["AcceptSync"], observe=state.observe):
+        with demo.following(store, ELECTION | REPLICATION, until=["AcceptSync"], observe=state.observe):
+            demo.event(old, "is connected again")
             demo.node(old, status="up")
             store.heal()
             with Client(old.address, timeout=TIMEOUT / SECOND) as repaired:

@@ -40,3 +40,8 @@ def test_a_balance_changes_when_its_bank_commits() -> None:
     commits = [(step.target, nodes) for step, nodes in pictures("2pc") if step.text["en"].startswith("COMMIT")]
     assert [nodes[bank]["Alice"] for bank, nodes in commits if bank == "bank-a"] == ["70", "40"]
     assert [nodes[bank]["Bob"] for bank, nodes in commits if bank == "bank-b"] == ["130", "160"]
+
+
+def test_the_old_paxos_leader_knows_nothing_of_the_ballot_that_chooses_bob() -> None:
+    (nodes,) = [nodes for step, nodes in pictures("paxos") if "seat/8 is chosen" in step.text["en"]]
+    assert len({nodes[f"kv/{number}"]["ballot"] for number in (1, 2, 3)}) == 2
