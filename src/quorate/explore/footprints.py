@@ -28,7 +28,17 @@ _GENERATED: Final = re.compile(
     r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|(?<![^\W_])(?!v\d\b)[^\W_\d]*\d[^\W_]*", re.I
 )
 """A UUID, or a word with a digit that is not the version of an API."""
-_KEYLESS_READS: Final = ("KEYS", "SCAN", "DBSIZE", "RANDOMKEY")
+_UNNAMED_KEYS: Final = re.compile(
+    r"KEYS|SCAN|DBSIZE|RANDOMKEY|SORT(_RO)?|Z(UNION|INTER|DIFF)STORE|GEORADIUS(BYMEMBER)?"
+)
+"""Matches the Redis commands that may touch other keys than those in ``Request.names``."""
+_POSTGRES_CATALOG: Final = re.compile(
+    r"""pg_(am|attrdef|attribute|class|collation|constraint|database|depend|description|enum|extension|index(es)?
+    |inherits|language|locks|matviews|namespace|opclass|prepared_\w+|proc|range|replication_\w+|roles|sequences?|settings
+    |stat_\w+|tables|timezone_\w+|trigger|type|user|views|(control|get)_\w+)""",
+    re.VERBOSE,
+)
+"""Matches the system tables that drivers and ORMs read. An application's own tables may begin with ``pg_`` too."""
 _KAFKA_WRITES: Final = ("Produce", "EndTxn")
 
 
@@ -140,7 +150,7 @@ def _names(service: str, request: Request) -> list[str]:
         keys = request.names["key"]
         if request.is_queued:
             return []
-        if request.names.get("script") or request.operation in _KEYLESS_READS or (request.write and not keys):
+        if request.names.get("script") or _UNNAMED_KEYS.fullmatch(request.operation) or (request.write and not keys):
             return [_EVERYTHING]
         return [stable_name(key) for key in keys]
     if service == "kafka":
@@ -157,7 +167,11 @@ def _with_children(tables: set[str], catalog: Catalog) -> set[str]:
 
 
 def _of_statement(service: str, statement: Statement, catalog: Catalog) -> Footprint:
-    tables = {table.lower() for table in statement.tables if not (service == "postgres" and table.startswith("pg_"))}
+    tables = {
+        table.lower()
+        for table in statement.tables
+        if not (service == "postgres" and _POSTGRES_CATALOG.fullmatch(table))
+    }
     names = _lowercase(statement.names)
     reads = {*tables, *names} if tables else set()
     if not catalog.indirect_readers.isdisjoint(names):

@@ -34,6 +34,8 @@ def text(data: bytes) -> str:
 def fields(name: str, value: object, depth: int = 0) -> dict[str, str]:
     """Return the text of each scalar in ``value``, under its dotted path from ``name``."""
     if depth > _DEPTH_MAX:
+        with suppress(TypeError, ValueError, RecursionError):
+            return {name: text(json.dumps(value, sort_keys=True).encode())}
         return {name: "…"}
     if isinstance(value, str):
         value = value.encode(errors="backslashreplace")

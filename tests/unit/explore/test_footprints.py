@@ -25,6 +25,9 @@ CATALOG = Catalog(frozenset({"report"}), frozenset({"audited"}), (ForeignKey("it
         ("SELECT * FROM users", "UPDATE audited SET n = 1", True),
         ("SELECT * FROM items", "DELETE FROM orders", True),
         ("INSERT INTO items VALUES (1)", "INSERT INTO orders VALUES (1)", True),
+        ("TABLE orders", "UPDATE orders SET n = 1", True),
+        ("SELECT * FROM pg_search_documents", "UPDATE pg_search_documents SET n = 1", True),
+        ("SELECT * FROM pg_type", "UPDATE audited SET n = 1", False),
         ("BEGIN", "UPDATE audited SET n = 1", False),
     ],
 )
@@ -56,6 +59,8 @@ def test_spelling_of_a_name_hides_no_conflict_on_mysql(read: str, write: str) ->
     [
         (RedisRequest("GET", {"key": ["job:a3f9"]}), True),
         (RedisRequest("GET", {"key": ["cart"]}), False),
+        (RedisRequest("ZUNIONSTORE", {"key": ["sum"]}, write=True), True),
+        (RedisRequest("SORT_RO", {"key": ["ids"]}), True),
         (RedisRequest("SCAN", {"key": []}), True),
         (RedisRequest("EVAL", {"key": ["cart"], "script": ["9f2c"]}), True),
         (RedisRequest("GET", {"key": ["job:17"]}, is_queued=True), False),

@@ -45,3 +45,8 @@ def test_a_pickle_is_not_executed(tmp_path: Path) -> None:
 @given(st.sampled_from([b"", b"{", b"\x78\x9c", b"\x81", b"\x92"]), st.binary(max_size=20))
 def test_any_bytes_are_a_payload(header: bytes, rest: bytes) -> None:
     assert payloads.fields("value", header + rest)
+
+
+def test_deeply_nested_values_are_compared() -> None:
+    first, second = (payloads.fields("value", "[" * 20 + digit + "]" * 20) for digit in "12")
+    assert first != second

@@ -141,7 +141,7 @@ def _plain(words: list[str]) -> Statement:
         if word in _CHANGES and previous in ("(", ")", "analyze") and (targets := _names(words, at + 1)):
             changes.append(word.upper())
             changed += targets
-        elif word in ("from", "join") and previous != "distinct":
+        elif (word in ("from", "join") and previous != "distinct") or (word == "table" and previous == "("):
             read += _names(words, at + 1)
         elif word in ("update", "share") and previous in ("for", "key"):
             locks = True
