@@ -3,7 +3,7 @@
 import os
 from collections.abc import Mapping
 from typing import Final
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
 
 _EUREKA: Final = "EUREKA_CLIENT_SERVICEURL_DEFAULTZONE"
 
@@ -40,7 +40,7 @@ def framework_variables(variables: Mapping[str, str]) -> dict[str, str]:
         found["SPRING_DATASOURCE_USERNAME"] = variables["MYSQL_USER"]
         found["SPRING_DATASOURCE_PASSWORD"] = variables["MYSQL_PWD"]
     scheme = "rediss" if "REDIS_CA_FILE" in variables else "redis"
-    if master := variables.get("REDIS_HOSTS", "").partition(",")[0]:
+    if master := urlsplit(variables.get("REDIS_URL", "")).netloc.rpartition("@")[2]:
         found["SPRING_DATA_REDIS_HOST"], _, found["SPRING_DATA_REDIS_PORT"] = master.rpartition(":")
         found["QUARKUS_REDIS_HOSTS"] = f"{scheme}://{master}"
     if hosts := variables.get("REDIS_SENTINEL_HOSTS"):

@@ -244,7 +244,8 @@ class Service:
         """
         self._control.send(messages.Heal())
         running = [member.name for member in self.members if member.pid]
-        self._control.send(messages.Serve(running))
+        if running:  # An empty list would mean all members of the cluster.
+            self._control.send(messages.Serve(running))
 
     def advance(self, seconds: float) -> None:
         """Advance the service's clock, and return once everything that is due has expired.

@@ -10,7 +10,7 @@ from quorate.errors import UsageError
 pytestmark = pytest.mark.slow
 
 KAFKA = {"KAFKA_BOOTSTRAP_SERVERS": "a:1,b:2"}
-REDIS = {"REDIS_HOSTS": "a:3,b:4"}
+REDIS = {"REDIS_HOSTS": "b:4,a:3", "REDIS_URL": "redis://a:3"}
 SENTINEL = {**REDIS, "REDIS_SENTINEL_HOSTS": "a:5,b:6", "REDIS_SENTINEL_MASTER": "shop"}
 
 
