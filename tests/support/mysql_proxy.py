@@ -10,7 +10,7 @@ from quorate.faults.protocols.mysql import MySqlRequest
 from quorate.faults.request import RequestOutcome
 
 
-@pytest.fixture(scope="module", params=["mysql", "mariadb"])
+@pytest.fixture(scope="module", params=[pytest.param("mysql", marks=pytest.mark.compat), "mariadb"])
 def started(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[databases.XaServer]:
     is_mysql = request.param == "mysql"
     if reason := databases.why_no_mysql() if is_mysql else databases.why_no_mariadb():

@@ -46,7 +46,7 @@ KAFKA_LOGIN = {"KAFKA_SASL_MECHANISM": "SCRAM-SHA-256", "KAFKA_SASL_USERNAME": "
 
 
 @pytest.fixture(scope="module", params=["quorate", pytest.param("originals", marks=pytest.mark.soak)])
-def subhistories(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServiceSet]:
+def service_set(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServiceSet]:
     with ExitStack() as stack:
         if request.param == "quorate":
             kafka = Kafka(sasl="SCRAM-SHA-256", users={"ann": "secret"})

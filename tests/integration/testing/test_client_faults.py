@@ -51,7 +51,7 @@ consumer.commit(consumer.poll(), asynchronous=False)
 
 
 @pytest.fixture(scope="module", params=["quorate", pytest.param("originals", marks=pytest.mark.soak)])
-def subhistories(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServiceSet]:
+def service_set(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServiceSet]:
     with ExitStack() as stack:
         if request.param == "quorate":
             cluster = stack.enter_context(running_cluster(kafka=1, zookeeper=zookeeper_spec(), registry=1, fsync=False))

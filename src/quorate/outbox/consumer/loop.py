@@ -229,7 +229,7 @@ class Consumer(_Loop):
         ...     print("restocked", event.json()["item"])
         ...     consumer.stop()  # A real consumer keeps running.
         >>> cluster.kafka.create_topic("returns")
-        >>> sent = cluster.kafka.produce("returns", b'{"item": "apples"}', headers={"id": b"return-1"})
+        >>> sent = cluster.kafka.produce("returns", b'{"item": "apples"}')
         >>> consumer = outbox.Consumer(
         ...     postgres_url, cluster.kafka.hosts, group="returns", topics=["returns"], handler=restock
         ... )
@@ -289,7 +289,7 @@ class AsyncConsumer(_Loop):
         ...     print("restocked", event.json()["item"])
         ...     consumer.stop()  # A real consumer keeps running.
         >>> cluster.kafka.create_topic("deliveries")
-        >>> sent = cluster.kafka.produce("deliveries", b'{"item": "apples"}', headers={"id": b"delivery-1"})
+        >>> sent = cluster.kafka.produce("deliveries", b'{"item": "apples"}')
         >>> consumer = outbox.AsyncConsumer(
         ...     postgres_url, cluster.kafka.hosts, group="deliveries", topics=["deliveries"], handler=restock
         ... )
