@@ -311,3 +311,18 @@ def test_lowered_min_isr_does_not_elect_a_replica_that_has_missed_a_record() -> 
     run(nodes, 3, 4)
     run(nodes, 2)
     assert_served(nodes)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_damaged_fallback_still_replaces_a_leader_that_has_lost_its_end(seed: int) -> None:
+    """The fallback must not give up its place before the leader has reported its own loss."""
+    nodes = start_cluster(1, brokers=2, seed=seed)
+    create_filled_topic(nodes, [2, 3], configs={"min.insync.replicas": "2"})
+    crash(nodes, 3)
+    nodes.stop(2)
+    nodes.files(3).remove(path_of("t-0", 1, LOG))
+    nodes.files(2).remove(path_of("t-0", 3, LOG))
+    run(nodes, 3)
+    run(nodes, 2)
+    nodes.advance(30)
+    assert read_records(nodes) == RECORDS

@@ -153,9 +153,7 @@ class Partition:
                 self._report_damage(state, ())
         elif self._compared_in == state.leader_epoch:
             self._released = None
-        elif self.broker in (state.former_isr if state.recovering else state.fallbacks):
-            # A repair truncates the log, so the controller must first stop counting on it. A recovering leader may
-            # still hand over to a crashed replica, which then checks its own log.
+        elif self.broker in state.former_isr:  # The controller could elect this log without a comparison.
             self._released = None
             if state.leader >= 0:
                 self._report_damage(state, ())
@@ -481,7 +479,13 @@ class Partition:
             # The leader cannot serve the missing segments, so a repair would set the others aside for nothing.
             self._skip_to(min(log_start, head_end))
         elif error in (ErrorCode.NONE, ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.CORRUPT_MESSAGE):
-            if self._may_repair(position.offset) and position.offset == self._log.repair_offset:
+            state = self.state
+            if state is not None and self.broker in state.crashed_elr and not state.recovering:
+                # A repair truncates the log, so the controller must first stop counting on it. Until the leader had
+                # served this fetch, it might still have needed this log in place of its own.
+                if self._report is None:
+                    self._report_damage(state, ())
+            elif self._may_repair(position.offset) and position.offset == self._log.repair_offset:
                 return self._truncate_to(FollowerAction.REPAIR, position.offset)
             # The leader serves, and counts on our whole log, so the damage must be reported again.
             self._compared_in = -1
