@@ -2,11 +2,13 @@
 
 import re
 
-from kazoo.client import KazooClient
-
+from quorate.common.extras import importing
 from quorate.demos.narration import Demo
 from quorate.demos.probes import send_word
 from quorate.testing import Service
+
+with importing("demo", "this demo"):
+    from kazoo.client import KazooClient
 
 
 class RegistryState:

@@ -3,11 +3,13 @@
 from functools import partial
 from typing import Any
 
-from redis import Redis, RedisError
-
+from quorate.common.extras import importing
 from quorate.demos.narration import Demo
 from quorate.demos.replica_log import ReplicaLog, read_live
 from quorate.testing import Member, SentinelService
+
+with importing("demo", "this demo"):
+    from redis import Redis, RedisError
 
 
 class SentinelState:

@@ -156,7 +156,8 @@ def test_init_files_and_unknown_settings_need_a_permission(tmp_path: Path) -> No
         compose(tmp_path, "mysql", "mysqld")
 
 
-def test_a_value_stays_one_word_and_a_name_one_line(tmp_path: Path) -> None:
+@pytest.mark.parametrize("product", ["mariadb"], indirect=True)
+def test_a_value_stays_one_word_and_a_name_one_line(product: str, tmp_path: Path) -> None:
     compose(tmp_path, "mysql", "mysqld")
     file = tmp_path / "compose.yaml"
     file.write_text(file.read_text().replace("my_shop", r'"my\nshop"'))

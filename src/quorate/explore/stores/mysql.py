@@ -19,7 +19,7 @@ from quorate.explore.data import FIRST_NEW_ID, DataEntry, EntryKind
 from quorate.explore.footprints import Catalog, ForeignKey
 from quorate.explore.stores.store import Contents, SqlStore, StoreBusyError, StoreError
 
-with importing("servers", "Searching an application on MySQL or MariaDB"):
+with importing("mysql", "Searching an application on MySQL or MariaDB"):
     import pymysql
     from pymysql.constants import ER
     from pymysql.converters import escape_string
