@@ -2,6 +2,8 @@
 
     python -m benchmarks.explore_mysql
 
+The programs mysqld and mariadbd must be on the PATH.
+
 Each round searches the fixed recipe of a lost update once on each server, with one job, in a rotating order. A second
 search runs one shard of very many, which is empty, so the difference between the two is the time of the experiments.
 """

@@ -1,6 +1,7 @@
 """The search on real MySQL and MariaDB servers: their store, and the verdicts of the SQL recipes."""
 
 import asyncio
+import os
 import re
 from collections.abc import Iterator
 from contextlib import closing
@@ -14,6 +15,7 @@ import pytest
 from pymysql.constants import CLIENT
 from tests.integration.explore.test_recipes import DIAGNOSES
 from tests.integration.explore.test_stores import changes
+from tests.support import databases
 from tests.support.clusters import running_cluster
 from tests.support.mysql_recipes import port_recipe
 from tests.support.scenarios import explore
@@ -40,6 +42,16 @@ SCHEMA = """
     INSERT INTO `Users` VALUES (1, 'It''s \\\\An', DEFAULT, 1.2345678, 1, unhex(repeat('ff00', 8)), '{"a": [1]}',
         point(1, 2), now(6), '1', '北京')
 """
+
+
+@pytest.fixture(scope="module", autouse=True)
+def servers_on_path() -> Iterator[None]:
+    if reason := databases.why_no_mariadb() or databases.why_no_mysql():
+        pytest.skip(reason)
+    with pytest.MonkeyPatch.context() as patch:
+        for name in (databases.MYSQL_LTS, "mariadb"):
+            patch.setenv("PATH", str(databases.INSTALLED / name / "bin"), prepend=os.pathsep)
+        yield
 
 
 @pytest.fixture(scope="module", params=["mysql", "mariadb"])
