@@ -77,7 +77,6 @@ def servers_in(network: Network, folder: Path) -> RegistryNodes:
     return RegistryNodes(folder, STORE, hosts=hosts, prefixes=prefixes)
 
 
-@pytest.mark.soak
 @pytest.mark.timeout(1200)
 def test_partitioned_primary_stops_before_a_new_one_starts(tmp_path: Path) -> None:
     with (

@@ -25,7 +25,6 @@ MAX_REPEATED = 2
 """The number of failed tests that get one more attempt. The summary of the run names them."""
 
 
-@pytest.mark.soak
 @pytest.mark.skipif(not SUITE.exists(), reason="no source of kafka-python: scripts/deps/sdist unpacks it")
 def test_kafka_python_integration_suite(tmp_path: Path, report: list[str]) -> None:
     kind = os.environ.get("QUORATE_TEST_KIND", OURS)

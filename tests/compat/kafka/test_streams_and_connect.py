@@ -279,7 +279,6 @@ class Worker:
         return [task["state"] for task in self.request("GET", f"{connector}/status")["tasks"]]
 
 
-@pytest.mark.soak
 @variants
 def test_connect(cluster: Cluster, all_kills: bool, tmp_path: Path) -> None:
     source_file, sink_file = tmp_path / "source.txt", tmp_path / "sink.txt"

@@ -109,7 +109,6 @@ def test_spring_clients_see_metadata(tmp_path: Path) -> None:
             curator.close()
 
 
-@pytest.mark.soak
 @pytest.mark.skipif(not DUBBO.exists(), reason="no Dubbo: scripts/deps/dubbo fetches it")
 def test_dubbo_finds_its_instances_beside_a_service_of_the_same_name(tmp_path: Path) -> None:
     with bridged(OURS, tmp_path) as (ensemble, node):
