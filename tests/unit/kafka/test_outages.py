@@ -10,6 +10,7 @@ from tests.unit.kafka.cluster_operations import (
     alter_config,
     create_filled_topic,
     folders,
+    log_of,
     partition_state,
     read_records,
     rejoin_broker,
@@ -326,3 +327,16 @@ def test_damaged_fallback_still_replaces_a_leader_that_has_lost_its_end(seed: in
     run(nodes, 2)
     nodes.advance(30)
     assert read_records(nodes) == RECORDS
+
+
+def test_crashed_fallback_gives_up_its_place_before_a_repair_truncates_it() -> None:
+    nodes = start_cluster(1, brokers=2)
+    create_filled_topic(nodes, [2, 3])
+    crash(nodes, 3)
+    nodes.files(3).remove(path_of("t-0", 1, LOG))
+    nodes.start(3)
+    nodes.until(lambda: 3 in partition_state(nodes).crashed_elr)
+    while 3 in partition_state(nodes).crashed_elr:
+        assert log_of(nodes, 3).end_offset == len(RECORDS), "the controller counts on a truncated log"
+        nodes.scheduler.step()
+    assert_replicated(nodes, RECORDS)
