@@ -6,7 +6,7 @@ from typing import Final
 from quorate.faults.adapter import MALFORMED, AnyAdapter
 
 MESSAGE_MAX: Final = 16 << 20
-"""The size of the largest request that can get a fault.
+"""The size of the largest request into which a fault can be injected.
 
 A larger size may also mean that the bytes are not a length at all, as with ZooKeeper's four-letter commands.
 """
