@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.support.processes import PACKAGES, ROOT
 
 from quorate.explore.footprints import Footprint
-from quorate.explore.plan import Experiment, Kind, Point, Schedule, Step
+from quorate.explore.plan import Experiment, ExperimentKind, Point, Schedule, Step
 
 EXPLORE = (sys.executable, "-m", "quorate", "explore")
 QUICK = "quiet = 0.2\nlater = false\n"
@@ -47,7 +47,7 @@ def worker(folder: Path, handler: str, keys: str = SERIAL) -> Path:
     return write(folder, f"@ work {handler}", "@ call LPUSH jobs a", keys)
 
 
-def replay(kind: Kind, request: str, *, competitor: str = "", schedule: Schedule = ("go",)) -> str:
+def replay(kind: ExperimentKind, request: str, *, competitor: str = "", schedule: Schedule = ("go",)) -> str:
     """Return the option that runs only one experiment, at a request such as ``redis SET count``."""
     service, operation, *resources = request.split()
     step = Step(Point("web", service, operation, " ".join(resources)), 1, Footprint())

@@ -7,7 +7,9 @@ a bug if the resulting data or responses differ from those of every fault-free r
 These terms describe the application under test:
 
 - A **scenario** is the TOML file that says how to start the application and what its users do.
-- An **app** is a long-running program of the application, such as a web server or a worker.
+- An **app** is a long-running program of the application. A **web app** listens on ``$PORT`` and handles the actions'
+  requests. Any other app is a **worker**. A **job** is a unit of work that a worker takes from a queue.
+- A **server** is a database, broker or other service that the apps use.
 - A **copy** is a running instance of an app. Races use a first and a second copy.
 - An **action** is something that a user does. It is a shell command or a recorded HTTP request.
 - An **entrance** is the set of URLs through which actions reach either the first copies or the second copies.
@@ -18,8 +20,8 @@ These terms describe how the search runs it:
 
 - A **deployment** consists of the copies of all apps, and the proxies between them and the services.
 - A **tap** watches the requests that pass through the proxy of one copy, and injects the fault.
-- A **job** owns one deployment and one cluster, and performs one run at a time. ``--jobs`` sets how many work in
-  parallel. It is unrelated to the background jobs in the application's own queues.
+- A **runner** owns one deployment and one cluster, and performs one run at a time. ``--jobs`` sets how many work in
+  parallel.
 - A **store** saves, restores and reads the data of one service. A **snapshot** is the saved data of all stores.
 - The **seed** is the data from which a run starts. A **case** is a set of actions together with their seed.
 - A **task** is an action, or a restart of the apps with a later clock. A **schedule** is a sequence of tasks.
@@ -31,7 +33,7 @@ These terms describe how the search runs it:
 
 These terms describe the plan:
 
-- A **point** is a kind of request from an app to a service, such as ``web: postgres COMMIT orders``.
+- A **point** is a type of request from an app to a service, such as ``web: postgres COMMIT orders``.
 - A **step** is one occurrence of a point. A **workload** is the list of steps that one task causes.
 - An **effect** is a step that makes a change visible to others, such as a commit or a published message.
 - A **footprint** lists the tables, keys and topics that a step reads and writes. Two steps **conflict** if one writes
@@ -43,12 +45,12 @@ These terms describe the results:
 
 - An **entry** is a row, a key, a message or a response. Its **resource** is the name of its table, key or topic.
 - **Noise** is data that differs even between fault-free runs, such as generated ids. A **mask** hides it.
-- The **baseline** is the set of recordings with which experiments are compared. The file of the ``--baseline`` option
-  is something else: it lists known findings.
+- The **oracle** decides what a correct result is. It holds the recordings with which experiments are compared.
+- The **baseline** is the file of ``--baseline``, which lists the findings that a team already knows.
 - An **outcome** is the result of one experiment. Its **verdict** says, for example, "passed" or "wrong".
 - A **finding** is a group of wrong outcomes that seem to have the same cause.
 - A **gap** is something that the search should have tested but could not, so the search is incomplete. A **limit** is
   something that the search leaves out on purpose.
 
-The ``workload`` package defines the terms for recorded HTTP traffic.
+The ``recorded`` package defines the terms for recorded HTTP traffic.
 """

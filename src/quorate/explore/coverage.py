@@ -4,43 +4,43 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from quorate.explore import waits
-from quorate.explore.baseline import Baseline
+from quorate.explore.oracle import Oracle
 from quorate.explore.plan import OCCURRENCES, AppTraits, Later, Workload
-from quorate.explore.runner import Job, Profile
+from quorate.explore.runner import Profile, Runner
 from quorate.explore.verdict.findings import Result, route_of
 from quorate.runtime.process.faketime import MISSING
 
 
 def describe(
     result: Result,
-    job: Job,
+    runner: Runner,
     profile: Profile,
     workloads: Sequence[Workload],
     apps: Mapping[str, AppTraits],
-    baselines: Collection[Baseline],
+    oracles: Collection[Oracle],
 ) -> None:
     """Add the gaps, the limits, and the data that was not compared to a result."""
-    result.gaps += _gaps(job, workloads)
-    result.limits += _limits(job, profile, workloads, apps)
+    result.gaps += _gaps(runner, workloads)
+    result.limits += _limits(runner, profile, workloads, apps)
     locations: dict[str, list[str]] = defaultdict(list)
     written = {step.point.service for workload in workloads for step in workload.steps if step.is_effect}
-    for server in job.servers.upstream_databases:
+    for server in runner.servers.upstream_databases:
         variable = "PGDATABASE" if server.service == "postgres" else "MYSQL_DATABASE"
         locations["The other databases of these upstream servers"].append(server.service)
-        if server.service in written and not any(each.has_changed_rows(server.prefix) for each in baselines):
+        if server.service in written and not any(each.has_changed_rows(server.prefix) for each in oracles):
             result.gaps.append(
                 f"The writes to {server.service}, because none has changed the database that {variable} names."
                 " Set it to the application's database."
             )
-    for baseline in baselines:
-        for reason, names in baseline.noise.not_compared.items():
+    for oracle in oracles:
+        for reason, names in oracle.noise.not_compared.items():
             locations[reason] += map(route_of, names)
-        backlogs = [" then ".join(map(str, schedule)) for schedule in baseline.allowed_backlogs]
+        backlogs = [" then ".join(map(str, schedule)) for schedule in oracle.allowed_backlogs]
         locations["Differences that also arise if the workers begin only after both actions"] += backlogs
-    locations["Ignored by the scenario"] += job.scenario.ignore
+    locations["Ignored by the scenario"] += runner.scenario.ignore
     for reason, location in sorted({tolerated for outcome in result.outcomes for tolerated in outcome.tolerated}):
         locations[reason].append(location)
-    locations["The data on these servers"] += job.scenario.outside
+    locations["The data on these servers"] += runner.scenario.outside
     result.not_compared += [
         f"{reason}: {', '.join(sorted(set(names)))}" for reason, names in locations.items() if names
     ]
@@ -49,21 +49,23 @@ def describe(
     )
 
 
-def _gaps(job: Job, workloads: Sequence[Workload]) -> Iterator[str]:
+def _gaps(runner: Runner, workloads: Sequence[Workload]) -> Iterator[str]:
     """Yield a description of each thing that the scenario asks for but the search could not test."""
-    if job.scenario.later and not job.can_pass_time:
+    if runner.scenario.later and not runner.can_pass_time:
         steps = [step for workload in workloads for step in workload.steps]
         workers = {step.point.app for step in steps if step.is_effect and not step.in_request}
-        for app in sorted(job.profile.background_apps - workers):
+        for app in sorted(runner.profile.background_apps - workers):
             yield f"The background work of {app}, which may wait for a timer, because {MISSING}. Or set later = false."
     for workload in workloads:
         if not workload.footprint and isinstance(workload.schedule[-1], str):
             yield f"The action {workload.schedule[-1]}, because it has touched no data. Check its URL and its login."
 
 
-def _limits(job: Job, profile: Profile, workloads: Sequence[Workload], apps: Mapping[str, AppTraits]) -> Iterator[str]:
+def _limits(
+    runner: Runner, profile: Profile, workloads: Sequence[Workload], apps: Mapping[str, AppTraits]
+) -> Iterator[str]:
     """Yield a description of each thing that the search skips by design, or because the scenario says so."""
-    scenario = job.scenario
+    scenario = runner.scenario
     steps = [step for workload in workloads for step in workload.steps]
     for app in scenario.apps:
         if not any(step.is_effect and step.point.app == app.name for step in steps):
@@ -79,12 +81,12 @@ def _limits(job: Job, profile: Profile, workloads: Sequence[Workload], apps: Map
         yield f"Races and faults between the statements of a stored procedure, at {point}."
     if not scenario.races:
         yield "Races, because the scenario has races = false."
-    if job.can_pass_time and profile.recovering_apps:
-        sleep = waits.SLOW_TIMER if job.uses_fast_clock else job.timer_wait
+    if runner.can_pass_time and profile.recovering_apps:
+        sleep = waits.SLOW_TIMER if runner.uses_fast_clock else runner.timer_wait
         yield f"Work that is due more than {Later(scenario.later)}, or for which a process sleeps over {sleep:g} s."
         yield "Work that becomes due by the clock of a Go program or a static program, which libfaketime cannot move."
     else:
         reason = f", because {MISSING}" if scenario.later and profile.recovering_apps else ""
-        yield f"Work that starts more than {job.timer_wait:g} s after its action{reason}."
+        yield f"Work that starts more than {runner.timer_wait:g} s after its action{reason}."
     yield "Errors of reads, and a lease that runs out while its holder is paused."
     yield "Several faults in one run, races of three requests, and races for the memory of one process."

@@ -17,10 +17,10 @@ from typing import Final, NamedTuple
 
 from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
-from quorate.explore.baseline import Baseline
 from quorate.explore.data import ActionResult, ChangeKind, Observation
+from quorate.explore.oracle import Oracle
 from quorate.explore.plan import Experiment, Later
-from quorate.explore.runner import Case, ExperimentRun, Job
+from quorate.explore.runner import Case, ExperimentRun, Runner
 from quorate.explore.stores.store import StoreError
 from quorate.explore.verdict.findings import ExperimentOutcome, Verdict
 from quorate.explore.verdict.ranking import severity_of
@@ -32,7 +32,7 @@ RUN_ERRORS: Final = (ApplicationError, StoreError)
 
 
 class _Snapshot(NamedTuple):
-    """The state of a run at one moment. It is compared again whenever the baseline has learned more."""
+    """The state of a run at one moment. It is compared again whenever the oracle has learned more."""
 
     run: ExperimentRun
     observation: Observation
@@ -65,15 +65,15 @@ def untried(experiment: Experiment, case: Case, command: str) -> ExperimentOutco
 
 
 class Examination:
-    """Runs and judges one experiment on one job.
+    """Runs and judges one experiment on one runner.
 
-    Call ``attempt`` first. If the outcome is wrong, call ``confirm`` before the job performs any other run.
+    Call ``attempt`` first. If the outcome is wrong, call ``confirm`` before the runner performs any other run.
     """
 
     def __init__(
         self,
-        job: Job,
-        baseline: Baseline,
+        runner: Runner,
+        oracle: Oracle,
         experiment: Experiment,
         command: str,
         is_known: Callable[[ExperimentOutcome], bool],
@@ -81,29 +81,29 @@ class Examination:
         self._is_known = is_known
         self.experiment = experiment
         self.stopped_at_fault = False
-        self._job = job
-        self.baseline = baseline
-        self._blank = untried(experiment, baseline.case, command)
+        self._runner = runner
+        self.oracle = oracle
+        self._blank = untried(experiment, oracle.case, command)
         self._started_at = time.monotonic()
         self._snapshots: list[_Snapshot] = []
         """The states of the run before and during recovery. The run passes if any of these states is correct."""
 
     async def attempt(self) -> ExperimentOutcome:
-        job = self._job
+        runner = self._runner
         try:
-            await self.baseline.load(job)
+            await self.oracle.load(runner)
             # For recorded requests, most noise is already known from replaying each request alone. A second fault-free
             # run is therefore needed only if the outcome is wrong.
-            await self.baseline.prepare(job, self.experiment.serial_schedules, twice=not job.case.is_recorded)
+            await self.oracle.prepare(runner, self.experiment.serial_schedules, twice=not runner.case.is_recorded)
             snapshot = await self._run()
             if not snapshot.run.was_injected:
-                await self.baseline.record(job, self.experiment.schedule)
-                if self.baseline.is_irregular(job, self.experiment):
+                await self.oracle.record(runner, self.experiment.schedule)
+                if self.oracle.is_irregular(runner, self.experiment):
                     return replace(self._blank, verdict=Verdict.IRREGULAR)
-                job.replace_processes()  # An earlier fault may have ended a thread, or filled a cache.
+                runner.replace_processes()  # An earlier fault may have ended a thread, or filled a cache.
                 snapshot = await self._run()
         except RUN_ERRORS as error:
-            job.replace_processes()
+            runner.replace_processes()
             return replace(self._blank, verdict=Verdict.UNDECIDED, failure=str(error))
         self._snapshots, self.stopped_at_fault = [snapshot], snapshot.run.stopped_at_fault
         return self.verdict()
@@ -118,23 +118,23 @@ class Examination:
             # after a race.
             if not self.experiment.kind.is_race:
                 await self._recover()
-            malfunctions = self.baseline.malfunctions[self._job]
+            malfunctions = self.oracle.malfunctions[self._runner]
             await self._repeat_fault_free_runs(is_explained)
-            if self._is_wrong() and self.baseline.malfunctions[self._job] > malfunctions:
+            if self._is_wrong() and self.oracle.malfunctions[self._runner] > malfunctions:
                 await self._run_on_new_processes()
             if self._is_wrong() and not is_explained(self.verdict()):
                 if not await self._replay():
                     return replace(self.verdict(), verdict=Verdict.UNCONFIRMED)
                 # In production, no restart follows a race, so only background work could repair the damage.
-                if self.experiment.kind.is_race and self._job.profile.background_apps:
+                if self.experiment.kind.is_race and self._runner.profile.background_apps:
                     await self._recover()
         except RUN_ERRORS as error:
-            self._job.replace_processes()
+            self._runner.replace_processes()
             return replace(self.verdict(), recovery=f"The search could not finish its confirmation: {error}")
         return replace(self.verdict(), recovery=self._chances())
 
     def verdict(self) -> ExperimentOutcome:
-        """Compare the run with the baseline as it is now."""
+        """Compare the run with the oracle as it is now."""
         outcomes = [self._compare(snapshot) for snapshot in self._snapshots]
         for outcome in outcomes:
             if outcome.verdict is not Verdict.WRONG:
@@ -149,10 +149,10 @@ class Examination:
         run = snapshot.run
         if not run.was_injected:
             return replace(self._blank, failure=run.untested_reason or "")
-        checker = self.baseline.checker(self._job, self.experiment, snapshot.recovery, snapshot.clock_shift)
+        checker = self.oracle.checker(self._runner, self.experiment, snapshot.recovery, snapshot.clock_shift)
         actions, difference, tolerated = checker.compare(snapshot.observation)
         signature = difference.signature if difference else None
-        patterns = self._job.scenario.accept
+        patterns = self._runner.scenario.accept
         is_accepted = signature and any(signature == pattern or fnmatchcase(signature, pattern) for pattern in patterns)
         failure = snapshot.failed_check
         if failure or (difference and not is_accepted):
@@ -181,46 +181,46 @@ class Examination:
 
     async def _run(self) -> _Snapshot:
         """Run the experiment. If its outcome is wrong, give background work a little longer."""
-        job, profile = self._job, self._job.profile
-        run = await job.run(self.experiment, self.baseline.checker(job, self.experiment).has_failed)
+        runner, profile = self._runner, self._runner.profile
+        run = await runner.run(self.experiment, self.oracle.checker(runner, self.experiment).has_failed)
         snapshot = await self._snapshot(run._replace(events=list(run.events)))
         if not profile.is_synchronous and self._may_recover(self._compare(snapshot)):
-            await job.linger(profile.longest_sleep + waits.START_QUIET)
+            await runner.linger(profile.longest_sleep + waits.START_QUIET)
             snapshot = await self._snapshot(run._replace(events=list(run.events)))
         return snapshot
 
     async def _snapshot(self, run: ExperimentRun, recovery: Sequence[Later] = ()) -> _Snapshot:
         return _Snapshot(
-            run, await self._job.observe(run.actions), await self._job.check(), recovery, self._job.clock_shift
+            run, await self._runner.observe(run.actions), await self._runner.check(), recovery, self._runner.clock_shift
         )
 
     # ---- Confirming a wrong outcome
 
     async def _repeat_fault_free_runs(self, is_explained: Callable[[ExperimentOutcome], object]) -> None:
-        job, baseline, experiment = self._job, self.baseline, self.experiment
-        if self._is_wrong() and experiment.competitor and not job.profile.is_synchronous:
-            await baseline.record_backlogs(job, experiment)
-        if not self._is_wrong() or (is_explained(self.verdict()) and baseline.knows_noise(experiment)):
+        runner, oracle, experiment = self._runner, self.oracle, self.experiment
+        if self._is_wrong() and experiment.competitor and not runner.profile.is_synchronous:
+            await oracle.record_backlogs(runner, experiment)
+        if not self._is_wrong() or (is_explained(self.verdict()) and oracle.knows_noise(experiment)):
             return
-        await baseline.repeat(job, experiment)
-        if self._is_wrong() and not job.profile.background_apps.isdisjoint(experiment.second_copies):
+        await oracle.repeat(runner, experiment)
+        if self._is_wrong() and not runner.profile.background_apps.isdisjoint(experiment.second_copies):
             # A second worker took part. Use new processes to learn whether the data contains a worker's name or PID.
-            job.replace_processes()
-            await baseline.repeat(job, experiment)
+            runner.replace_processes()
+            await oracle.repeat(runner, experiment)
         if self._is_wrong() and self._has_time_changed_the_difference():
             recovery = self._snapshots[-1].recovery
-            await baseline.prepare(job, [(*schedule, *recovery) for schedule in experiment.serial_schedules])
+            await oracle.prepare(runner, [(*schedule, *recovery) for schedule in experiment.serial_schedules])
 
     async def _run_on_new_processes(self) -> None:
         """Repeat the experiment on new processes, because the old ones also failed in a fault-free run.
 
         This can happen, for example, if restoring the seed has broken a running process.
         """
-        self._job.replace_processes()
+        self._runner.replace_processes()
         self._snapshots = [await self._run()]
         if not self.experiment.kind.is_race:
             await self._recover()
-        self._job.replace_processes()
+        self._runner.replace_processes()
 
     def _has_time_changed_the_difference(self) -> bool:
         """Return whether advancing the clock has removed or changed a part of the difference.
@@ -236,7 +236,7 @@ class Examination:
 
     async def _replay(self) -> bool:
         """Run the experiment again, and wait long enough for any retry. Return whether it went wrong again."""
-        job = self._job
+        runner = self._runner
         for _ in range(_REPLAYS):
             snapshot = await self._run()
             outcome = self._compare(snapshot)
@@ -247,8 +247,8 @@ class Examination:
             if self._may_recover(outcome):
                 # A synchronous application would retry later only after an error. A race injects none, so a short wait
                 # is enough.
-                is_final = self.experiment.kind.is_race and job.profile.is_synchronous
-                await job.linger(waits.START_QUIET if is_final else job.timer_wait)
+                is_final = self.experiment.kind.is_race and runner.profile.is_synchronous
+                await runner.linger(waits.START_QUIET if is_final else runner.timer_wait)
                 late = await self._snapshot(snapshot.run)
                 if self._compare(late).verdict is not Verdict.WRONG:
                     self._snapshots = [late]
@@ -265,21 +265,21 @@ class Examination:
 
     async def _recover(self) -> None:
         """Restart the apps until the data is correct: first at the current time, and then with advanced clocks."""
-        job, outcome = self._job, self.verdict()
-        if not job.profile.recovering_apps or not self._may_recover(outcome):
+        runner, outcome = self._runner, self.verdict()
+        if not runner.profile.recovering_apps or not self._may_recover(outcome):
             return
-        await job.let_consumers_commit()
+        await runner.let_consumers_commit()
         await self._restart(Later())
         # Do not advance the clock if the wrong keys would simply expire, because that would hide the bug. If only the
         # user's check has failed in a race, such a key may be the reason too.
         changes = outcome.difference.changes if outcome.difference else ()
         expiring = [change.entry.ttl is not None and change.kind is not ChangeKind.MISSING for change in changes]
         time_may_hide = all(expiring) if changes else outcome.race
-        if job.can_pass_time and not time_may_hide:
+        if runner.can_pass_time and not time_may_hide:
             # A job queue may mark a job as lost in one pass, and act on that only in the next.
             if await self._restart(Later(waits.LEASE)):
                 await self._restart(Later(waits.LEASE))
-            if job.uses_fast_clock and await self._restart(Later(speed=waits.FAST_CLOCK)):
+            if runner.uses_fast_clock and await self._restart(Later(speed=waits.FAST_CLOCK)):
                 await self._restart(Later(waits.LEASE))
 
     async def _restart(self, later: Later) -> bool:
@@ -287,13 +287,13 @@ class Examination:
         if not self._is_wrong():
             return False
         previous = self._snapshots[-1]
-        has_written = await self._job.pass_time(later)
+        has_written = await self._runner.pass_time(later)
         self._snapshots.append(await self._snapshot(previous.run, (*previous.recovery, later)))
         return has_written
 
     def _chances(self) -> str:
-        job, recovery = self._job, self._snapshots[-1].recovery
-        if not job.profile.recovering_apps:
+        runner, recovery = self._runner, self._snapshots[-1].recovery
+        if not runner.profile.recovering_apps:
             return "No app touches the data outside a request, so a restart would repair nothing."
         if not recovery:
             return ""
@@ -303,7 +303,7 @@ class Examination:
                 f"The search waited, and restarted the apps at once and up to {hours} hours later. It cannot move the "
                 "clocks of Go, of Node.js with librdkafka, of static programs, and of upstream servers."
             )
-        if job.can_pass_time:
+        if runner.can_pass_time:
             return "The search waited, and restarted the apps. It did not let time pass, which could hide the damage."
-        reason = MISSING if job.scenario.later else "the scenario has later = false"
+        reason = MISSING if runner.scenario.later else "the scenario has later = false"
         return f"The search waited, and restarted the apps. It did not move their clock, because {reason}."

@@ -10,7 +10,7 @@ _COMMAND: Final = re.compile(r"""call\(\s*["']([A-Za-z.]+)["']""")
 _COMMANDS_SHOWN: Final = 4
 
 _names: dict[str, str] = {}
-"""The name for each hash. It depends only on the script's text, so all jobs can share it."""
+"""The name for each hash. It depends only on the script's text, so all runners can share it."""
 
 
 def learn(script: bytes) -> str:

@@ -20,7 +20,7 @@ _LITERAL_SELECTORS: Final = ("table", "script", "command", "topic")
 _INCIDENTAL_SELECTORS: Final = ("client", "partition", "host")
 
 
-class Kind(Enum):
+class ExperimentKind(Enum):
     """The kinds of experiments, in the order in which they are tried.
 
     Races come first because they find the most bugs. Kills come last because restarts are slow.
@@ -39,7 +39,7 @@ class Kind(Enum):
     @property
     def is_race(self) -> bool:
         """Whether the experiment only pauses a request, without making anything fail."""
-        return self in (Kind.PAUSE, Kind.PAUSE_RESPONSE, Kind.PAUSE_COMMIT)
+        return self in (ExperimentKind.PAUSE, ExperimentKind.PAUSE_RESPONSE, ExperimentKind.PAUSE_COMMIT)
 
 
 class Later(NamedTuple):
@@ -103,7 +103,7 @@ class Step(NamedTuple):
     is_transaction: bool = False
     """Whether the request is a whole SQL transaction, such as a write in autocommit mode."""
     in_request: bool = True
-    """Whether a web server sent the request while an action was waiting for an HTTP response."""
+    """Whether a web app sent the request while an action was waiting for an HTTP response."""
     in_session: bool = False
     """Whether the sender had a ZooKeeper or Consul session, or was a member of a Kafka group."""
     digest: int | None = None
@@ -131,7 +131,7 @@ class Workload(NamedTuple):
 class AppTraits(NamedTuple):
     """The properties of an app that decide which experiments make sense for it."""
 
-    is_server: bool = True
+    is_web_app: bool = True
     has_second_copy: bool = True
     works_in_background: bool = False
     handles_sigterm: bool = False
@@ -141,7 +141,7 @@ class Experiment(NamedTuple):
     """A schedule with one fault or one pause in its last task."""
 
     schedule: Schedule
-    kind: Kind
+    kind: ExperimentKind
     step: Step
     competitor: str = ""
     """The action that runs during the pause."""
@@ -159,9 +159,13 @@ class Experiment(NamedTuple):
     @property
     def at_response(self) -> bool:
         """Whether the fault is injected after the server has executed the request."""
-        if self.kind is Kind.PAUSE_COMMIT:
+        if self.kind is ExperimentKind.PAUSE_COMMIT:
             return False
-        return self.step.is_poll or self.kind in (Kind.PAUSE_RESPONSE, Kind.LOST_RESPONSE, Kind.KILL_AFTER)
+        return self.step.is_poll or self.kind in (
+            ExperimentKind.PAUSE_RESPONSE,
+            ExperimentKind.LOST_RESPONSE,
+            ExperimentKind.KILL_AFTER,
+        )
 
     @property
     def serial_schedules(self) -> list[Schedule]:
@@ -200,7 +204,7 @@ def races_between(first: Workload, second: Workload, apps: Mapping[str, AppTrait
 
 def priority(experiment: Experiment) -> tuple[int, bool, int, bool]:
     """Return the key by which experiments are sorted."""
-    rank = 0 if experiment.kind.is_race else list(Kind).index(experiment.kind)
+    rank = 0 if experiment.kind.is_race else list(ExperimentKind).index(experiment.kind)
     needs_restarts = isinstance(experiment.schedule[-1], Later)
     # A race between two different actions is easier to understand than a race of an action with itself. It runs first,
     # so that the report shows it.
@@ -212,19 +216,19 @@ def _failures(workload: Workload, apps: Mapping[str, AppTraits], *, races: bool)
     last_effects = {step.point.app: step for step in effects}
     for step in effects:
         app = apps[step.point.app]
-        kinds = [Kind.LOST_RESPONSE, Kind.KILL_AFTER]
+        kinds = [ExperimentKind.LOST_RESPONSE, ExperimentKind.KILL_AFTER]
         if not step.is_poll:
-            kinds += [Kind.ERROR, Kind.KILL_BEFORE]
-        # On SIGTERM, a web server either finishes its open requests or drops them. One experiment at the last effect is
+            kinds += [ExperimentKind.ERROR, ExperimentKind.KILL_BEFORE]
+        # On SIGTERM, a web app either finishes its open requests or drops them. One experiment at the last effect is
         # enough to show which.
         if app.handles_sigterm and (not step.in_request or step is last_effects[step.point.app]):
-            kinds.append(Kind.SIGTERM)
+            kinds.append(ExperimentKind.SIGTERM)
         yield from (Experiment(workload.schedule, kind, step) for kind in kinds)
         if step.in_session:
             # Another process takes over the lock or the partition, while the paused one still trusts its session.
             copies = (step.point.app,) if races and app.has_second_copy else ()
             competitor = str(workload.schedule[-1]) if copies and step.in_request else ""
-            yield Experiment(workload.schedule, Kind.EXPIRY, step, competitor, copies, workload.footprint)
+            yield Experiment(workload.schedule, ExperimentKind.EXPIRY, step, competitor, copies, workload.footprint)
 
 
 def _races_with_action(workload: Workload, competitor: Workload, apps: Mapping[str, AppTraits]) -> Iterator[Experiment]:
@@ -232,11 +236,11 @@ def _races_with_action(workload: Workload, competitor: Workload, apps: Mapping[s
     for name, app in apps.items():
         # A worker with only one copy handles the competitor's background jobs after the paused one, so they cannot
         # race.
-        is_only_worker = not app.is_server and not app.has_second_copy
+        is_only_worker = not app.is_web_app and not app.has_second_copy
         concurrent = [step for step in competitor.steps if not (is_only_worker and step.point.app == name)]
         footprint = competitor._replace(steps=concurrent).footprint
-        for kind, step in _pauses(workload, name, footprint, shares_process=app.is_server and not app.has_second_copy):
-            occupied = [other for other in used if other == name or (step.in_request and apps[other].is_server)]
+        for kind, step in _pauses(workload, name, footprint, shares_process=app.is_web_app and not app.has_second_copy):
+            occupied = [other for other in used if other == name or (step.in_request and apps[other].is_web_app)]
             copies = tuple(other for other in occupied if apps[other].has_second_copy)
             yield Experiment(workload.schedule, kind, step, str(competitor.schedule[-1]), copies, workload.footprint)
 
@@ -248,7 +252,7 @@ def _races_with_own_work(workload: Workload, apps: Mapping[str, AppTraits]) -> I
     """
     for name, app in apps.items():
         own = [step for step in workload.steps if step.point.app == name]
-        pauses: dict[tuple[Kind, Step], tuple[str, ...]] = {}
+        pauses: dict[tuple[ExperimentKind, Step], tuple[str, ...]] = {}
         for index, step in enumerate(own[1:], 1):
             following = workload.steps[workload.steps.index(own[0]) :]
             background = [other for other in following if not other.in_request]
@@ -256,7 +260,7 @@ def _races_with_own_work(workload: Workload, apps: Mapping[str, AppTraits]) -> I
             may_have_started = any(other.is_effect for other in own[:index]) or not own[-1].in_request
             conflicts = any(step.footprint.conflicts_with(other.footprint) for other in concurrent)
             if may_have_started and conflicts and not step.is_poll:
-                pauses[Kind.PAUSE, step] = ()
+                pauses[ExperimentKind.PAUSE, step] = ()
         is_timer = isinstance(workload.schedule[-1], Later)
         if (app.works_in_background or is_timer) and app.has_second_copy:
             job_steps = [step for step in own if not step.in_request]
@@ -268,7 +272,7 @@ def _races_with_own_work(workload: Workload, apps: Mapping[str, AppTraits]) -> I
 
 def _pauses(
     workload: Workload, app: str, competitor: Footprint, *, shares_process: bool = False
-) -> Iterator[tuple[Kind, Step]]:
+) -> Iterator[tuple[ExperimentKind, Step]]:
     """Yield one pause for each gap between an app's requests in which a competitor can change the result."""
     has_conflicted = workload.direct.conflicts_with(competitor)
     previous: Step | None = None
@@ -282,10 +286,10 @@ def _pauses(
             may_block = shares_process and step.point.service not in ("postgres", "mysql", "http", "smtp")
             if has_conflicted and (conflicts or follows_write):
                 if previous and (step.is_poll or may_block):
-                    yield Kind.PAUSE_RESPONSE, previous
+                    yield ExperimentKind.PAUSE_RESPONSE, previous
                 elif not step.is_poll:
-                    yield Kind.PAUSE, step
+                    yield ExperimentKind.PAUSE, step
             if conflicts and step.is_effect and step.is_transaction:
-                yield Kind.PAUSE_COMMIT, step
+                yield ExperimentKind.PAUSE_COMMIT, step
             previous = step
         has_conflicted |= conflicts

@@ -8,9 +8,9 @@ from typing import Final, NamedTuple
 from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.deployment import SecondCopyError
-from quorate.explore.baseline import Baseline
+from quorate.explore.oracle import Oracle
 from quorate.explore.plan import AppTraits, Later, Workload
-from quorate.explore.runner import Job, LateWorkError, Recording, effects_of
+from quorate.explore.runner import LateWorkError, Recording, Runner, effects_of
 from quorate.explore.tasks import together
 from quorate.explore.verdict.findings import ANY_APP
 from quorate.explore.verdict.noise import Writes
@@ -36,72 +36,72 @@ class Survey(NamedTuple):
 
 
 class Repetition(NamedTuple):
-    """Two runs of an action on one job."""
+    """Two runs of an action on one runner."""
 
-    job: Job
+    runner: Runner
     first: Recording
     second: Recording
 
 
-async def survey(jobs: Sequence[Job], baseline: Baseline) -> Survey:
-    """Record each action twice, and a restart of the idle apps. This also completes the jobs' ``profile``.
+async def survey(runners: Sequence[Runner], oracle: Oracle) -> Survey:
+    """Record each action twice, and a restart of the idle apps. This also completes the runners' ``profile``.
 
     Raises:
         ApplicationError: An action or the check fails, or the data differs between runs.
     """
-    scenario, profile = jobs[0].scenario, jobs[0].profile
+    scenario, profile = runners[0].scenario, runners[0].profile
     actions = list(scenario.actions)
-    # For a synchronous application, the first job runs all actions, because that job later checks that none of them
-    # starts background work.
-    recorders = jobs[:1] if profile.is_synchronous else jobs
+    # For a synchronous application, the first runner runs all actions, because that runner later checks that none of
+    # them starts background work.
+    recorders = runners[:1] if profile.is_synchronous else runners
     restarts: list[Writes] = []
     start = Workload((), ())
 
-    async def record_share(job: Job) -> list[Repetition]:
+    async def record_share(runner: Runner) -> list[Repetition]:
         nonlocal start
-        share = actions[recorders.index(job) :: len(recorders)] if job in recorders else []
+        share = actions[recorders.index(runner) :: len(recorders)] if runner in recorders else []
         repetitions = [
             await record_twice(
-                job, action, baseline, partial(_require_success, job), waits_long=not profile.is_synchronous
+                runner, action, oracle, partial(_require_success, runner), waits_long=not profile.is_synchronous
             )
             for action in share
         ]
         # Restarts are recorded last. New processes may register themselves in the data, and these entries would
         # otherwise be attributed to the actions.
-        if job is jobs[-1] and profile.recovering_apps:
+        if runner is runners[-1] and profile.recovering_apps:
             if share:
-                await job.watch_for_late_work()  # A restart would cancel any delayed work.
-            start = await record_restarts(job, restarts)
+                await runner.watch_for_late_work()  # A restart would cancel any delayed work.
+            start = await record_restarts(runner, restarts)
         elif not share and profile.is_synchronous:
-            # This job has nothing to record, so it uses the time to start its second copies.
-            await job.record((actions[0],), first_entrance=1)
+            # This runner has nothing to record, so it uses the time to start its second copies.
+            await runner.record((actions[0],), first_entrance=1)
         return repetitions
 
-    repetitions = [repetition for share in await together(map(record_share, jobs)) for repetition in share]
-    writes = [Writes(job.seed, second.observation.data) for job, _, second in repetitions]
+    repetitions = [repetition for share in await together(map(record_share, runners)) for repetition in share]
+    writes = [Writes(runner.seed, second.observation.data) for runner, _, second in repetitions]
     for restart in restarts:
-        baseline.noise.learn_restart(*restart, writes)
-    profile.spared_tables = baseline.noise.process_resources
+        oracle.noise.learn_restart(*restart, writes)
+    profile.spared_tables = oracle.noise.process_resources
     for repetition in repetitions:
-        require_stable_data(repetition, baseline)
+        require_stable_data(repetition, oracle)
 
     workloads = [common_steps(first.workload, second.workload) for _, first, second in repetitions]
     if profile.is_synchronous and any(workload.irregular for workload in workloads):
         raise LateWorkError  # The late work of one action may have run during the request of another.
     workloads.sort(key=lambda workload: actions.index(str(workload.schedule[0])))
-    return Survey(workloads, traits(jobs[0]), writes, start)
+    return Survey(workloads, traits(runners[0]), writes, start)
 
 
 async def record_twice(
-    job: Job, action: str, baseline: Baseline, require_success: Callable[[Recording], None], *, waits_long: bool
+    runner: Runner, action: str, oracle: Oracle, require_success: Callable[[Recording], None], *, waits_long: bool
 ) -> Repetition:
     """Record an action twice, and once on the second copies. Raises ApplicationError if it does not always work."""
-    scenario, profile = job.scenario, job.profile
+    scenario, profile = runner.scenario, runner.profile
 
     async def record(silence: float) -> Recording:
-        (recording,) = await job.record((action,), silence=silence)
+        (recording,) = await runner.record((action,), silence=silence)
         require_success(recording)
-        failure = await job.check()
+        failure = await runner.check()
         if failure:
             raise ApplicationError(f"after {action}, without any fault, {failure}")
         return recording
@@ -114,36 +114,36 @@ async def record_twice(
     if len(first.observation.data) != len(second.observation.data):
         first = await record(first_silence)  # A process's first job is often slower or different.
     profile.effects[action] = effects_of(first.workload.steps) & effects_of(second.workload.steps)
-    baseline.add(job, first)
-    baseline.add(job, second)
+    oracle.add(runner, first)
+    oracle.add(runner, second)
 
-    if job.standing_copies:
+    if runner.standing_copies:
         # Check that the action works on the second copy. If it did nothing there, for example because its login is
         # rejected, every race would pass.
-        (other,) = await job.record((action,), first_entrance=1, silence=silence)
+        (other,) = await runner.record((action,), first_entrance=1, silence=silence)
         if other.failure or profile.effects[action].keys() - effects_of(other.workload.steps).keys():
             problem = other.failure or f"{action} does not cause the same writes there"
-            raise SecondCopyError(job.standing_copies[0], f"does not work like the first: {problem}")
-        baseline.add(job, other)
-    return Repetition(job, first, second)
+            raise SecondCopyError(runner.standing_copies[0], f"does not work like the first: {problem}")
+        oracle.add(runner, other)
+    return Repetition(runner, first, second)
 
 
-def _require_success(job: Job, recording: Recording) -> None:
+def _require_success(runner: Runner, recording: Recording) -> None:
     if recording.failure:
         problem = f"each action must succeed alone and without a fault, but {recording.failure}"
-        raise ApplicationError(job.deployment.with_outputs(problem))
+        raise ApplicationError(runner.deployment.with_outputs(problem))
 
 
-async def record_restarts(job: Job, restarts: list[Writes]) -> Workload:
+async def record_restarts(runner: Runner, restarts: list[Writes]) -> Workload:
     """Restart the idle apps with SIGKILL and then with SIGTERM, and return the workload of the first restart.
 
     The data before and after each restart is appended to ``restarts``. These changes happen at every restart, so they
     must not be reported as the damage of a fault.
     """
-    (killed,) = await job.record((Later(),))
-    await job.restart_gracefully()
-    terminated = await job.observe(())
-    restarts += [Writes(job.seed, killed.observation.data), Writes(killed.observation.data, terminated.data)]
+    (killed,) = await runner.record((Later(),))
+    await runner.restart_gracefully()
+    terminated = await runner.observe(())
+    restarts += [Writes(runner.seed, killed.observation.data), Writes(killed.observation.data, terminated.data)]
     return killed.workload
 
 
@@ -161,43 +161,43 @@ def common_steps(first: Workload, second: Workload) -> Workload:
     return second._replace(steps=steps, irregular=frozenset(irregular))
 
 
-def traits(job: Job) -> dict[str, AppTraits]:
+def traits(runner: Runner) -> dict[str, AppTraits]:
     traits = {ANY_APP: AppTraits(has_second_copy=False)}
-    for name, copy in job.deployment.first_copies.items():
+    for name, copy in runner.deployment.first_copies.items():
         app = copy.process.app
         # Kafka gives a partition to one consumer, so a second one would only wait.
-        is_plain_consumer = copy.tap.is_consumer and not app.is_server
+        is_plain_consumer = copy.tap.is_consumer and not app.is_web_app
         traits[name] = AppTraits(
-            is_server=app.is_server,
+            is_web_app=app.is_web_app,
             has_second_copy=not app.one_copy and not is_plain_consumer,
-            works_in_background=name in job.profile.background_apps and not copy.tap.is_consumer,
+            works_in_background=name in runner.profile.background_apps and not copy.tap.is_consumer,
             handles_sigterm=copy.process.handles_sigterm(),
         )
     return traits
 
 
-def require_stable_data(repetition: Repetition, baseline: Baseline) -> None:
-    job, *recordings = repetition
+def require_stable_data(repetition: Repetition, oracle: Oracle) -> None:
+    runner, *recordings = repetition
     lasting = [[entry for entry in recording.observation.data if entry.ttl is None] for recording in recordings]
-    uneven = baseline.noise.uneven(*lasting)
+    uneven = oracle.noise.uneven(*lasting)
     if uneven:
         (action,) = repetition.first.workload.schedule
         lines = [f"the data differs between two fault-free runs of {action}; expected the same number of entries:"]
         lines += [f"  {resource}: {first}, and then {second}" for resource, (first, second) in uneven.items()]
         lines.append("If the application was still working, raise `quiet`. If this data is only bookkeeping, set:")
-        lines.append(f"  ignore = {json.dumps([*job.scenario.ignore, *uneven], ensure_ascii=False)}")
+        lines.append(f"  ignore = {json.dumps([*runner.scenario.ignore, *uneven], ensure_ascii=False)}")
         raise ApplicationError("\n".join(lines))
 
 
-def require_traffic(jobs: Sequence[Job]) -> None:
+def require_traffic(runners: Sequence[Runner]) -> None:
     """Raise ApplicationError if the proxies saw no request to one of the services, or from one of the workers.
 
     The search could inject no faults there, so a passing result would be misleading.
     """
-    scenario = jobs[0].scenario
+    scenario = runners[0].scenario
     used: dict[str, set[str]] = {app.name: set() for app in scenario.apps}
-    for job in jobs:
-        for name, copy in job.deployment.first_copies.items():
+    for runner in runners:
+        for name, copy in runner.deployment.first_copies.items():
             used[name] |= copy.tap.services
     for service in scenario.services:
         if not any(service in services for services in used.values()):
@@ -205,9 +205,9 @@ def require_traffic(jobs: Sequence[Job]) -> None:
                 f"no app sent a request to {service} through the search's proxy. Make the apps read "
                 f"${_VARIABLES[service]}, pass it on under [env], or remove {service} from services"
             )
-            raise ApplicationError(jobs[0].deployment.with_outputs(problem))
+            raise ApplicationError(runners[0].deployment.with_outputs(problem))
     for app in scenario.apps:
-        if not app.is_server and not used[app.name]:
+        if not app.is_web_app and not used[app.name]:
             variables = " or ".join(f"${_VARIABLES[service]}" for service in scenario.services or _VARIABLES)
             problem = f"apps.{app.name} sent no request through the search's proxy, expected it to use {variables}"
-            raise ApplicationError(jobs[0].deployment.with_outputs(problem))
+            raise ApplicationError(runners[0].deployment.with_outputs(problem))

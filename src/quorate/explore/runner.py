@@ -1,6 +1,6 @@
-"""Defines ``Job``, which performs fault-free runs and experiments on its own deployment, one at a time.
+"""Defines ``Runner``, which performs fault-free runs and experiments on its own deployment, one at a time.
 
-Before each run, the job restores the seed of the current case.
+Before each run, the runner restores the seed of the current case.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ from quorate.explore.application.traffic import Trace
 from quorate.explore.application.web_client import WebRequest, send
 from quorate.explore.data import ActionResult, DataEntry, Observation
 from quorate.explore.footprints import Footprint, union
-from quorate.explore.plan import Experiment, Kind, Later, Point, Schedule, Step, Task, Workload
+from quorate.explore.plan import Experiment, ExperimentKind, Later, Point, Schedule, Step, Task, Workload
 from quorate.explore.scenario import Scenario
 from quorate.explore.stores.store import StoreBusyError
 from quorate.explore.verdict.findings import ANY_APP, Event, route_of
@@ -44,7 +44,7 @@ class LateWorkError(Exception):
 
 @dataclass
 class Profile:
-    """The knowledge about the application that all jobs share. The recordings fill it in."""
+    """The knowledge about the application that all runners share. The recordings fill it in."""
 
     is_synchronous: bool
     """Whether the application is assumed to work only during requests, so that a run ends with its last response."""
@@ -80,7 +80,7 @@ class Case:
     """The command or the recorded request for each name."""
     profile: Profile
     snapshot: Snapshot | None = None
-    """The seed. If it is None, each job uses the data that its own ``setup`` command has left."""
+    """The seed. If it is None, each runner uses the data that its own ``setup`` command has left."""
     id: str = ""
 
     @property
@@ -88,8 +88,8 @@ class Case:
         return self.snapshot is not None
 
 
-class JobSettings(NamedTuple):
-    """The settings that all jobs of a search share."""
+class RunnerSettings(NamedTuple):
+    """The settings that all runners of a search share."""
 
     scenario: Scenario
     cluster: ClusterDescription
@@ -125,13 +125,13 @@ def effects_of(steps: Iterable[Step]) -> Counter[Point]:
     return Counter(step.point for step in steps if step.is_effect and step.point.operation != "OffsetCommit")
 
 
-class Job:
+class Runner:
     """One running instance of the application and its servers, on which runs are performed one at a time.
 
     All waits are measured in idle time, and raise ApplicationError if they time out.
     """
 
-    def __init__(self, settings: JobSettings, servers: Servers, deployment: Deployment) -> None:
+    def __init__(self, settings: RunnerSettings, servers: Servers, deployment: Deployment) -> None:
         self.scenario = settings.scenario
         self.case = Case({}, settings.profile)
         self.deployment = deployment
@@ -139,7 +139,7 @@ class Job:
         self.timer_wait = max(waits.START_QUIET, 2 * self.scenario.quiet) if self.scenario.quiet else waits.TIMER_WAIT
         """The silence after which no timer of the application is expected to fire any more."""
         self.knows_background = False
-        """Whether the job has learned the polls of the idle application. A synchronous application has none."""
+        """Whether the runner has learned the polls of the idle application. A synchronous application has none."""
         self.has_had_fault = False
         """Whether a fault has been injected into the present processes."""
         self._settings = settings
@@ -152,7 +152,7 @@ class Job:
 
     @classmethod
     @asynccontextmanager
-    async def started(cls, settings: JobSettings) -> AsyncIterator["Job"]:
+    async def started(cls, settings: RunnerSettings) -> AsyncIterator["Runner"]:
         """Start the servers and the application, and end them after the block."""
         async with AsyncExitStack() as cleanup:
             servers = Servers(settings.cluster, next(settings.ports) if settings.scenario.fake else 0)
@@ -160,9 +160,9 @@ class Job:
             await servers.connect(settings.scenario)
             deployment = Deployment(settings.scenario, servers, cleanup)
             await deployment.wire(settings.ports)
-            job = cls(settings, servers, deployment)
-            await job._start()
-            yield job
+            runner = cls(settings, servers, deployment)
+            await runner._start()
+            yield runner
 
     @property
     def profile(self) -> Profile:
@@ -216,7 +216,7 @@ class Job:
         self.profile.polled = union([self.profile.polled, *traffic.learned_footprints])
         self.knows_background = True
         for name, copy in deployment.first_copies.items():
-            if name in traffic.unprompted or copy.tap.is_subscriber or not copy.process.app.is_server:
+            if name in traffic.unprompted or copy.tap.is_subscriber or not copy.process.app.is_web_app:
                 self.profile.background_apps.add(name)
                 self.profile.recovering_apps.add(name)
 
@@ -548,11 +548,11 @@ class Job:
             elif experiment.kind.is_race:
                 untested_reason = await self._compete(experiment, callers, stack)
                 self._resume()
-            elif experiment.kind is Kind.EXPIRY:
+            elif experiment.kind is ExperimentKind.EXPIRY:
                 untested_reason = await self._expire(experiment, callers, stack)
-            elif experiment.kind is Kind.SIGTERM:
+            elif experiment.kind is ExperimentKind.SIGTERM:
                 await self._terminate(self._senders())
-            elif experiment.kind in (Kind.KILL_BEFORE, Kind.KILL_AFTER):
+            elif experiment.kind in (ExperimentKind.KILL_BEFORE, ExperimentKind.KILL_AFTER):
                 await self._kill(experiment)
             await deployment.wait_until(lambda: _have_ended(callers))
         await self._wait_for_consequences(experiment, has_failed=any(has_failed(caller.result) for caller in callers))
@@ -675,7 +675,7 @@ class Job:
 
     async def _kill(self, experiment: Experiment) -> None:
         deployment, victims = self.deployment, self._senders()
-        if experiment.kind is Kind.KILL_BEFORE:
+        if experiment.kind is ExperimentKind.KILL_BEFORE:
             # The other threads continue during the pause, and one of them may acknowledge the unfinished work.
             if experiment.step.point.operation != "OffsetCommit":
                 await self._wait_for_offsets(victims, since=deployment.clock.now + TICK)
@@ -691,7 +691,7 @@ class Job:
         if kind.is_race or run.hit is None:
             await deployment.wait_until_idle(self._settle_time)
             return
-        if kind not in (Kind.LOST_RESPONSE, Kind.ERROR):
+        if kind not in (ExperimentKind.LOST_RESPONSE, ExperimentKind.ERROR):
             await deployment.wait_until_idle(self.profile.longest_sleep)
             return
         sender = run.hit.tap.name
@@ -715,14 +715,14 @@ class Job:
 class _Replay:
     """A recorded request that is being replayed. Like a ``Command``, it has a ``status``, which is 0 for success."""
 
-    def __init__(self, job: Job, request: WebRequest, entrance: int) -> None:
-        assert job.case.snapshot is not None
+    def __init__(self, runner: Runner, request: WebRequest, entrance: int) -> None:
+        assert runner.case.snapshot is not None
         self.status: int | None = None
         self.exchanges: list[WebExchange] = []
-        self._deployment = deployment = job.deployment
-        # Rewrite the ports in the request. A server that checks the origin accepts only the $WEB of its own entrance.
+        self._deployment = deployment = runner.deployment
+        # Rewrite the ports in the request. An app that checks the origin accepts only the $WEB of its own entrance.
         own_ports = deployment.entrances[entrance if deployment.second_copies[request.app].is_running else 0].ports
-        ports = {port: own_ports.get(variable, port) for variable, port in job.case.snapshot.ports.items()}
+        ports = {port: own_ports.get(variable, port) for variable, port in runner.case.snapshot.ports.items()}
         deployment.open_requests.add(id(self))
         self._task = asyncio.create_task(
             self._send(request.for_replay(ports), deployment.port_of(request.app, entrance))
@@ -743,23 +743,23 @@ class _Replay:
 class _Caller:
     """A running action. It is killed when ``stack`` closes."""
 
-    def __init__(self, job: Job, name: str, entrance: int, stack: ExitStack) -> None:
+    def __init__(self, runner: Runner, name: str, entrance: int, stack: ExitStack) -> None:
         self.name = name
-        self.first_step = len(job.deployment.traffic.run.steps)
+        self.first_step = len(runner.deployment.traffic.run.steps)
         self.ended_at = math.inf
-        self._deployment = job.deployment
+        self._deployment = runner.deployment
         self._entrance_index = entrance
         self._deployment.traffic.action_started(name, entrance)
         self._sender: Command | _Replay
-        self._exchanges = job.deployment.entrances[entrance].proxy.exchanges
+        self._exchanges = runner.deployment.entrances[entrance].proxy.exchanges
         self._exchanges.clear()
-        action = job.case.actions[name]
+        action = runner.case.actions[name]
         if isinstance(action, WebRequest):
-            self._sender = stack.enter_context(closing(_Replay(job, action, entrance)))
+            self._sender = stack.enter_context(closing(_Replay(runner, action, entrance)))
             self._exchanges = self._sender.exchanges
         else:
-            environment = job.deployment.entrances[entrance].environment
-            self._sender = stack.enter_context(job.deployment.command(action, environment))
+            environment = runner.deployment.entrances[entrance].environment
+            self._sender = stack.enter_context(runner.deployment.command(action, environment))
         self._result: ActionResult | None = None
 
     @property

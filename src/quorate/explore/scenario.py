@@ -52,10 +52,10 @@ traffic = "pytest tests/api"  # any command that sends HTTP requests to $WEB; or
 # accept = []  # harmless differences; each finding prints its line
 # outside = ["*:9200"]  # other servers that the apps may use; their data is neither restored nor compared
 
-# The search starts, kills and restarts these. A command containing $PORT is a server: $WEB is the URL of `web`.
+# The search starts, kills and restarts these. A command containing $PORT is a web app: $WEB is the URL of `web`.
 [apps]
 web = "gunicorn shop.wsgi -b 127.0.0.1:$PORT"
-# api = "PORT=$PORT npm start"  # a server that reads its port from the environment
+# api = "PORT=$PORT npm start"  # a web app that reads its port from the environment
 # worker = "celery -A shop worker"
 
 # Instead of traffic, or beside it: requests that you write yourself. Each must exit with status 0 when it runs alone.
@@ -80,7 +80,7 @@ class App(NamedTuple):
 
     name: str
     command: str
-    is_server: bool
+    is_web_app: bool
     """Whether the app listens on ``$PORT``."""
     one_copy: bool = False
     """Whether the search must never run two copies of the app."""
@@ -242,9 +242,9 @@ def load(path: Path, *, has_recording: bool = False, compose: str = "") -> Scena
     has_traffic = has_recording or bool(top.text("traffic").strip())
     if not has_traffic and not actions:
         raise top.error("traffic", "a command that sends requests to $WEB, a table [actions], or the option --record")
-    if has_traffic and not any(app.is_server for app in apps):
+    if has_traffic and not any(app.is_web_app for app in apps):
         raise top.error(
-            "apps", "a server for the traffic, whose command contains $PORT", list(top.table("apps").values)
+            "apps", "a web app for the traffic, whose command contains $PORT", list(top.table("apps").values)
         )
     http = top.table("http")
     if (fake := http.text("fake")) and not _PORT.search(fake):
@@ -316,9 +316,9 @@ def _apps(top: _Table) -> list[App]:
     one_copy = top.selection("one_copy", commands)
     apps = [App(name, command, bool(_PORT.search(command)), name in one_copy) for name, command in commands.items()]
     for app in apps:
-        if app.is_server and app.variable in _TAKEN_VARIABLES:
+        if app.is_web_app and app.variable in _TAKEN_VARIABLES:
             raise top.table("apps").error(app.name, f"a name that does not replace ${app.variable}", app.name)
-        if not app.is_server and _needs_url(top, app):
+        if not app.is_web_app and _needs_url(top, app):
             expected = f"a command with $PORT, such as PORT=$PORT …, because an action uses ${app.variable}"
             raise top.table("apps").error(app.name, expected)
     return apps

@@ -1,4 +1,4 @@
-"""Distributes the experiments among the jobs, and skips the runs whose results are already known."""
+"""Distributes the experiments among the runners, and skips the runs whose results are already known."""
 
 import asyncio
 import time
@@ -8,15 +8,18 @@ from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from quorate.explore import plan
-from quorate.explore.baseline import Baseline
 from quorate.explore.events import Cleared, Confirmed, Progressed, SearchEvent, Suspected
 from quorate.explore.examination import RUN_ERRORS, Examination, untried
-from quorate.explore.plan import Experiment, Kind, Workload
-from quorate.explore.runner import Job
+from quorate.explore.oracle import Oracle
+from quorate.explore.plan import Experiment, ExperimentKind, Workload
+from quorate.explore.runner import Runner
 from quorate.explore.selection import Selection
 from quorate.explore.verdict.findings import ExperimentOutcome, Result, Severity, Verdict, same_cause
 
-_EQUIVALENT_KILLS: Final = {Kind.ERROR: Kind.KILL_BEFORE, Kind.LOST_RESPONSE: Kind.KILL_AFTER}
+_EQUIVALENT_KILLS: Final = {
+    ExperimentKind.ERROR: ExperimentKind.KILL_BEFORE,
+    ExperimentKind.LOST_RESPONSE: ExperimentKind.KILL_AFTER,
+}
 
 
 class Limits(NamedTuple):
@@ -33,7 +36,7 @@ class Limits(NamedTuple):
 class Batch(NamedTuple):
     """Some experiments of one case."""
 
-    baseline: Baseline
+    oracle: Oracle
     experiments: Sequence[Experiment]
     workloads: Sequence[Workload] = ()
     """The workloads from which the experiments were planned. The coverage report needs them."""
@@ -43,12 +46,12 @@ class Source(NamedTuple):
     """Experiments that can be planned only after some further runs."""
 
     name: str
-    prepare: Callable[[Job], Awaitable[Batch | None]]
+    prepare: Callable[[Runner], Awaitable[Batch | None]]
     has_faults: bool = False
 
 
 class _Entry(NamedTuple):
-    baseline: Baseline
+    oracle: Oracle
     experiment: Experiment
 
 
@@ -64,13 +67,15 @@ class _Suspicion:
 
 
 class Scheduler:
-    """The queue of one search. Each job calls ``serve``. ``first_job`` must be the one that has recorded first."""
+    """The queue of one search. Each runner calls ``serve``. ``first_runner`` must be the one that recorded first."""
 
-    def __init__(self, first_job: Job, result: Result, limits: Limits, emit: Callable[[SearchEvent], None]) -> None:
+    def __init__(
+        self, first_runner: Runner, result: Result, limits: Limits, emit: Callable[[SearchEvent], None]
+    ) -> None:
         self.sources: deque[Source] = deque()
         self.workloads: list[Workload] = []
-        self.baselines: set[Baseline] = set()
-        self._first_job = first_job
+        self.oracles: set[Oracle] = set()
+        self._first_runner = first_runner
         self._result = result
         self._limits = limits
         self._emit = emit
@@ -79,51 +84,51 @@ class Scheduler:
         self._suspicions: list[_Suspicion] = []
         self._unconfirmed: list[tuple[Examination, ExperimentOutcome]] = []
         self._prepared_sources = 0
-        self._busy_jobs = 0
+        self._busy_runners = 0
         self._changed = asyncio.Event()
         self._may_report = False
         self._reported = 0
 
     def add(self, batch: Batch) -> None:
         """Queue the experiments that are selected, unless they have been planned before."""
-        case, selection = batch.baseline.case, self._limits.selection
+        case, selection = batch.oracle.case, self._limits.selection
         self.workloads += batch.workloads
-        self.baselines.add(batch.baseline)
+        self.oracles.add(batch.oracle)
         for experiment in batch.experiments:
-            entry = _Entry(batch.baseline, experiment)
+            entry = _Entry(batch.oracle, experiment)
             is_chosen = selection.has_experiment(case.id + experiment.id, is_recorded=case.is_recorded)
             if is_chosen and entry not in self._planned:
                 self._planned.add(entry)
                 self._queue.append(entry)
         self._queue.sort(key=lambda entry: plan.priority(entry.experiment))
 
-    async def serve(self, job: Job) -> None:
-        """Keep a job busy until all experiments have their verdicts, or the budget has ended."""
+    async def serve(self, runner: Runner) -> None:
+        """Keep a runner busy until all experiments have their verdicts, or the budget has ended."""
         self._report()
-        if job is self._first_job:
-            await job.watch_for_late_work()
+        if runner is self._first_runner:
+            await runner.watch_for_late_work()
             self._may_report = True
             self._report()
         while time.monotonic() < self._limits.deadline:
             if self._limits.selection.replay and self._planned:
                 self.sources.clear()
             if not self._queue and not self.sources:
-                if not self._busy_jobs:
+                if not self._busy_runners:
                     return
                 self._changed.clear()
-                await self._changed.wait()  # A busy job may still add experiments.
+                await self._changed.wait()  # A busy runner may still add experiments.
                 continue
-            self._busy_jobs += 1
-            entry = self._take(job)
-            await (self._examine(job, entry) if entry else self._prepare(job, self._take_source(job)))
-            self._busy_jobs -= 1
+            self._busy_runners += 1
+            entry = self._take(runner)
+            await (self._examine(runner, entry) if entry else self._prepare(runner, self._take_source(runner)))
+            self._busy_runners -= 1
             self._changed.set()
 
     def conclude(self) -> None:
         """Complete the result, also if the search was interrupted."""
         result = self._result
         for examination, outcome in self._unconfirmed:
-            latest = examination.verdict()  # The baseline may have learned the noise since then.
+            latest = examination.verdict()  # The oracle may have learned the noise since then.
             result.add(outcome if latest.verdict is Verdict.WRONG and not result.finding_for(latest) else latest)
         for suspicion in self._suspicions:
             if suspicion.confirmed is None:
@@ -135,14 +140,14 @@ class Scheduler:
                     result.add(replace(other.verdict(), verdict=Verdict.UNCONFIRMED))
         result.untried = len(self._planned) - len(result.outcomes) + len(self.sources)
 
-    def _take(self, job: Job) -> _Entry | None:
-        """Remove and return the job's next experiment, or return None if the job should prepare a source first.
+    def _take(self, runner: Runner) -> _Entry | None:
+        """Remove and return the runner's next experiment, or return None if the runner should prepare a source first.
 
-        The job prefers experiments whose fault-free runs it has already recorded, because that saves runs.
+        The runner prefers experiments whose fault-free runs it has already recorded, because that saves runs.
         """
-        entries = [entry for entry in self._queue if entry.baseline.case is job.case and job.case.is_recorded]
+        entries = [entry for entry in self._queue if entry.oracle.case is runner.case and runner.case.is_recorded]
         if not entries and self.sources:
-            written = [entry for entry in self._queue if not entry.baseline.case.is_recorded]
+            written = [entry for entry in self._queue if not entry.oracle.case.is_recorded]
             entries = [entry for entry in written if entry.experiment.kind.is_race]
         elif not entries:
             entries = self._queue
@@ -150,26 +155,26 @@ class Scheduler:
             return None
         rank = plan.priority(entries[0].experiment)
         equals = [entry for entry in entries if plan.priority(entry.experiment) == rank]
-        chosen = min(equals, key=lambda entry: entry.baseline.cost(job, entry.experiment))
+        chosen = min(equals, key=lambda entry: entry.oracle.cost(runner, entry.experiment))
         self._queue.remove(chosen)
         return chosen
 
-    def _take_source(self, job: Job) -> Source:
+    def _take_source(self, runner: Runner) -> Source:
         """Remove and return the next source.
 
-        Fault experiments mostly wait, while races mostly use the processor. So when several jobs are busy, the first
-        job takes the faults and the others take the races.
+        Fault experiments mostly wait, while races mostly use the processor. So when several runners are busy, the first
+        runner takes the faults and the others take the races.
         """
-        prefers_faults = job is self._first_job and self._busy_jobs > 2
+        prefers_faults = runner is self._first_runner and self._busy_runners > 2
         source = next((source for source in self.sources if source.has_faults and prefers_faults), self.sources[0])
         self.sources.remove(source)
         return source
 
-    async def _prepare(self, job: Job, source: Source) -> None:
+    async def _prepare(self, runner: Runner, source: Source) -> None:
         try:
-            batch = await source.prepare(job)
+            batch = await source.prepare(runner)
         except RUN_ERRORS as error:
-            job.replace_processes()
+            runner.replace_processes()
             self._result.gaps.append(f"{source.name}: {error}")
             return
         self._prepared_sources += 1
@@ -177,8 +182,8 @@ class Scheduler:
             self.add(batch)
         self._report()
 
-    async def _examine(self, job: Job, entry: _Entry) -> None:
-        examination = Examination(job, entry.baseline, entry.experiment, self._limits.command, self._limits.is_known)
+    async def _examine(self, runner: Runner, entry: _Entry) -> None:
+        examination = Examination(runner, entry.oracle, entry.experiment, self._limits.command, self._limits.is_known)
         outcome = await examination.attempt()
         self._skip_equivalent_kill(examination, outcome)
         if outcome.verdict is not Verdict.WRONG:
@@ -197,7 +202,7 @@ class Scheduler:
     async def _confirm(self, examination: Examination, outcome: ExperimentOutcome, *, is_new: bool) -> None:
         suspicion = _Suspicion(outcome)
         self._suspicions.append(suspicion)
-        is_new &= outcome.severity is Severity.DATA_LOSS or not examination.baseline.case.is_recorded
+        is_new &= outcome.severity is Severity.DATA_LOSS or not examination.oracle.case.is_recorded
         if is_new:
             self._emit(Suspected(outcome))
         confirmed = suspicion.confirmed = await examination.confirm(self._result.finding_for)
@@ -229,14 +234,14 @@ class Scheduler:
 
         The application wrote nothing after the error, so a kill would leave the same data.
         """
-        experiment, profile = examination.experiment, examination.baseline.case.profile
+        experiment, profile = examination.experiment, examination.oracle.case.profile
         kill = experiment._replace(kind=_EQUIVALENT_KILLS.get(experiment.kind, experiment.kind))
-        entry = _Entry(examination.baseline, kill)
+        entry = _Entry(examination.oracle, kill)
         has_ended = examination.stopped_at_fault and not any(action.succeeded for action in outcome.actions)
         if has_ended and profile.is_synchronous and not profile.recovering_apps and entry in self._queue:
             self._queue.remove(entry)
             self._result.add(
-                replace(untried(kill, entry.baseline.case, self._limits.command), verdict=Verdict.EQUIVALENT)
+                replace(untried(kill, entry.oracle.case, self._limits.command), verdict=Verdict.EQUIVALENT)
             )
 
     def _report(self) -> None:
@@ -244,14 +249,14 @@ class Scheduler:
         while self._may_report and self._reported < len(findings):
             self._emit(Confirmed(findings[self._reported]))
             self._reported += 1
-        recorded = sum(entry.baseline.case.is_recorded for entry in self._planned)
+        recorded = sum(entry.oracle.case.is_recorded for entry in self._planned)
         expected = len(self.sources) * recorded // max(1, self._prepared_sources)
         if self._planned:
             self._emit(Progressed(len(self._result.outcomes) + len(self._unconfirmed), len(self._planned) + expected))
 
 
 def _entry_of(examination: Examination) -> _Entry:
-    return _Entry(examination.baseline, examination.experiment)
+    return _Entry(examination.oracle, examination.experiment)
 
 
 def _resembles(outcome: ExperimentOutcome, other: ExperimentOutcome) -> bool:

@@ -1,8 +1,8 @@
-"""The search of a scenario: starts the jobs, records the requests, and hands the experiments to the scheduler.
+"""The search of a scenario: starts the runners, records the requests, and hands the experiments to the scheduler.
 
 An application without workers is first assumed to be synchronous, which means that it works only while a request is
-open. Its runs then need no waits. One job checks that assumption while the others experiment, and if it is wrong, the
-search begins again. No finding is reported before that check has passed. Recorded traffic needs no such
+open. Its runs then need no waits. One runner checks that assumption while the others experiment, and if it is wrong,
+the search begins again. No finding is reported before that check has passed. Recorded traffic needs no such
 assumption, because each kind of request is watched by itself.
 """
 
@@ -22,10 +22,14 @@ from quorate.errors import QuorateError, UsageError
 from quorate.explore import coverage, known_findings, plan, recording, timers, waits
 from quorate.explore.application.apps import HOST, ApplicationError
 from quorate.explore.application.web_client import WebRequest
-from quorate.explore.baseline import Baseline
 from quorate.explore.events import SearchEvent, StageStarted
+from quorate.explore.oracle import Oracle
 from quorate.explore.plan import Schedule
-from quorate.explore.runner import Case, Job, JobSettings, LateWorkError, Profile
+from quorate.explore.recorded import archive
+from quorate.explore.recorded.cases import TrafficCases
+from quorate.explore.recorded.kinds import RecordedTraffic, classify
+from quorate.explore.recorded.recorder import Recorder
+from quorate.explore.runner import Case, LateWorkError, Profile, Runner, RunnerSettings
 from quorate.explore.scenario import Scenario
 from quorate.explore.scheduler import Batch, Limits, Scheduler, Source
 from quorate.explore.secrets import Secrets
@@ -33,10 +37,6 @@ from quorate.explore.selection import Selection
 from quorate.explore.tasks import together
 from quorate.explore.verdict.findings import Result
 from quorate.explore.verdict.noise import Noise
-from quorate.explore.workload import archive
-from quorate.explore.workload.cases import TrafficCases
-from quorate.explore.workload.kinds import RecordedTraffic, classify
-from quorate.explore.workload.recorder import Recorder
 from quorate.runtime.process import faketime
 
 
@@ -45,9 +45,9 @@ class Options:
     """The settings of a search."""
 
     cluster: ClusterDescription
-    jobs: int
-    synchronous_jobs: int
-    """The number of jobs for a synchronous application, whose runs compute more than they wait."""
+    runners: int
+    synchronous_runners: int
+    """The number of runners for a synchronous application, whose runs compute more than they wait."""
     command: str
     """The command line, for the reports."""
     budget: float = math.inf
@@ -89,9 +89,9 @@ class Search:
         with tempfile.TemporaryDirectory(prefix="quorate-explore-") as folder:
             library = faketime.find_library() if self._scenario.later else None
             clock = faketime.FakeClock(library, Path(folder)) if library else None
-            has_only_servers = all(app.is_server for app in self._scenario.apps)
+            has_only_web_apps = all(app.is_web_app for app in self._scenario.apps)
             try:
-                await self._search(clock, is_synchronous=has_only_servers and not self._has_traffic)
+                await self._search(clock, is_synchronous=has_only_web_apps and not self._has_traffic)
             except LateWorkError:
                 self._emit(StageStarted("the application also works outside requests, so the search begins again"))
                 self.result = Result(self.result.name)
@@ -101,30 +101,32 @@ class Search:
         scenario, options = self._scenario, self._options
         quiet = scenario.quiet or waits.QUIET_MIN
         profile = Profile(is_synchronous, quiet, longest_sleep=quiet)
-        settings = JobSettings(scenario, options.cluster, self._ports, options.reset, clock, profile)
+        settings = RunnerSettings(scenario, options.cluster, self._ports, options.reset, clock, profile)
         try:
             traffic = await self._record_user(settings) if options.records_user else options.recording
             async with self._within_budget():
-                jobs = await self._start_jobs(settings, options.synchronous_jobs if is_synchronous else options.jobs)
+                runners = await self._start_runners(
+                    settings, options.synchronous_runners if is_synchronous else options.runners
+                )
                 if traffic is None and scenario.traffic:
-                    traffic = await self._record_command(jobs[0])
-                scheduler = Scheduler(jobs[0], self.result, self._limits(), self._emit)
-                cases = await self._plan_traffic(traffic, jobs, scheduler) if traffic else None
+                    traffic = await self._record_command(runners[0])
+                scheduler = Scheduler(runners[0], self.result, self._limits(), self._emit)
+                cases = await self._plan_traffic(traffic, runners, scheduler) if traffic else None
                 if scenario.actions:
-                    await self._plan_actions(Case(scenario.actions, profile), jobs, scheduler)
+                    await self._plan_actions(Case(scenario.actions, profile), runners, scheduler)
                 if traffic and not options.selection.replay:
-                    recording.require_traffic(jobs)
+                    recording.require_traffic(runners)
 
-            async def serve_further_job() -> None:
-                await scheduler.serve(await self._start_job(settings))
+            async def serve_further_runner() -> None:
+                await scheduler.serve(await self._start_runner(settings))
 
-            further = 0 if profile.is_synchronous else options.jobs - len(jobs)
+            further = 0 if profile.is_synchronous else options.runners - len(runners)
             try:
-                await together([*map(scheduler.serve, jobs), *(serve_further_job() for _ in range(further))])
+                await together([*map(scheduler.serve, runners), *(serve_further_runner() for _ in range(further))])
             finally:
                 scheduler.conclude()
                 self.result.limits += cases.limits() if cases else ()
-                coverage.describe(self.result, jobs[0], profile, scheduler.workloads, self._apps, scheduler.baselines)
+                coverage.describe(self.result, runners[0], profile, scheduler.workloads, self._apps, scheduler.oracles)
             self._require_experiments(scheduler)
         finally:
             self.result.duration = time.monotonic() - self._started_at
@@ -148,69 +150,69 @@ class Search:
                 raise
             raise QuorateError("the budget ended during the start and the recordings, so nothing was tested") from None
 
-    async def _start_jobs(self, settings: JobSettings, count: int) -> list[Job]:
+    async def _start_runners(self, settings: RunnerSettings, count: int) -> list[Runner]:
         self._emit(StageStarted(f"starting {', '.join(app.name for app in self._scenario.apps)} (--jobs {count})"))
-        jobs = await together(self._start_job(settings) for _ in range(count))
-        if not settings.profile.is_synchronous and not all(job.knows_background for job in jobs):
+        runners = await together(self._start_runner(settings) for _ in range(count))
+        if not settings.profile.is_synchronous and not all(runner.knows_background for runner in runners):
             raise LateWorkError
-        return jobs
+        return runners
 
-    async def _start_job(self, settings: JobSettings) -> Job:
+    async def _start_runner(self, settings: RunnerSettings) -> Runner:
         stack = AsyncExitStack()
         self._stacks.append(stack)
-        return await stack.enter_async_context(Job.started(settings))
+        return await stack.enter_async_context(Runner.started(settings))
 
     # ---- The scenario's actions
 
-    async def _plan_actions(self, case: Case, jobs: Sequence[Job], scheduler: Scheduler) -> None:
+    async def _plan_actions(self, case: Case, runners: Sequence[Runner], scheduler: Scheduler) -> None:
         self._emit(StageStarted("recording the fault-free runs"))
-        baseline = Baseline(case, Noise(self._scenario.ignore))
-        await together(map(baseline.load, jobs))
+        oracle = Oracle(case, Noise(self._scenario.ignore))
+        await together(map(oracle.load, runners))
         try:
-            survey = await recording.survey(jobs, baseline)
+            survey = await recording.survey(runners, oracle)
             if not self._has_traffic:
-                recording.require_traffic(jobs)
+                recording.require_traffic(runners)
         except ApplicationError:
-            await jobs[0].watch_for_late_work()  # The work that seems to be missing may only be late.
+            await runners[0].watch_for_late_work()  # The work that seems to be missing may only be late.
             raise
         self._apps = survey.apps
-        await timers.learn_housekeeping(jobs, baseline.noise, survey)
+        await timers.learn_housekeeping(runners, oracle.noise, survey)
         experiments = partial(plan.experiments, apps=survey.apps, races=self._scenario.races)
-        scheduler.add(Batch(baseline, experiments(survey.workloads), survey.workloads))
-        probe = timers.TimerProbe(baseline, survey)
+        scheduler.add(Batch(oracle, experiments(survey.workloads), survey.workloads))
+        probe = timers.TimerProbe(oracle, survey)
 
-        async def probe_timers(actions: Schedule, job: Job) -> Batch | None:
-            workload = await probe.probe(job, actions)
-            return Batch(baseline, experiments([*survey.workloads, workload]), [workload]) if workload else None
+        async def probe_timers(actions: Schedule, runner: Runner) -> Batch | None:
+            workload = await probe.probe(runner, actions)
+            return Batch(oracle, experiments([*survey.workloads, workload]), [workload]) if workload else None
 
-        if jobs[0].can_pass_time and case.profile.recovering_apps:
+        if runners[0].can_pass_time and case.profile.recovering_apps:
             name = "Work that a timer starts. Set later = false to do without it. With a later clock"
             schedules = [(), *(workload.schedule for workload in survey.workloads)]
             scheduler.sources.extend(Source(name, partial(probe_timers, schedule)) for schedule in schedules)
 
     # ---- Recorded traffic
 
-    async def _record_command(self, job: Job) -> RecordedTraffic:
+    async def _record_command(self, runner: Runner) -> RecordedTraffic:
         self._emit(StageStarted("recording the traffic"))
-        recorder = Recorder(job, self._note_request)
+        recorder = Recorder(runner, self._note_request)
         await recorder.record_command(self._scenario.traffic)
         return self._save(recorder)
 
-    async def _record_user(self, settings: JobSettings) -> RecordedTraffic:
+    async def _record_user(self, settings: RunnerSettings) -> RecordedTraffic:
         """Record the user's requests until Ctrl-C.
 
-        The recording has its own job, which is stopped afterwards, so an open browser tab cannot disturb the search.
+        The recording has its own runner, which is stopped afterwards, so an open browser tab cannot disturb the search.
         """
 
         def announce() -> None:
-            environment = job.deployment.entrances[0].environment
-            urls = [f"{app.name} at {environment[app.variable]}" for app in self._scenario.apps if app.is_server]
+            environment = runner.deployment.entrances[0].environment
+            urls = [f"{app.name} at {environment[app.variable]}" for app in self._scenario.apps if app.is_web_app]
             self._is_recording_user = True
             self._emit(StageStarted(f"recording {', '.join(urls)}\nUse it in a browser, then press Ctrl-C to search."))
 
         self._emit(StageStarted("starting the application"))
-        async with Job.started(settings) as job:
-            recorder = Recorder(job, self._note_request)
+        async with Runner.started(settings) as runner:
+            recorder = Recorder(runner, self._note_request)
             await recorder.record_user(announce, lambda: not self._is_recording_user)
             self._started_at = time.monotonic()
             return self._save(recorder)
@@ -230,12 +232,14 @@ class Search:
             self._emit(StageStarted(f"saved the recording as {path}"))
         return traffic
 
-    async def _plan_traffic(self, traffic: RecordedTraffic, jobs: Sequence[Job], scheduler: Scheduler) -> TrafficCases:
+    async def _plan_traffic(
+        self, traffic: RecordedTraffic, runners: Sequence[Runner], scheduler: Scheduler
+    ) -> TrafficCases:
         self._emit(StageStarted(f"replaying {len(traffic.kinds)} kinds of write from {traffic.request_count} requests"))
         for kind in traffic.kinds:
             for sample in kind.samples:
                 self._note_request(sample.request)
-                if sample.request.app not in jobs[0].deployment.first_copies:
+                if sample.request.app not in runners[0].deployment.first_copies:
                     raise UsageError(
                         f"the recording has requests to {sample.request.app}, expected an app of the scenario"
                     )
@@ -243,7 +247,7 @@ class Search:
             self.result.gaps += traffic.gaps
         if traffic.bookkeeping:
             self.result.not_compared.append(f"Data that even reading requests change: {', '.join(traffic.bookkeeping)}")
-        cases = TrafficCases(traffic, jobs, self._options.selection, self.result)
+        cases = TrafficCases(traffic, runners, self._options.selection, self.result)
         await cases.replay()
         self._apps = cases.apps
         scheduler.workloads += cases.workloads

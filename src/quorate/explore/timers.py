@@ -1,4 +1,4 @@
-"""Finds work that a timer starts, such as a scheduled job, so that faults can be injected into it too.
+"""Finds work that a timer starts, such as a scheduled runner, so that faults can be injected into it too.
 
 The search runs an action, and restarts the apps with their clocks set forward. Most schedulers look for due work at
 startup, or poll for it. Some sleep for a minute first, so the search restarts the apps once more with a clock that runs
@@ -13,11 +13,11 @@ from contextlib import suppress
 
 from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
-from quorate.explore.baseline import Baseline
 from quorate.explore.data import Change, ChangeKind, DataEntry
+from quorate.explore.oracle import Oracle
 from quorate.explore.plan import Later, Point, Schedule, Workload
 from quorate.explore.recording import Survey, common_steps
-from quorate.explore.runner import Job, Recording, effects_of
+from quorate.explore.runner import Recording, Runner, effects_of
 from quorate.explore.tasks import together
 from quorate.explore.verdict.comparison import changes_between
 from quorate.explore.verdict.noise import Noise, without_ids_and_times
@@ -29,48 +29,48 @@ class TimerProbe:
     Probe the empty schedule first. The other probes wait for it, to exclude the work that the seed alone causes.
     """
 
-    def __init__(self, baseline: Baseline, survey: Survey) -> None:
-        self._baseline = baseline
+    def __init__(self, oracle: Oracle, survey: Survey) -> None:
+        self._oracle = oracle
         self._survey = survey
         self._start_effects = effects_of(survey.start.steps)
         self._seed_effects: Counter[Point] = Counter()
         self._has_probed_seed = asyncio.Event()
 
-    async def probe(self, job: Job, actions: Schedule) -> Workload | None:
+    async def probe(self, runner: Runner, actions: Schedule) -> Workload | None:
         """Return the work that becomes due after the actions, or None if they add nothing to the seed's own work."""
         try:
-            return await self._probe(job, actions)
+            return await self._probe(runner, actions)
         finally:
             if not actions:
                 self._has_probed_seed.set()
 
-    async def probe_without_seed(self, job: Job, actions: Schedule) -> Workload | None:
+    async def probe_without_seed(self, runner: Runner, actions: Schedule) -> Workload | None:
         """Like ``probe``, but also include the work that becomes due because of the seed."""
         self._has_probed_seed.set()
-        return await self._probe(job, actions)
+        return await self._probe(runner, actions)
 
-    async def _probe(self, job: Job, actions: Schedule) -> Workload | None:
-        await self._baseline.load(job)
-        polling = max(map(job.poll_interval, job.profile.recovering_apps))
-        later = Later(job.scenario.later, wait=waits.SLEEP_MARGIN * polling)
-        fast = (Later(speed=waits.FAST_CLOCK),) if job.uses_fast_clock else ()
-        recordings = await job.record((*actions, later, *fast))
+    async def _probe(self, runner: Runner, actions: Schedule) -> Workload | None:
+        await self._oracle.load(runner)
+        polling = max(map(runner.poll_interval, runner.profile.recovering_apps))
+        later = Later(runner.scenario.later, wait=waits.SLEEP_MARGIN * polling)
+        fast = (Later(speed=waits.FAST_CLOCK),) if runner.uses_fast_clock else ()
+        recordings = await runner.record((*actions, later, *fast))
         if actions:
             await self._has_probed_seed.wait()
-        before = recordings[len(actions) - 1].observation.data if actions else job.seed
+        before = recordings[len(actions) - 1].observation.data if actions else runner.seed
         prompt, slow = recordings[len(actions)], recordings[-1]
-        has_prompt_work = self._has_new_work(job, before, prompt, is_slow=False)
+        has_prompt_work = self._has_new_work(runner, before, prompt, is_slow=False)
         slow_later = None
-        if fast and self._has_new_work(job, prompt.observation.data, slow, is_slow=True):
-            slow_later = await self._measure_sleep(job, actions, slow, before)
+        if fast and self._has_new_work(runner, prompt.observation.data, slow, is_slow=True):
+            slow_later = await self._measure_sleep(runner, actions, slow, before)
         if slow_later:
             later = slow_later
-            prompt = await self._baseline.record(job, (*actions, later))
+            prompt = await self._oracle.record(runner, (*actions, later))
         elif has_prompt_work:
-            self._baseline.add(job, prompt)
+            self._oracle.add(runner, prompt)
         else:
             return None
-        again = await self._baseline.record(job, (*actions, later))
+        again = await self._oracle.record(runner, (*actions, later))
         workload = common_steps(prompt.workload, again.workload)
         if not actions:
             self._seed_effects = effects_of(workload.steps)
@@ -81,23 +81,25 @@ class TimerProbe:
         return workload._replace(steps=own)
 
     async def _measure_sleep(
-        self, job: Job, actions: Schedule, fast: Recording, before: Sequence[DataEntry]
+        self, runner: Runner, actions: Schedule, fast: Recording, before: Sequence[DataEntry]
     ) -> Later | None:
         """Wait in real time for the work that the fast clock has shown. Return None if it does not come in time."""
         expected = frozenset(effects_of(fast.workload.steps) - self._start_effects)
-        longest = Later(job.scenario.later, wait=waits.SLOW_TIMER, until=expected)
-        started = job.deployment.clock.now
-        recordings = await job.record((*actions, longest))
-        if not self._has_new_work(job, before, recordings[-1], is_slow=True):
+        longest = Later(runner.scenario.later, wait=waits.SLOW_TIMER, until=expected)
+        started = runner.deployment.clock.now
+        recordings = await runner.record((*actions, longest))
+        if not self._has_new_work(runner, before, recordings[-1], is_slow=True):
             return None
-        return Later(job.scenario.later, wait=job.deployment.clock.now - started)
+        return Later(runner.scenario.later, wait=runner.deployment.clock.now - started)
 
-    def _has_new_work(self, job: Job, before: Sequence[DataEntry], recording: Recording, *, is_slow: bool) -> bool:
+    def _has_new_work(
+        self, runner: Runner, before: Sequence[DataEntry], recording: Recording, *, is_slow: bool
+    ) -> bool:
         """Return whether advancing the clock has started real work.
 
         Renewing a lease does not count as work. With ``is_slow``, deleting old data does not count either.
         """
-        noise = self._baseline.noise
+        noise = self._oracle.noise
         by_actions = _written_by_actions(noise, self._survey)
         changes = changes_between(noise, before, recording.observation.data)
         in_use = by_actions | {change.entry.resource for change in changes if not _changes_only_ids_and_times(change)}
@@ -107,7 +109,7 @@ class TimerProbe:
         return has_work and not effects_of(recording.workload.steps) <= self._seed_effects
 
 
-async def learn_housekeeping(jobs: Sequence[Job], noise: Noise, survey: Survey) -> None:
+async def learn_housekeeping(runners: Sequence[Runner], noise: Noise, survey: Survey) -> None:
     """Learn which data slow timers change by themselves, and exclude it from comparisons.
 
     Such a timer could fire during any experiment and cause a false alarm. Three runs with a fast clock find this data:
@@ -117,30 +119,30 @@ async def learn_housekeeping(jobs: Sequence[Job], noise: Noise, survey: Survey) 
     3. An action runs without a restart afterwards. Anything beyond the second run was flushed from memory, as metrics
        are, and is housekeeping too.
     """
-    if not jobs[0].uses_fast_clock or not jobs[0].profile.background_apps:
+    if not runners[0].uses_fast_clock or not runners[0].profile.background_apps:
         return
-    action, fast = next(iter(jobs[0].case.actions)), Later(speed=waits.FAST_CLOCK)
+    action, fast = next(iter(runners[0].case.actions)), Later(speed=waits.FAST_CLOCK)
     idle, from_data, from_memory = (fast,), (action, fast), (fast, action)
     waiting: list[Schedule] = [idle, from_data, from_memory]
     changed: dict[Schedule, set[str]] = {}
 
-    async def serve(job: Job) -> None:
+    async def serve(runner: Runner) -> None:
         while waiting:
             schedule = waiting.pop()
             # Some programs do not run under a fast clock. The probe reports that.
             with suppress(ApplicationError):
                 if schedule is from_memory:
-                    observation = await job.record_with_fast_clock(action)
+                    observation = await runner.record_with_fast_clock(action)
                 else:
-                    observation = (await job.record(schedule))[-1].observation
-                entries = [change.entry for change in changes_between(noise, job.seed, observation.data)]
+                    observation = (await runner.record(schedule))[-1].observation
+                entries = [change.entry for change in changes_between(noise, runner.seed, observation.data)]
                 if schedule is from_memory and _has_other_result(noise, survey, observation.data):
                     entries = []  # The fast clock has changed the action's result, so this run cannot be trusted.
                 changed[schedule] = {entry.resource for entry in entries if not entry.kind.is_message}
-            await job.deployment.stop(*job.deployment.running)
-            job.replace_processes()
+            await runner.deployment.stop(*runner.deployment.running)
+            runner.replace_processes()
 
-    await together(map(serve, jobs))
+    await together(map(serve, runners))
     if changed.keys() == {idle, from_data, from_memory}:
         unprompted = changed[idle] | (changed[from_memory] - changed[from_data])
         noise.housekeeping |= unprompted - _written_by_actions(noise, survey)

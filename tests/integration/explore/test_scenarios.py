@@ -13,7 +13,7 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import restore_signals, wait_until
 from tests.support.scenarios import EXPLORE, QUICK, SERIAL, environment, explore, replay, server, worker, write
 
-from quorate.explore.plan import Kind
+from quorate.explore.plan import ExperimentKind
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +30,7 @@ def test_a_lost_update_is_found_and_a_failed_action_is_not_accused(tmp_path: Pat
 
 
 def test_the_pop_with_the_job_gets_the_fault_and_computing_is_not_idle(tmp_path: Path) -> None:
-    output = explore(worker(tmp_path, "compute"), 1, replay(Kind.LOST_RESPONSE, "redis BRPOP jobs"))
+    output = explore(worker(tmp_path, "compute"), 1, replay(ExperimentKind.LOST_RESPONSE, "redis BRPOP jobs"))
     assert "lost response at web: redis BRPOP jobs" in output
     assert "missing Redis key done" in output
     assert "did not move their clock" in output
@@ -39,7 +39,9 @@ def test_the_pop_with_the_job_gets_the_fault_and_computing_is_not_idle(tmp_path:
 @pytest.mark.parametrize(("accepted", "status"), [("missing bob", 0), ("missing carol", 1)])
 def test_accept_covers_only_its_own_difference(tmp_path: Path, accepted: str, status: int) -> None:
     scenario = server(tmp_path, "transfer", f"{SERIAL}accept = ['{accepted}']")
-    assert ("1 wrong" if status else "1 accepted") in explore(scenario, status, replay(Kind.ERROR, "redis SET bob"))
+    assert ("1 wrong" if status else "1 accepted") in explore(
+        scenario, status, replay(ExperimentKind.ERROR, "redis SET bob")
+    )
 
 
 def test_a_budget_that_ends_during_the_start_is_no_pass(tmp_path: Path) -> None:

@@ -3,11 +3,11 @@
 import pytest
 
 from quorate.explore.footprints import Footprint
-from quorate.explore.plan import OCCURRENCES, AppTraits, Experiment, Kind, Point, Step, Workload, experiments
+from quorate.explore.plan import OCCURRENCES, AppTraits, Experiment, ExperimentKind, Point, Step, Workload, experiments
 from quorate.faults.request import Request
 
-SERVER, WORKER = AppTraits(), AppTraits(is_server=False, works_in_background=True)
-FAILURES = [Kind.LOST_RESPONSE, Kind.ERROR, Kind.KILL_BEFORE, Kind.KILL_AFTER]
+WEB_APP, WORKER = AppTraits(), AppTraits(is_web_app=False, works_in_background=True)
+FAILURES = [ExperimentKind.LOST_RESPONSE, ExperimentKind.ERROR, ExperimentKind.KILL_BEFORE, ExperimentKind.KILL_AFTER]
 
 
 def read(key: str) -> Step:
@@ -22,7 +22,7 @@ def plan(app: AppTraits, *, races: bool = True, **actions: list[Step]) -> list[E
     return experiments([Workload((name,), steps) for name, steps in actions.items()], {"app": app}, races=races)
 
 
-def pauses(planned: list[Experiment]) -> list[tuple[Kind, Step, str, tuple[str, ...]]]:
+def pauses(planned: list[Experiment]) -> list[tuple[ExperimentKind, Step, str, tuple[str, ...]]]:
     return [(race.kind, race.step, race.competitor, race.second_copies) for race in planned if race.kind.is_race]
 
 
@@ -36,51 +36,51 @@ def test_a_point_keeps_its_script_but_no_generated_name() -> None:
     [
         ([read("a"), read("b")], []),
         ([write("a")], FAILURES),
-        ([read("a"), write("a")], [Kind.PAUSE, *FAILURES]),
-        ([write("a")._replace(is_transaction=True)], [Kind.PAUSE_COMMIT, *FAILURES]),
-        ([write("a")._replace(in_session=True)], [*FAILURES[:2], Kind.EXPIRY, *FAILURES[2:]]),
+        ([read("a"), write("a")], [ExperimentKind.PAUSE, *FAILURES]),
+        ([write("a")._replace(is_transaction=True)], [ExperimentKind.PAUSE_COMMIT, *FAILURES]),
+        ([write("a")._replace(in_session=True)], [*FAILURES[:2], ExperimentKind.EXPIRY, *FAILURES[2:]]),
         ([write("a")._replace(occurrence=OCCURRENCES + 1)], []),
     ],
 )
-def test_races_come_first_and_only_effects_get_failures(steps: list[Step], kinds: list[Kind]) -> None:
-    planned = plan(SERVER, go=steps)
+def test_races_come_first_and_only_effects_get_failures(steps: list[Step], kinds: list[ExperimentKind]) -> None:
+    planned = plan(WEB_APP, go=steps)
     assert [experiment.kind for experiment in planned] == kinds
     assert len({experiment.id for experiment in planned}) == len(kinds)
-    assert not pauses(plan(SERVER, races=False, go=steps))
+    assert not pauses(plan(WEB_APP, races=False, go=steps))
 
 
 def test_a_poll_gets_faults_only_at_its_response() -> None:
     planned = plan(WORKER, go=[write("jobs")._replace(is_poll=True, in_request=False)])
-    assert [experiment.kind for experiment in planned] == [Kind.LOST_RESPONSE, Kind.KILL_AFTER]
+    assert [experiment.kind for experiment in planned] == [ExperimentKind.LOST_RESPONSE, ExperimentKind.KILL_AFTER]
     assert all(experiment.at_response for experiment in planned)
 
 
 def test_actions_without_common_data_do_not_race() -> None:
-    planned = plan(SERVER, pay=[read("a"), write("a")], move=[write("b")])
-    assert pauses(planned) == [(Kind.PAUSE, write("a"), "pay", ("app",))]
+    planned = plan(WEB_APP, pay=[read("a"), write("a")], move=[write("b")])
+    assert pauses(planned) == [(ExperimentKind.PAUSE, write("a"), "pay", ("app",))]
 
 
 def test_a_reader_is_paused_between_its_reads() -> None:
-    planned = plan(SERVER, show=[read("a"), read("b")], move=[write("a"), write("b")])
-    assert (Kind.PAUSE, read("b"), "move", ("app",)) in pauses(planned)
+    planned = plan(WEB_APP, show=[read("a"), read("b")], move=[write("a"), write("b")])
+    assert (ExperimentKind.PAUSE, read("b"), "move", ("app",)) in pauses(planned)
 
 
 def test_one_copy_is_paused_at_a_response_because_it_may_share_a_connection() -> None:
     planned = plan(AppTraits(has_second_copy=False), go=[read("a"), write("a")])
-    assert pauses(planned) == [(Kind.PAUSE_RESPONSE, read("a"), "go", ())]
+    assert pauses(planned) == [(ExperimentKind.PAUSE_RESPONSE, read("a"), "go", ())]
 
 
 def test_a_worker_races_only_with_a_second_copy() -> None:
     steps = [step._replace(in_request=False) for step in (read("jobs"), write("jobs"))]
-    assert (Kind.PAUSE, steps[1], "", ("app",)) in pauses(plan(WORKER, go=steps))
+    assert (ExperimentKind.PAUSE, steps[1], "", ("app",)) in pauses(plan(WORKER, go=steps))
     assert not pauses(plan(WORKER._replace(has_second_copy=False), go=steps))
 
 
 def test_a_server_gets_one_sigterm_for_each_request() -> None:
     planned = plan(AppTraits(handles_sigterm=True), go=[write("a"), write("b")])
-    assert [experiment.step for experiment in planned if experiment.kind is Kind.SIGTERM] == [write("b")]
+    assert [experiment.step for experiment in planned if experiment.kind is ExperimentKind.SIGTERM] == [write("b")]
 
 
 def test_a_race_is_compared_with_each_order_and_subset_of_its_actions() -> None:
-    schedules = Experiment(("pay",), Kind.PAUSE, write("a"), "move").serial_schedules
+    schedules = Experiment(("pay",), ExperimentKind.PAUSE, write("a"), "move").serial_schedules
     assert set(schedules) == {(), ("pay",), ("move",), ("pay", "move"), ("move", "pay")}

@@ -24,7 +24,7 @@ def test_every_line_of_the_template_is_valid(tmp_path: Path) -> None:
     path.write_text(re.sub(r'(?m)^# (?!compose)(?=\w+ = |\[|")', "", TEMPLATE).replace('"postgres"', '"kafka"'))
     scenario = load(path)
     assert scenario.topics == {"orders": 1, "payments": 3}
-    assert [app.is_server for app in scenario.apps] == [True, True, False]
+    assert [app.is_web_app for app in scenario.apps] == [True, True, False]
     assert scenario.routes[0].status == 201
 
 

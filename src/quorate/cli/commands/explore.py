@@ -21,6 +21,8 @@ from quorate.cluster.description import ClusterDescription, Producer
 from quorate.cluster.services import mysql
 from quorate.errors import QuorateError, UsageError
 from quorate.explore import known_findings
+from quorate.explore.recorded import archive
+from quorate.explore.recorded.kinds import RecordedTraffic
 from quorate.explore.reports import html, json_report, junit
 from quorate.explore.reports.masking import masked
 from quorate.explore.reports.terminal import TerminalReport
@@ -28,8 +30,6 @@ from quorate.explore.scenario import LATER_MAX, TEMPLATE, Scenario, load
 from quorate.explore.search import Options, Search
 from quorate.explore.selection import Selection
 from quorate.explore.verdict.findings import Result, Verdict
-from quorate.explore.workload import archive
-from quorate.explore.workload.kinds import RecordedTraffic
 from quorate.runtime.process import syscalls
 from quorate.uniform_cluster.producer import UniformCluster
 
@@ -101,8 +101,8 @@ def run(arguments: argparse.Namespace) -> int:
         )
     options = Options(
         cluster=_cluster(scenario, arguments),
-        jobs=_jobs(scenario, arguments, per_processor=2),
-        synchronous_jobs=_jobs(scenario, arguments, per_processor=1),
+        runners=_runner_count(scenario, arguments, per_processor=2),
+        synchronous_runners=_runner_count(scenario, arguments, per_processor=1),
         command=_command(arguments),
         budget=duration.seconds("--budget", arguments.budget) or math.inf,
         selection=_selection(arguments),
@@ -226,8 +226,8 @@ def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescri
     return ClusterDescription([producer], faults=faults, timeout=max(_CLUSTER_TIMEOUT, scenario.timeout))
 
 
-def _jobs(scenario: Scenario, arguments: argparse.Namespace, per_processor: int) -> int:
-    """Return the number of jobs. Runs that share servers or ports cannot overlap."""
+def _runner_count(scenario: Scenario, arguments: argparse.Namespace, per_processor: int) -> int:
+    """Return the number of runners. Runs that share servers or ports cannot overlap."""
     is_shared = scenario.compose or arguments.upstream or arguments.reset
     if arguments.jobs is None:
         return 1 if is_shared or arguments.replay else min(8, per_processor * syscalls.cpu_count())

@@ -99,7 +99,7 @@ class AppProcess:
         self.tree = await asyncio.to_thread(ReapedProcess, argv, self._environment, str(self._folder))
 
     def is_listening(self) -> bool:
-        """Return whether a server has opened its port since its start."""
+        """Return whether a web app has opened its port since its start."""
         if not self._has_listened:
             with suppress(OSError), socket.create_connection((HOST, self.port), timeout=0.1):
                 self._has_listened = True

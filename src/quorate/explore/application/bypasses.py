@@ -31,7 +31,7 @@ class _Socket(NamedTuple):
 
 
 class BypassDetector:
-    """Watches the apps of one job. ``allowed`` has shell patterns of ``HOST:PORT``."""
+    """Watches the apps of one runner. ``allowed`` has shell patterns of ``HOST:PORT``."""
 
     def __init__(self, allowed: Sequence[str]) -> None:
         self._allowed = allowed

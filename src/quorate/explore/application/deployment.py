@@ -103,7 +103,7 @@ class Deployment:
         self.open_requests: set[int] = set()
         """The ids of the recorded requests that wait for their responses."""
         self.recorder_ports: dict[str, int] = {}
-        """The recorder's port for each web server. This is empty unless traffic is being recorded."""
+        """The recorder's port for each web app. This is empty unless traffic is being recorded."""
         self._scenario = scenario
         self._servers = servers
         self._cleanup = cleanup
@@ -130,15 +130,15 @@ class Deployment:
         scenario, servers = self._scenario, self._servers
         self._hosts = self._cleanup.enter_context(host_names.provided(servers.host_names))
         # A command may store one of these addresses, for example as a webhook, and then any app may use it.
-        stored = Tap(self.traffic, ANY_APP, ANY_APP, is_server=True)
+        stored = Tap(self.traffic, ANY_APP, ANY_APP, is_web_app=True)
         for_commands = await self._outside_variables(stored, self._proxy(stored))
         through_proxy = self._server_variables(None, self._proxy(Tap(self.traffic)))
         between_apps = self._cleanup.enter_context(closing(ReverseProxy(self._network)))
-        server_apps = [app for app in scenario.apps if app.is_server]
+        web_apps = [app for app in scenario.apps if app.is_web_app]
         for entrance, (copies, prefix) in enumerate(((self.first_copies, ""), (self.second_copies, "second "))):
             proxy = self._cleanup.enter_context(closing(ReverseProxy(self._network)))
             urls = {
-                app.variable: _url(proxy.listen(partial(self._public_port, app.name, entrance))) for app in server_apps
+                app.variable: _url(proxy.listen(partial(self._public_port, app.name, entrance))) for app in web_apps
             }
             known = {**urls, "HTTP_URL": for_commands["HTTP_URL"]}
             known_ports = {variable: int(url.rpartition(":")[2]) for variable, url in known.items()}
@@ -146,11 +146,11 @@ class Deployment:
             if copies is self.first_copies:
                 self._direct = self._environment(servers.variables | for_commands | urls)
                 servers.ports = known_ports
-            internal = {app: between_apps.listen(partial(self.port_of, app.name, entrance)) for app in server_apps}
+            internal = {app: between_apps.listen(partial(self.port_of, app.name, entrance)) for app in web_apps}
             for app in scenario.apps:
-                tap = Tap(self.traffic, app.name, prefix + app.name, is_server=app.is_server)
+                tap = Tap(self.traffic, app.name, prefix + app.name, is_web_app=app.is_web_app)
                 environment = self._environment(urls | await self._app_variables(tap, internal))
-                process = AppProcess(app, next(ports) if app.is_server else 0, environment, scenario.folder)
+                process = AppProcess(app, next(ports) if app.is_web_app else 0, environment, scenario.folder)
                 self._cleanup.push_async_callback(process.stop)
                 copies[app.name] = Copy(process, tap)
         self._fake = AppProcess(App("http.fake", scenario.fake, True), servers.fake_port, self._direct, scenario.folder)
@@ -314,7 +314,7 @@ class Deployment:
     def _has_started(self, copy: Copy) -> bool:
         """Return whether a process is ready for work: it listens, has its partitions, and polls as it did before."""
         app, tap = copy.process.app, copy.tap
-        if app.is_server and not copy.process.is_listening():
+        if app.is_web_app and not copy.process.is_listening():
             return False
         if self.silence > waits.TIMER_WAIT:
             return True
@@ -326,7 +326,7 @@ class Deployment:
             has_polled = any(point.resources and self.traffic.is_polled(point) for point in tap.sent)
             is_standby = has_polled and self.silence > waits.START_QUIET
             return is_standby or max(polls, key=lambda point: len(polls[point])) in tap.sent
-        return app.is_server or bool(tap.sent)
+        return app.is_web_app or bool(tap.sent)
 
     @contextmanager
     def command(self, text: str, environment: Mapping[str, str]) -> Iterator[Command]:
@@ -428,7 +428,7 @@ class Deployment:
     def _reason_for_timeout(self) -> str:
         for copy in self.running:
             process = copy.process
-            if process.app.is_server and not process.is_listening():
+            if process.app.is_web_app and not process.is_listening():
                 return with_output(f"apps.{process.app.name} did not listen on {HOST}:$PORT", process.output())
         latest = "; ".join(
             f"{event.sender}: {event.text} {event.error}".strip() for event in self.traffic.run.events[-3:]

@@ -48,7 +48,7 @@ def _can_run(pid: int) -> bool:
 
 
 class _ProcessTable:
-    """The parents and children of all processes. The jobs share it, because listing the processes is expensive."""
+    """The parents and children of all processes. The runners share it, because listing the processes is expensive."""
 
     def __init__(self) -> None:
         self._listed_at = 0.0

@@ -1,6 +1,6 @@
 """Decides which of two concurrent requests has sent a statement. Only the reports depend on that.
 
-Two copies of a server each handle one request. With one copy, whatever is sent during a pause belongs to the request
+Two copies of a web app each handle one request. With one copy, whatever is sent during a pause belongs to the request
 that is not paused. After the pause, a connection belongs to the request that has used it last.
 """
 
@@ -26,7 +26,7 @@ class RequestLabels:
         return self._open.pop(entrance, "")
 
     def sender(self, app: str, connection: object, *, is_second_copy: bool, paused: str) -> str:
-        """Return the label of the request for which a server uses a connection. It is empty if that is unknown."""
+        """Return the label of the request for which a web app uses a connection. It is empty if that is unknown."""
         running = [label for label in self._open.values() if label != paused] or list(self._open.values())
         if is_second_copy:
             self._apps_with_two_copies.add(app)

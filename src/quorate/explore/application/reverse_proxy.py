@@ -22,7 +22,7 @@ from quorate.faults.protocols.http import SAFE_METHODS
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 _CONNECT_TIMEOUT: Final = 30 * SECOND
-"""A connection on loopback waits only if the server's backlog is full."""
+"""A connection on loopback waits only if the app's backlog is full."""
 _BODY_MAX: Final = 4 << 20
 """The number of bytes of a body that are compared."""
 
@@ -34,7 +34,7 @@ class WebExchange:
     method: str
     target: bytes
     status: int = 502
-    """The response's status. It stays 502, as with a real reverse proxy, if the server closes without responding."""
+    """The response's status. It stays 502, as with a real reverse proxy, if the app closes without responding."""
     location: bytes = b""
     body: bytearray = field(default_factory=bytearray)
 
@@ -69,7 +69,7 @@ def decisive_response(action: str, exchanges: list[WebExchange]) -> DataEntry | 
 
 
 class ReverseProxy:
-    """The ports through which one caller reaches the application's servers."""
+    """The ports through which one caller reaches the web apps."""
 
     def __init__(self, network: AsyncioEnvironment) -> None:
         self.exchanges: list[WebExchange] = []
@@ -81,11 +81,11 @@ class ReverseProxy:
     def has_open_request(self) -> bool:
         return any(relay.reader.has_open_request for relay in self._relays)
 
-    def listen(self, server_port: Callable[[], int]) -> tuple[str, int]:
-        """Return a new address, whose connections lead to the port that ``server_port`` returns at that time."""
+    def listen(self, app_port: Callable[[], int]) -> tuple[str, int]:
+        """Return a new address, whose connections lead to the port that ``app_port`` returns at that time."""
 
         def accept() -> Handler:
-            connect = partial(self._network.connect, HOST, server_port(), timeout=_CONNECT_TIMEOUT)
+            connect = partial(self._network.connect, HOST, app_port(), timeout=_CONNECT_TIMEOUT)
             relay = _Relay(connect, _Reader(self.exchanges), self._relays.discard)
             self._relays.add(relay)
             return relay

@@ -1,4 +1,4 @@
-"""The temporary cluster of one job: its data, and the variables that lead to it."""
+"""The temporary cluster of one runner: its data, and the variables that lead to it."""
 
 import asyncio
 import logging
@@ -53,11 +53,11 @@ Without it, MySQL's C library would connect to the socket of the user's own serv
 
 
 class Snapshot(NamedTuple):
-    """The data of all stores at one moment. Any job can restore it."""
+    """The data of all stores at one moment. Any runner can restore it."""
 
     stores: Mapping[str, Contents]
     ports: Mapping[str, int]
-    """The ports of ``$WEB`` and similar variables in the job that has saved it. The data may contain them."""
+    """The ports of ``$WEB`` and similar variables in the runner that has saved it. The data may contain them."""
 
 
 class Destination(NamedTuple):
@@ -68,7 +68,7 @@ class Destination(NamedTuple):
 
 
 class Servers:
-    """The servers of one job, which the constructor starts. Call ``connect`` first, and always call ``close``."""
+    """The servers of one runner, which the constructor starts. Call ``connect`` first, and always call ``close``."""
 
     def __init__(self, description: ClusterDescription, fake_port: int) -> None:
         self.fake_port = fake_port
@@ -195,7 +195,7 @@ class Servers:
         return Snapshot(await self._stores.save(), self.ports)
 
     def relocated(self, snapshot: Snapshot) -> Snapshot:
-        """Return the snapshot with this job's ports in its SQL rows. Redis dumps cannot be edited, so they are kept."""
+        """Return the snapshot with this runner's ports in its SQL rows. Redis dumps cannot be edited in this way."""
         ports = {port: self.ports.get(variable, port) for variable, port in snapshot.ports.items()}
         databases = {
             store: {name: relocate(content, ports) for name, content in tables.items()}

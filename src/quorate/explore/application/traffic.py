@@ -1,4 +1,4 @@
-"""Watches the requests that a job's processes send to their servers.
+"""Watches the requests that a runner's processes send to their servers.
 
 This module distinguishes work from polling, records the work as steps, and injects the fault of an experiment. A
 request counts as polling if the idle application has sent it too, and received a response of the same form.
@@ -18,7 +18,7 @@ from quorate.explore.application.request_labels import RequestLabels
 from quorate.explore.application.sessions import ClientSessions
 from quorate.explore.data import ActionResult
 from quorate.explore.footprints import Catalog, Footprint, footprint_of, has_written_without_commit
-from quorate.explore.plan import OCCURRENCES, Experiment, Kind, Point, Step
+from quorate.explore.plan import OCCURRENCES, Experiment, ExperimentKind, Point, Step
 from quorate.explore.stores.messages import MessageStore, publication
 from quorate.explore.verdict.findings import Event
 from quorate.faults import kinds
@@ -46,9 +46,9 @@ class Injection(Enum):
 
 
 _INJECTIONS: Final = {
-    Kind.PAUSE_COMMIT: Injection.PAUSE_COMMIT,
-    Kind.LOST_RESPONSE: Injection.LOSE_RESPONSE,
-    Kind.ERROR: Injection.REFUSE,
+    ExperimentKind.PAUSE_COMMIT: Injection.PAUSE_COMMIT,
+    ExperimentKind.LOST_RESPONSE: Injection.LOSE_RESPONSE,
+    ExperimentKind.ERROR: Injection.REFUSE,
 }
 """The injection for each kind of experiment. The other kinds pause the request, so that the runner can act."""
 
@@ -117,7 +117,7 @@ class Trace:
 
 
 class Traffic:
-    """The requests of all processes of a job."""
+    """The requests of all processes of a runner."""
 
     def __init__(self, clock: IdleClock, messages: MessageStore, has_open_request: Callable[[], bool]) -> None:
         self.clock = clock
@@ -347,15 +347,15 @@ class Tap(FaultPolicy):
     """The fault policy of one process's proxy. It reports each request to ``Traffic``, and injects the chosen fault.
 
     Args:
-        traffic: The traffic of the whole job.
+        traffic: The traffic of the whole runner.
         app: The app of which the process is a copy. It is empty for the actions' commands, which are only watched.
         name: The name of the copy in reports.
-        is_server: Whether the process handles the actions' requests.
+        is_web_app: Whether the process handles the actions' requests.
     """
 
     keeps_values = True
 
-    def __init__(self, traffic: Traffic, app: str = "", name: str = "", *, is_server: bool = False) -> None:
+    def __init__(self, traffic: Traffic, app: str = "", name: str = "", *, is_web_app: bool = False) -> None:
         self.traffic = traffic
         self.app = app
         self.name = name
@@ -372,7 +372,7 @@ class Tap(FaultPolicy):
         """The time of its latest OffsetCommit."""
         self.sessions = ClientSessions()
         self.is_stopped = False
-        self._is_server = is_server
+        self._is_web_app = is_web_app
         self._calls: dict[Exchange, Call] = {}
         self._held_commits: dict[Exchange, HoldCommit] = {}
 
@@ -388,7 +388,7 @@ class Tap(FaultPolicy):
         any_read = point._replace(variant="")
         if not footprint.writes and (self.traffic.is_learning or self.traffic.is_polled(any_read)):
             point = any_read
-        in_request = self._is_server and self.traffic.has_open_request()
+        in_request = self._is_web_app and self.traffic.has_open_request()
         self.services.add(service)
         self.sent.add(point)
         if request.blocking:

@@ -1,4 +1,4 @@
-"""Sends a recorded HTTP request to a server of the application."""
+"""Sends a recorded HTTP request to a web app."""
 
 import asyncio
 import re
@@ -42,13 +42,13 @@ class WebRequest(NamedTuple):
         return next((value for found, value in self.headers if found.lower() == name), b"")
 
     def for_replay(self, ports: Mapping[int, int]) -> "WebRequest":
-        """Return the request for another job. It asks for an uncompressed response, which can be compared."""
+        """Return the request for another runner. It asks for an uncompressed response, which can be compared."""
         headers = [(name, relocate(value, ports)) for name, value in self.headers if name.lower() != b"accept-encoding"]
         return self._replace(target=relocate(self.target, ports), headers=headers, body=relocate(self.body, ports))
 
 
 def relocate(data: bytes, ports: Mapping[int, int]) -> bytes:
-    """Replace the local ports in some text, because each job has its own ``$WEB`` and ``$HTTP_URL``."""
+    """Replace the local ports in some text, because each runner has its own ``$WEB`` and ``$HTTP_URL``."""
     return _LOCAL_PORT.sub(lambda found: b"%s%d" % (found[1], ports.get(int(found[2]), int(found[2]))), data)
 
 
@@ -72,7 +72,7 @@ async def response_to(request: WebRequest, port: int) -> AsyncIterator[h11.Respo
 
 
 async def send(request: WebRequest, port: int) -> WebExchange:
-    """Return a request with its response. If the server does not respond, the status is 502."""
+    """Return a request with its response. If the app does not respond, the status is 502."""
     exchange = WebExchange(request.method, request.target)
     with suppress(OSError, h11.ProtocolError):
         async for event in response_to(request, port):

@@ -12,8 +12,8 @@ from itertools import permutations, product
 from typing import Final, NamedTuple
 
 from quorate.explore.application.web_client import Headers, WebRequest
-from quorate.explore.workload.kinds import RequestKind, Sample
-from quorate.explore.workload.references import Column, slots, substitute
+from quorate.explore.recorded.kinds import RequestKind, Sample
+from quorate.explore.recorded.references import Column, slots, substitute
 
 _LOGIN_HEADER: Final = re.compile(rb"auth|cookie|token|api-?key|[cx]srf|session|user(?!-agent)|tenant|account", re.I)
 _LOGIN_FIELD: Final = re.compile(r"[cx]srf|(^|_)token$|verificationtoken|api_?key", re.I)

@@ -1,7 +1,7 @@
 """The fault-free runs with which the experiments are compared. Each is recorded only when an experiment needs it.
 
-An experiment is compared only with fault-free runs from the same job, because the seed of each job has its own salts
-and ids. The knowledge of which fields are noise is shared between all jobs.
+An experiment is compared only with fault-free runs from the same runner, because the seed of each runner has its own
+salts and ids. The knowledge of which fields are noise is shared between all runners.
 """
 
 from collections import Counter, defaultdict
@@ -12,45 +12,47 @@ from quorate.explore.application.apps import ApplicationError
 from quorate.explore.data import DataEntry, EntryKind, Observation
 from quorate.explore.footprints import union
 from quorate.explore.plan import Experiment, Later, Point, Schedule, Step
-from quorate.explore.runner import Case, Job, Recording, effects_of
+from quorate.explore.runner import Case, Recording, Runner, effects_of
 from quorate.explore.verdict.comparison import Checker
 from quorate.explore.verdict.noise import Noise
 
 
-class Baseline:
-    """The recordings of one case, from all jobs."""
+class Oracle:
+    """The recordings of one case, from all runners."""
 
     def __init__(self, case: Case, noise: Noise) -> None:
         self.case = case
         self.noise = noise
-        self._seeds: dict[Job, Sequence[DataEntry]] = {}
-        self.malfunctions: Counter[Job] = Counter()
-        """For each job, how many times its processes were replaced because a fault-free run failed."""
-        self._recordings: dict[tuple[Job, Schedule], list[Recording]] = defaultdict(list)
-        self._backlogs: dict[tuple[Job, Schedule], list[Observation]] = {}
+        self._seeds: dict[Runner, Sequence[DataEntry]] = {}
+        self.malfunctions: Counter[Runner] = Counter()
+        """For each runner, how many times its processes were replaced because a fault-free run failed."""
+        self._recordings: dict[tuple[Runner, Schedule], list[Recording]] = defaultdict(list)
+        self._backlogs: dict[tuple[Runner, Schedule], list[Observation]] = {}
         self._begun: set[Schedule] = set()
         self._repeated: set[Schedule] = set()
-        """The schedules that some job has recorded twice, so that their noise is known."""
+        """The schedules that some runner has recorded twice, so that their noise is known."""
 
-    async def load(self, job: Job) -> None:
-        """Prepare a job for the runs of this case."""
-        if job.case is not self.case or job not in self._seeds:
-            await job.load(self.case)
-            self._seeds[job] = job.seed
-            self.noise.learn_seed(job.seed)
-            self.noise.learn((job, (), ()), job.seed)
+    async def load(self, runner: Runner) -> None:
+        """Prepare a runner for the runs of this case."""
+        if runner.case is not self.case or runner not in self._seeds:
+            await runner.load(self.case)
+            self._seeds[runner] = runner.seed
+            self.noise.learn_seed(runner.seed)
+            self.noise.learn((runner, (), ()), runner.seed)
 
-    def add(self, job: Job, recording: Recording) -> None:
+    def add(self, runner: Runner, recording: Recording) -> None:
         schedule, (actions, data) = recording.workload.schedule, recording.observation
-        self._recordings[job, schedule].append(recording)
-        if len(self._recordings[job, schedule]) > 1:
+        self._recordings[runner, schedule].append(recording)
+        if len(self._recordings[runner, schedule]) > 1:
             self._repeated.add(schedule)
         # Only runs whose actions ended in the same way are compared for noise. Other runs differ for a real reason.
         endings = tuple((action.succeeded, action.status) for action in actions)
-        self.noise.learn((job, schedule, endings), [*data, *(action.response for action in actions if action.response)])
+        self.noise.learn(
+            (runner, schedule, endings), [*data, *(action.response for action in actions if action.response)]
+        )
 
-    def has(self, job: Job, schedule: Schedule) -> bool:
-        return bool(self._recordings[job, schedule])
+    def has(self, runner: Runner, schedule: Schedule) -> bool:
+        return bool(self._recordings[runner, schedule])
 
     def has_changed_rows(self, prefix: str) -> bool:
         """Return whether some fault-free run has changed a row of the SQL store with this prefix."""
@@ -59,88 +61,93 @@ class Baseline:
             return Counter(entry for entry in data if entry.kind is EntryKind.ROW and entry.prefix == prefix)
 
         return any(
-            rows(data) != rows(self._seeds.get(job, job.seed))
-            for (job, _), recordings in self._recordings.items()
+            rows(data) != rows(self._seeds.get(runner, runner.seed))
+            for (runner, _), recordings in self._recordings.items()
             for _, data in (recording.observation for recording in recordings)
         )
 
     def knows_noise(self, experiment: Experiment) -> bool:
         return self._repeated.issuperset(filter(None, experiment.serial_schedules))
 
-    def is_irregular(self, job: Job, experiment: Experiment) -> bool:
-        """Return whether the experiment targets a background read that some of the job's fault-free runs lack."""
+    def is_irregular(self, runner: Runner, experiment: Experiment) -> bool:
+        """Return whether the experiment targets a background read that some of the runner's fault-free runs lack."""
         step = experiment.step
-        runs = [recording.workload.steps for recording in self._recordings[job, experiment.schedule]]
+        runs = [recording.workload.steps for recording in self._recordings[runner, experiment.schedule]]
         is_always_sent = all(sum(other.point == step.point for other in steps) >= step.occurrence for steps in runs)
         return not (step.is_effect or step.in_request or is_always_sent)
 
-    def cost(self, job: Job, experiment: Experiment) -> tuple[int, int]:
-        """Estimate how much the job must record before it can run the experiment.
+    def cost(self, runner: Runner, experiment: Experiment) -> tuple[int, int]:
+        """Estimate how much the runner must record before it can run the experiment.
 
-        Return the number of serial runs that the job lacks, and how many of these another job has begun to record.
+        Return the number of serial runs that the runner lacks, and how many of these another runner has begun to
+        record.
         """
-        missing = [schedule for schedule in experiment.serial_schedules if schedule and not self.has(job, schedule)]
+        missing = [schedule for schedule in experiment.serial_schedules if schedule and not self.has(runner, schedule)]
         return len(missing), sum(schedule in self._begun for schedule in missing)
 
     def checker(
-        self, job: Job, experiment: Experiment, recovery: Sequence[Later] = (), clock_shift: int = 0
+        self, runner: Runner, experiment: Experiment, recovery: Sequence[Later] = (), clock_shift: int = 0
     ) -> Checker:
         """Return the checker for a run of an experiment, after which the steps of ``recovery`` have been taken."""
         runs = []
         for schedule in experiment.serial_schedules:
             if not schedule:
-                runs.append(Observation((), self._seeds[job]))
+                runs.append(Observation((), self._seeds[runner]))
             # A race is compared only with runs in which no time has passed for recovery. Otherwise a change that time
             # causes in every run could hide the race's damage.
             for length in range(1 if experiment.kind.is_race else len(recovery) + 1):
-                runs += [recording.observation for recording in self._recordings[job, (*schedule, *recovery[:length])]]
-            runs += self._backlogs.get((job, schedule), [])
+                runs += [
+                    recording.observation for recording in self._recordings[runner, (*schedule, *recovery[:length])]
+                ]
+            runs += self._backlogs.get((runner, schedule), [])
         return Checker(
             self.noise,
-            self._seeds[job],
+            self._seeds[runner],
             runs,
             is_race=experiment.kind.is_race,
-            has_workers=bool(job.profile.background_apps),
+            has_workers=bool(runner.profile.background_apps),
             clock_shift=clock_shift,
             true_dates=_true_dates(experiment, clock_shift),
         )
 
-    async def prepare(self, job: Job, schedules: Sequence[Schedule], *, twice: bool = True) -> None:
-        """Record the schedules that the job has not recorded yet.
+    async def prepare(self, runner: Runner, schedules: Sequence[Schedule], *, twice: bool = True) -> None:
+        """Record the schedules that the runner has not recorded yet.
 
         The longest schedules come first, because recording a schedule also records all of its prefixes.
         """
         self._begun.update(schedules)
         for schedule in sorted(filter(None, schedules), key=len, reverse=True):
-            while not self.has(job, schedule) or (twice and schedule not in self._repeated):
-                await self.record(job, schedule, first_entrance=int(self.has(job, schedule)))
+            while not self.has(runner, schedule) or (twice and schedule not in self._repeated):
+                await self.record(runner, schedule, first_entrance=int(self.has(runner, schedule)))
 
-    async def repeat(self, job: Job, experiment: Experiment) -> None:
-        """Record an experiment's serial runs once more, on the job's present processes."""
+    async def repeat(self, runner: Runner, experiment: Experiment) -> None:
+        """Record an experiment's serial runs once more, on the runner's present processes."""
         schedules = experiment.serial_schedules
         for schedule in schedules:
             if not schedule or not any(other[:-1] == schedule for other in schedules):
-                await self.record(job, schedule)
+                await self.record(runner, schedule)
 
-    async def record(self, job: Job, schedule: Schedule, *, first_entrance: int = 0) -> Recording:
+    async def record(self, runner: Runner, schedule: Schedule, *, first_entrance: int = 0) -> Recording:
         """Record a schedule. Raises ApplicationError if its first action does not work even on new processes."""
-        recordings = await job.record(schedule, first_entrance=first_entrance)
+        recordings = await runner.record(schedule, first_entrance=first_entrance)
         has_server_error = any(action.status >= 500 for action in recordings[-1].observation.actions)
-        is_usual = any(_statuses(earlier) == _statuses(recordings[-1]) for earlier in self._recordings[job, schedule])
-        if (has_server_error and not is_usual) or _malfunction(job, recordings[0]):
-            self.malfunctions[job] += 1
+        is_usual = any(
+            _statuses(earlier) == _statuses(recordings[-1]) for earlier in self._recordings[runner, schedule]
+        )
+        if (has_server_error and not is_usual) or _malfunction(runner, recordings[0]):
+            self.malfunctions[runner] += 1
             # An earlier fault may have killed a thread. Record again on new processes, so that a run without that
             # thread's work is not accepted as correct.
-            job.replace_processes()
-            recordings = await job.record(schedule, first_entrance=first_entrance)
-        problem = _malfunction(job, recordings[0]) or await job.check()
+            runner.replace_processes()
+            recordings = await runner.record(schedule, first_entrance=first_entrance)
+        problem = _malfunction(runner, recordings[0]) or await runner.check()
         if problem:
             raise ApplicationError(f"in the fault-free run of {', '.join(map(str, schedule)) or 'the seed'}, {problem}")
         for recording in recordings:
-            self.add(job, recording)
+            self.add(runner, recording)
         return recordings[-1]
 
-    async def record_backlogs(self, job: Job, experiment: Experiment) -> None:
+    async def record_backlogs(self, runner: Runner, experiment: Experiment) -> None:
         """Record both orders of two actions, with the workers paused until both actions have ended.
 
         A correct application may merge or skip background jobs that pile up in its queue. The result is therefore added
@@ -148,13 +155,13 @@ class Baseline:
         """
         for schedule in experiment.serial_schedules:
             actions = [task for task in schedule if isinstance(task, str)]
-            if len(actions) == len(schedule) == 2 and (job, schedule) not in self._backlogs:
-                backlog = await job.record_backlog(actions)
-                alone = [self._recordings[job, (action,)][-1].workload.steps for action in actions]
-                serial = [*alone[0], *self._recordings[job, schedule][-1].workload.steps]
+            if len(actions) == len(schedule) == 2 and (runner, schedule) not in self._backlogs:
+                backlog = await runner.record_backlog(actions)
+                alone = [self._recordings[runner, (action,)][-1].workload.steps for action in actions]
+                serial = [*alone[0], *self._recordings[runner, schedule][-1].workload.steps]
                 steps = backlog.workload.steps
                 has_race = _has_interleaved(steps, alone) or _has_acted_on_stale_data(steps, serial)
-                self._backlogs[job, schedule] = [] if has_race else [backlog.observation]
+                self._backlogs[runner, schedule] = [] if has_race else [backlog.observation]
 
     @property
     def allowed_backlogs(self) -> set[Schedule]:
@@ -165,9 +172,9 @@ def _statuses(recording: Recording) -> list[int]:
     return [action.status for action in recording.observation.actions]
 
 
-def _malfunction(job: Job, first: Recording) -> str | None:
+def _malfunction(runner: Runner, first: Recording) -> str | None:
     schedule = first.workload.schedule
-    usual = job.profile.effects.get(schedule[0], ()) if schedule and isinstance(schedule[0], str) else ()
+    usual = runner.profile.effects.get(schedule[0], ()) if schedule and isinstance(schedule[0], str) else ()
     missing = set(usual) - set(effects_of(first.workload.steps))
     if first.failure is None and missing:
         return f"the application did not repeat a write that it had sent before ({min(missing)})"

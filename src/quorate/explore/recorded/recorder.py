@@ -24,7 +24,7 @@ from quorate.explore.application.web_client import HEAD_MAX, READ_BYTES, WebRequ
 from quorate.explore.data import DataEntry
 from quorate.explore.footprints import stable_name
 from quorate.explore.plan import Point, Step
-from quorate.explore.runner import Job, effects_of
+from quorate.explore.runner import Runner, effects_of
 from quorate.faults.protocols.http import SAFE_METHODS
 
 _FAMILIAR: Final = 2
@@ -57,31 +57,31 @@ class _Waiting:
 
 
 class Recorder:
-    """Records the traffic of one job.
+    """Records the traffic of one runner.
 
     Attributes:
         gaps: The reasons why the recording lacks something, which make the search incomplete.
         limits: The other requests that were passed on without a record.
     """
 
-    def __init__(self, job: Job, on_request: Callable[[WebRequest], None]) -> None:
+    def __init__(self, runner: Runner, on_request: Callable[[WebRequest], None]) -> None:
         self.requests: list[RecordedRequest] = []
         self.gaps: list[str] = []
         self.limits: list[str] = []
         self._streams: set[str] = set()
-        self._job = job
-        self._deployment = job.deployment
+        self._runner = runner
+        self._deployment = runner.deployment
         self._on_request = on_request
         self._queue: deque[_Waiting] = deque()
         self._silences: dict[tuple[str, frozenset[Point]], list[float]] = defaultdict(list)
         self._seen: set[str] = set()
         self._stalled: set[str] = set()
         self._connections: set[asyncio.Task[None]] = set()
-        self._last_request_at = job.deployment.clock.fair_time
+        self._last_request_at = runner.deployment.clock.fair_time
 
     async def record_command(self, text: str) -> None:
         """Record the requests of the scenario's ``traffic``. Raises ApplicationError if there is none."""
-        scenario, clock = self._job.scenario, self._deployment.clock
+        scenario, clock = self._runner.scenario, self._deployment.clock
 
         def has_ended() -> bool:
             return command.status is not None or clock.fair_time > self._last_request_at + scenario.timeout
@@ -96,7 +96,7 @@ class Recorder:
         if status is None:
             ending = f"was stopped after the timeout of {scenario.timeout:g} s without a request"
         if not self.requests:
-            variables = " or ".join(f"${app.variable}" for app in scenario.apps if app.is_server)
+            variables = " or ".join(f"${app.variable}" for app in scenario.apps if app.is_web_app)
             problem = (
                 f"traffic sent no request to {variables} that could be recorded. It must use HTTP/1 on that URL, and "
                 f"not a test client inside its own process. It {ending}"
@@ -120,8 +120,8 @@ class Recorder:
 
     async def _listen(self, stack: ExitStack) -> None:
         stack.callback(self._disconnect)
-        for app in self._job.scenario.apps:
-            if app.is_server:
+        for app in self._runner.scenario.apps:
+            if app.is_web_app:
                 server = await asyncio.start_server(partial(self._accept, app.name), HOST, 0)
                 stack.callback(server.close)
                 self._deployment.recorder_ports[app.name] = server.sockets[0].getsockname()[1]
@@ -143,7 +143,7 @@ class Recorder:
         self._report_unrecorded()
 
     async def _record_request(self, waiting: _Waiting) -> None:
-        deployment, servers, request = self._deployment, self._job.servers, waiting.request
+        deployment, servers, request = self._deployment, self._runner.servers, waiting.request
         await servers.mark()
         snapshot, before = await servers.save(), await servers.read()
         run = deployment.traffic.begin_run()
@@ -158,7 +158,7 @@ class Recorder:
                 await deployment.wait_until_idle(waits.QUIET_MIN)  # A page may count its visit after the response.
             self._seen.add(name)
             has_written = any(step.footprint.writes for step in run.steps)
-            if request.method not in SAFE_METHODS or (has_written and self._job.profile.background_apps):
+            if request.method not in SAFE_METHODS or (has_written and self._runner.profile.background_apps):
                 await self._wait_for_work(name)
             after = await servers.read() if has_written or request.method not in SAFE_METHODS else before
             status = waiting.response.status
@@ -174,9 +174,9 @@ class Recorder:
         """
         run = self._deployment.traffic.run
         silences = self._silences[name, frozenset(effects_of(step for step in run.steps if step.in_request))]
-        starts_jobs = self._job.profile.background_apps and any(silences)
+        starts_jobs = self._runner.profile.background_apps and any(silences)
         if len(silences) < _FAMILIAR or starts_jobs:
-            await self._job.wait_for_unknown_work()
+            await self._runner.wait_for_unknown_work()
         else:
             await self._deployment.wait_until_idle(max(silences))
         longest_sleep = max((sleep.seconds for sleep, _ in run.sleeps), default=0.0)
@@ -186,7 +186,7 @@ class Recorder:
     def _is_stalled(self, waiting: _Waiting) -> bool:
         if _is_stream(waiting) or _name(waiting.request) in self._stalled:
             return self._deployment.is_idle(waits.QUIET_MIN)
-        limit = max(waits.STALL, self._job.scenario.quiet or 0.0) if self._queue else waits.CALLER_TIMEOUT
+        limit = max(waits.STALL, self._runner.scenario.quiet or 0.0) if self._queue else waits.CALLER_TIMEOUT
         return self._deployment.is_idle(limit)
 
     def _set_aside(self, waiting: _Waiting) -> None:
@@ -201,7 +201,7 @@ class Recorder:
             )
             if name in succeeded:
                 self.limits.append(f"{reason} Other requests of that route were recorded.")
-            elif not self._job.scenario.skips(name):
+            elif not self._runner.scenario.skips(name):
                 self.gaps.append(
                     f'{reason} Let it call 127.0.0.1:$PORT instead, or set skip = ["{name}"]. If the request only '
                     "sleeps, set quiet to that time."
@@ -252,7 +252,7 @@ class Recorder:
 
     async def _relay(self, request: WebRequest, parser: h11.Connection, writer: asyncio.StreamWriter) -> None:
         waiting = _Waiting(request, WebExchange(request.method, request.target))
-        if self._job.scenario.skips(_name(request)) and request.method in SAFE_METHODS:
+        if self._runner.scenario.skips(_name(request)) and request.method in SAFE_METHODS:
             waiting.may_respond.set()
         else:
             self._queue.append(waiting)
@@ -307,7 +307,7 @@ async def _tunnel(request: WebRequest, port: int, reader: asyncio.StreamReader, 
                 destination.write(data)
                 await destination.drain()
 
-    server_reader, server_writer = await asyncio.open_connection(HOST, port)
+    app_reader, app_writer = await asyncio.open_connection(HOST, port)
     head = h11.Request(method=request.method, target=request.target, headers=list(request.headers))
-    server_writer.write(h11.Connection(h11.CLIENT).send(head))
-    await asyncio.gather(copy(reader, server_writer), copy(server_reader, writer))
+    app_writer.write(h11.Connection(h11.CLIENT).send(head))
+    await asyncio.gather(copy(reader, app_writer), copy(app_reader, writer))

@@ -6,7 +6,7 @@ rows, so the search does not need to understand cookies, CSRF tokens or ids.
 This package uses these terms, in addition to those of ``quorate.explore``:
 
 - A **route** is a method and a path without ids, such as ``PUT /notes/{id}``.
-- A **kind** is a group of requests that have the same route and make the same writes.
+- A **request kind** is a group of requests that have the same route and make the same writes.
 - A **sample** is one recorded request of a kind, together with its snapshot.
 - A **pair** is two requests to race. The **host** provides the snapshot, and the **guest** is adapted to run on it.
 - A statement is **ambient** if most requests send it, such as the query that checks the login.

@@ -14,7 +14,7 @@ from itertools import takewhile
 from typing import Final, NamedTuple
 
 from quorate.explore.footprints import Footprint, union
-from quorate.explore.plan import Experiment, Kind, Step, Workload
+from quorate.explore.plan import Experiment, ExperimentKind, Step, Workload
 from quorate.explore.scenario import SQL_SERVICES
 
 _LOOP_MIN: Final = 3
@@ -99,7 +99,7 @@ def is_needed(race: Experiment, paused: Sequence[Step], competitor: Footprint) -
     step = race.step
     if step.occurrence > 1 and Counter(other.point for other in paused)[step.point] >= _LOOP_MIN:
         return False
-    if race.kind is Kind.PAUSE_COMMIT:
+    if race.kind is ExperimentKind.PAUSE_COMMIT:
         return not _is_blind_write(step)
     is_bare_commit = step.point.operation == "COMMIT" and not step.point.variant
     if not is_bare_commit:
@@ -119,9 +119,9 @@ def needless_kills(experiments: Sequence[Experiment], workload: Workload) -> Ite
     """
     effects = [step for step in workload.steps if step.is_effect]
     for experiment in experiments:
-        is_after_last = experiment.kind is Kind.KILL_AFTER and experiment.step == effects[-1]
-        has_no_gap = experiment.kind is Kind.SIGTERM and len(effects) == 1
-        if experiment.kind is Kind.KILL_BEFORE or is_after_last or has_no_gap:
+        is_after_last = experiment.kind is ExperimentKind.KILL_AFTER and experiment.step == effects[-1]
+        has_no_gap = experiment.kind is ExperimentKind.SIGTERM and len(effects) == 1
+        if experiment.kind is ExperimentKind.KILL_BEFORE or is_after_last or has_no_gap:
             yield experiment
 
 

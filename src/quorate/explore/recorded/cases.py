@@ -22,11 +22,14 @@ from typing import Final, NamedTuple
 from quorate.explore import plan, recording, timers
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.web_client import WebRequest
-from quorate.explore.baseline import Baseline
 from quorate.explore.examination import RUN_ERRORS
+from quorate.explore.oracle import Oracle
 from quorate.explore.plan import AppTraits, Experiment, Workload
+from quorate.explore.recorded import pairs, reduction
+from quorate.explore.recorded.kinds import Contender, RecordedTraffic, RequestKind, Sample, own_steps
+from quorate.explore.recorded.pairs import Login, Pair
 from quorate.explore.recording import Survey
-from quorate.explore.runner import Case, Job, Profile, Recording, effects_of
+from quorate.explore.runner import Case, Profile, Recording, Runner, effects_of
 from quorate.explore.scheduler import Batch, Source
 from quorate.explore.selection import Selection, case_id
 from quorate.explore.tasks import together
@@ -34,9 +37,6 @@ from quorate.explore.verdict.comparison import changes_between
 from quorate.explore.verdict.findings import Result, route_of
 from quorate.explore.verdict.noise import Noise, Writes
 from quorate.explore.verdict.ranking import is_only_a_time
-from quorate.explore.workload import pairs, reduction
-from quorate.explore.workload.kinds import Contender, RecordedTraffic, RequestKind, Sample, own_steps
-from quorate.explore.workload.pairs import Login, Pair
 
 _REFUSED_LOGIN: Final = (200, 302, 303, 401, 403, 419)
 """The statuses with which applications refuse a login. Some do that with an error in the body, or with a redirect."""
@@ -50,7 +50,7 @@ class _Replayed(NamedTuple):
     """A kind of request that has been replayed successfully on its own."""
 
     kind: RequestKind
-    baseline: Baseline
+    oracle: Oracle
     workload: Workload
     writes: Writes
     step_count: int
@@ -75,7 +75,7 @@ class _WorkingPair(NamedTuple):
     """A pair whose guest works on the host's data."""
 
     pair: Pair
-    baseline: Baseline
+    oracle: Oracle
     guest_first: Sequence[Recording]
     guest_changes_data: bool
     """False if the guest's update wrote only values that the row already had. Losing that update would be invisible."""
@@ -84,12 +84,14 @@ class _WorkingPair(NamedTuple):
 class TrafficCases:
     """The cases of some recorded traffic. Call ``replay``, and then give ``sources`` to the scheduler."""
 
-    def __init__(self, traffic: RecordedTraffic, jobs: Sequence[Job], selection: Selection, result: Result) -> None:
-        self._scenario = jobs[0].scenario
-        self._profile = jobs[0].profile
+    def __init__(
+        self, traffic: RecordedTraffic, runners: Sequence[Runner], selection: Selection, result: Result
+    ) -> None:
+        self._scenario = runners[0].scenario
+        self._profile = runners[0].profile
         self._traffic = traffic
         self._ambient = {point for kind in traffic.kinds for point in kind.ambient}
-        self._jobs = jobs
+        self._runners = runners
         self._selection = selection
         self._result = result
         self._ignore = [*self._scenario.ignore, *traffic.bookkeeping]
@@ -132,7 +134,7 @@ class TrafficCases:
                     f"the traffic only got status {status} from it. Check that its login works, and that its token "
                     "has not expired."
                 )
-        await together(self._replay_share(job, waiting) for job in self._jobs)
+        await together(self._replay_share(runner, waiting) for runner in self._runners)
         for name, problem in sorted(self._problems.items()):
             self._result.gaps.append(f'{name}, because {problem}\nTo do without it, set skip = ["{route_of(name)}"].')
         self._idle_routes = set(map(route_of, self._replayed))
@@ -145,83 +147,83 @@ class TrafficCases:
                 else "has succeeded and has written any data"
             )
             raise ApplicationError(f"none of the {self._traffic.request_count} recorded requests {reason}")
-        self.apps = recording.traits(self._jobs[0])
+        self.apps = recording.traits(self._runners[0])
         await self._learn_idle_noise()
 
-    async def _replay_share(self, job: Job, waiting: list[RequestKind]) -> None:
+    async def _replay_share(self, runner: Runner, waiting: list[RequestKind]) -> None:
         """Replay kinds from the shared ``waiting`` list until it is empty.
 
-        If the application has no workers, the job saves time by waiting for background work only once, at the end. If
-        it then sees any, it replays its kinds again with a wait after each.
+        If the application has no workers, the runner saves time by waiting for background work only once, at the end.
+        If it then sees any, it replays its kinds again with a wait after each.
         """
-        job.replace_processes()
+        runner.replace_processes()
         has_workers = bool(self._profile.background_apps)
         if self._profile.polled and waiting:
             snapshots = [sample.snapshot for kind in self._traffic.kinds for sample in kind.samples]
             fullest = max(snapshots, key=lambda snapshot: sum(map(len, snapshot.stores.values())))
-            await job.load(Case({}, self._profile, fullest))
-            await job.learn_polls()
+            await runner.load(Case({}, self._profile, fullest))
+            await runner.learn_polls()
         share = []
         while waiting:
             share.append(waiting.pop())
-            await self._replay_kind(job, share[-1], waits_long=has_workers)
-        if share and not has_workers and await self._has_late_work(job, share):
+            await self._replay_kind(runner, share[-1], waits_long=has_workers)
+        if share and not has_workers and await self._has_late_work(runner, share):
             for kind in share:
-                await self._replay_kind(job, kind, waits_long=True)
+                await self._replay_kind(runner, kind, waits_long=True)
 
-    async def _has_late_work(self, job: Job, kinds: Sequence[RequestKind]) -> bool:
+    async def _has_late_work(self, runner: Runner, kinds: Sequence[RequestKind]) -> bool:
         """Run each kind again and wait. Return whether the number of steps differs from that of the earlier replays."""
-        expected = job.deployment.traffic.step_count
+        expected = runner.deployment.traffic.step_count
         for replayed in [self._replayed[kind.name] for kind in kinds if kind.name in self._replayed]:
-            await replayed.baseline.load(job)
-            await job.record(replayed.workload.schedule)
+            await replayed.oracle.load(runner)
+            await runner.record(replayed.workload.schedule)
             expected += replayed.step_count
-        await job.deployment.wait_at_most(job.timer_wait)
-        return job.deployment.traffic.step_count != expected
+        await runner.deployment.wait_at_most(runner.timer_wait)
+        return runner.deployment.traffic.step_count != expected
 
-    async def _replay_kind(self, job: Job, kind: RequestKind, *, waits_long: bool) -> None:
+    async def _replay_kind(self, runner: Runner, kind: RequestKind, *, waits_long: bool) -> None:
         self._replayed.pop(kind.name, None)
         for sample in kind.samples[:_SAMPLES_TRIED]:
             try:
-                self._replayed[kind.name] = await self._replay_sample(job, kind, sample, waits_long=waits_long)
+                self._replayed[kind.name] = await self._replay_sample(runner, kind, sample, waits_long=waits_long)
             except RUN_ERRORS as error:
                 self._problems[kind.name] = str(error)
             else:
                 self._problems.pop(kind.name, None)
                 return
 
-    async def _replay_sample(self, job: Job, kind: RequestKind, sample: Sample, *, waits_long: bool) -> _Replayed:
+    async def _replay_sample(self, runner: Runner, kind: RequestKind, sample: Sample, *, waits_long: bool) -> _Replayed:
         profile = replace(self._profile, effects={}, ambient=kind.ambient)
         case = Case({kind.name: sample.request}, profile, sample.snapshot, case_id([kind.name]))
-        baseline = Baseline(case, Noise(self._ignore))
-        await baseline.load(job)
+        oracle = Oracle(case, Noise(self._ignore))
+        await oracle.load(runner)
         require_success = partial(_require_success, sample, must_write=kind.has_written)
-        repetition = await recording.record_twice(job, kind.name, baseline, require_success, waits_long=waits_long)
+        repetition = await recording.record_twice(runner, kind.name, oracle, require_success, waits_long=waits_long)
         workload = recording.common_steps(repetition.first.workload, repetition.second.workload)
         step_count = len(workload.steps)
-        recording.require_stable_data(repetition, baseline)
+        recording.require_stable_data(repetition, oracle)
         steps = [*repetition.first.workload.steps, *repetition.second.workload.steps]
         wakes_worker = workload.footprint.conflicts_with(profile.polled)
         if all(step.in_request for step in steps) and not wakes_worker and sample.status != 202:
             profile.is_synchronous, profile.synchronous_actions = True, frozenset([kind.name])
         workload = workload._replace(steps=own_steps(workload.steps, kind.ambient))
-        writes = Writes(job.seed, repetition.second.observation.data)
-        return _Replayed(kind, baseline, workload, writes, step_count)
+        writes = Writes(runner.seed, repetition.second.observation.data)
+        return _Replayed(kind, oracle, workload, writes, step_count)
 
     async def _learn_idle_noise(self) -> None:
         if not self._profile.recovering_apps:
             return
-        replays = sorted(self._replayed.values(), key=lambda replayed: replayed.baseline.case.profile.is_synchronous)
+        replays = sorted(self._replayed.values(), key=lambda replayed: replayed.oracle.case.profile.is_synchronous)
         writes = [replayed.writes for replayed in replays]
-        await together(map(replays[0].baseline.load, self._jobs))
+        await together(map(replays[0].oracle.load, self._runners))
         restarts: list[Writes] = []
-        self._start = await recording.record_restarts(self._jobs[0], restarts)
+        self._start = await recording.record_restarts(self._runners[0], restarts)
         for restart in restarts:
             self._idle_noise.learn_restart(*restart, writes)
-        await timers.learn_housekeeping(self._jobs, self._idle_noise, Survey((), self.apps, writes, self._start))
+        await timers.learn_housekeeping(self._runners, self._idle_noise, Survey((), self.apps, writes, self._start))
         for replayed in self._replayed.values():
-            replayed.baseline.noise.adopt(self._idle_noise)
-            profile = replayed.baseline.case.profile
+            replayed.oracle.noise.adopt(self._idle_noise)
+            profile = replayed.oracle.case.profile
             profile.spared_tables = self._idle_noise.process_resources
             if profile.is_synchronous and not replayed.workload.footprint.conflicts_with(self._start.footprint):
                 profile.recovering_apps = set()
@@ -288,75 +290,77 @@ class TrafficCases:
                 races.append(race)
         return races
 
-    async def _repeat(self, replayed: _Replayed, job: Job) -> Batch:
-        await replayed.baseline.load(job)
-        return Batch(replayed.baseline, self._races(replayed.workload, replayed.workload))
+    async def _repeat(self, replayed: _Replayed, runner: Runner) -> Batch:
+        await replayed.oracle.load(runner)
+        return Batch(replayed.oracle, self._races(replayed.workload, replayed.workload))
 
-    async def _faults(self, replayed: _Replayed, job: Job) -> Batch:
-        baseline, workloads = replayed.baseline, [replayed.workload]
-        await baseline.load(job)
-        if job.can_pass_time and job.profile.recovering_apps & job.profile.background_apps:
-            probe = timers.TimerProbe(baseline, Survey(workloads, self.apps, [replayed.writes], self._start))
-            workloads += filter(None, [await probe.probe_without_seed(job, replayed.workload.schedule)])
+    async def _faults(self, replayed: _Replayed, runner: Runner) -> Batch:
+        oracle, workloads = replayed.oracle, [replayed.workload]
+        await oracle.load(runner)
+        if runner.can_pass_time and runner.profile.recovering_apps & runner.profile.background_apps:
+            probe = timers.TimerProbe(oracle, Survey(workloads, self.apps, [replayed.writes], self._start))
+            workloads += filter(None, [await probe.probe_without_seed(runner, replayed.workload.schedule)])
         experiments = plan.experiments(workloads, self.apps, races=self._scenario.races)
         others = set(plan.races_between(replayed.workload, replayed.workload, self.apps))
         if (
-            not job.profile.recovering_apps
-            and job.profile.is_synchronous
+            not runner.profile.recovering_apps
+            and runner.profile.is_synchronous
             and not self._scenario.retries(route_of(replayed.kind.name))
         ):
             others.update(reduction.needless_kills(experiments, replayed.workload))
-        return Batch(baseline, [experiment for experiment in experiments if experiment not in others], workloads[1:])
+        return Batch(oracle, [experiment for experiment in experiments if experiment not in others], workloads[1:])
 
-    async def _combine(self, candidates: Iterable[Pair], names: Sequence[str], job: Job) -> Batch | None:
+    async def _combine(self, candidates: Iterable[Pair], names: Sequence[str], runner: Runner) -> Batch | None:
         """Return the races of the first pair whose requests both work alone."""
-        if job.has_had_fault:
-            job.replace_processes()  # Otherwise, an error left over from that fault would be attributed to the pair.
+        if runner.has_had_fault:
+            runner.replace_processes()  # Otherwise, an error left over from that fault would be attributed to the pair.
         fallbacks = []
         for pair in candidates:
-            working = await self._try_pair(job, pair, names)
+            working = await self._try_pair(runner, pair, names)
             if working and working.guest_changes_data:
-                return await self._plan_pair(job, working)
+                return await self._plan_pair(runner, working)
             fallbacks += [working] if working else []
         if fallbacks:
             # A guest that reads a row and saves it unchanged can still undo the host's update.
-            return await self._plan_pair(job, max(fallbacks, key=lambda pair: len(pair.guest_first[0].workload.steps)))
+            return await self._plan_pair(
+                runner, max(fallbacks, key=lambda pair: len(pair.guest_first[0].workload.steps))
+            )
         self._uncombined.append(" and ".join(names))
         return None
 
-    async def _try_pair(self, job: Job, pair: Pair, names: Sequence[str]) -> _WorkingPair | None:
+    async def _try_pair(self, runner: Runner, pair: Pair, names: Sequence[str]) -> _WorkingPair | None:
         """Run the guest and then the host. Return None if the guest does not work on the host's data."""
         host, guest = self._replayed[pair.host.name], self._replayed[pair.guest.name]
         host_name, guest_name = names if pair.host.name == names[0] else reversed(names)
         requests = {host_name: pair.sample.request, guest_name: pair.request}
-        profile = _joint_profile({host_name: host.baseline.case.profile, guest_name: guest.baseline.case.profile})
-        baseline = Baseline(Case(requests, profile, pair.sample.snapshot, case_id(names)), Noise(self._ignore))
-        baseline.noise.adopt(host.baseline.noise)
-        baseline.noise.adopt(guest.baseline.noise)
-        await baseline.load(job)
-        guest_first = await job.record((guest_name, host_name))
+        profile = _joint_profile({host_name: host.oracle.case.profile, guest_name: guest.oracle.case.profile})
+        oracle = Oracle(Case(requests, profile, pair.sample.snapshot, case_id(names)), Noise(self._ignore))
+        oracle.noise.adopt(host.oracle.noise)
+        oracle.noise.adopt(guest.oracle.noise)
+        await oracle.load(runner)
+        guest_first = await runner.record((guest_name, host_name))
         alone = guest_first[0].observation
         if not _works(guest_first[0], pair.status, must_write=True):
             # Check that the host still works. If all logins have expired, every pair would otherwise be skipped
             # silently.
             if alone.actions[0].status in _REFUSED_LOGIN:
-                _require_success(pair.sample, (await job.record((host_name,)))[0], must_write=True)
+                _require_success(pair.sample, (await runner.record((host_name,)))[0], must_write=True)
             return None
-        has_changed = not all(map(is_only_a_time, changes_between(baseline.noise, job.seed, alone.data)))
-        return _WorkingPair(pair, baseline, guest_first, has_changed or not pair.guest.updated)
+        has_changed = not all(map(is_only_a_time, changes_between(oracle.noise, runner.seed, alone.data)))
+        return _WorkingPair(pair, oracle, guest_first, has_changed or not pair.guest.updated)
 
-    async def _plan_pair(self, job: Job, working: _WorkingPair) -> Batch:
-        pair, baseline, guest_first, _ = working
-        await baseline.load(job)
-        host_first = await job.record(tuple(baseline.case.actions))
+    async def _plan_pair(self, runner: Runner, working: _WorkingPair) -> Batch:
+        pair, oracle, guest_first, _ = working
+        await oracle.load(runner)
+        host_first = await runner.record(tuple(oracle.case.actions))
         _require_success(pair.sample, host_first[0], must_write=True)
         for serial in [*guest_first, *host_first]:
-            baseline.add(job, serial)
+            oracle.add(runner, serial)
         host = _serial_runs(host_first[0], guest_first[1], self._replayed[pair.host.name])
         guest = _serial_runs(guest_first[0], host_first[1], self._replayed[pair.guest.name])
-        for name, runs in zip(baseline.case.actions, (host, guest), strict=True):
-            baseline.case.profile.effects[name] = effects_of(runs.alone.steps)
-        return Batch(baseline, self._races(*reduction.dependent_steps(host, guest)))
+        for name, runs in zip(oracle.case.actions, (host, guest), strict=True):
+            oracle.case.profile.effects[name] = effects_of(runs.alone.steps)
+        return Batch(oracle, self._races(*reduction.dependent_steps(host, guest)))
 
 
 def _variant(name: str, letter: str) -> str:

@@ -17,8 +17,8 @@ from quorate.errors import UsageError
 from quorate.explore.application.servers import Snapshot
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.plan import Point
-from quorate.explore.workload.kinds import Contender, RecordedTraffic, RequestKind, Sample
-from quorate.explore.workload.references import Column, Reference, Slot
+from quorate.explore.recorded.kinds import Contender, RecordedTraffic, RequestKind, Sample
+from quorate.explore.recorded.references import Column, Reference, Slot
 
 _FORMAT: Final = "quorate recording 1"
 

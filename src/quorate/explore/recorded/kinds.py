@@ -18,9 +18,9 @@ from quorate.explore.application.web_client import WebRequest
 from quorate.explore.data import DataEntry, EntryKind, differing_fields
 from quorate.explore.footprints import KEYS, Footprint, stable_name, union
 from quorate.explore.plan import Point, Step
+from quorate.explore.recorded.recorder import RecordedRequest
+from quorate.explore.recorded.references import Column, Reference, columns_of, links_of, references, slots, substitute
 from quorate.explore.verdict.noise import without_times
-from quorate.explore.workload.recorder import RecordedRequest
-from quorate.explore.workload.references import Column, Reference, columns_of, links_of, references, slots, substitute
 from quorate.faults.protocols.http import SAFE_METHODS
 
 _SAMPLES_MAX: Final = 12
