@@ -84,6 +84,10 @@ def serve(port: str) -> None:
     ThreadingHTTPServer(("127.0.0.1", int(port)), Handler).serve_forever()
 
 
+def migrate() -> None:
+    connect().setnx("version", 1)
+
+
 def work() -> None:
     database = connect()
     while True:

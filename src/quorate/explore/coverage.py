@@ -21,7 +21,8 @@ def describe(
 ) -> None:
     """Add the gaps, the limits, and the data that was not compared to a result."""
     result.gaps += _gaps(runner, workloads)
-    result.limits += _limits(runner, profile, workloads, apps)
+    result.limits += _limits(runner, workloads, apps)
+    result.limits += _timer_limits(runner, profile, oracles)
     locations: dict[str, list[str]] = defaultdict(list)
     written = {step.point.service for workload in workloads for step in workload.steps if step.is_effect}
     for server in runner.servers.upstream_databases:
@@ -61,9 +62,7 @@ def _gaps(runner: Runner, workloads: Sequence[Workload]) -> Iterator[str]:
             yield f"The action {workload.schedule[-1]}, because it has touched no data. Check its URL and its login."
 
 
-def _limits(
-    runner: Runner, profile: Profile, workloads: Sequence[Workload], apps: Mapping[str, AppTraits]
-) -> Iterator[str]:
+def _limits(runner: Runner, workloads: Sequence[Workload], apps: Mapping[str, AppTraits]) -> Iterator[str]:
     """Yield a description of each thing that the search skips by design, or because the scenario says so."""
     scenario = runner.scenario
     steps = [step for workload in workloads for step in workload.steps]
@@ -81,12 +80,18 @@ def _limits(
         yield f"Races and faults between the statements of a stored procedure, at {point}."
     if not scenario.races:
         yield "Races, because the scenario has races = false."
-    if runner.can_pass_time and profile.recovering_apps:
+
+
+def _timer_limits(runner: Runner, profile: Profile, oracles: Collection[Oracle]) -> Iterator[str]:
+    """Yield a description of the delayed work that starts too late for the search to see it."""
+    scenario = runner.scenario
+    if any(oracle.has_timer_run for oracle in oracles):
         sleep = waits.SLOW_TIMER if runner.uses_fast_clock else runner.timer_wait
         yield f"Work that is due more than {Later(scenario.later)}, or for which a process sleeps over {sleep:g} s."
         yield "Work that becomes due by the clock of a Go program or a static program, which libfaketime cannot move."
     else:
-        reason = f", because {MISSING}" if scenario.later and profile.recovering_apps else ""
+        lacks_library = scenario.later and profile.recovering_apps and not runner.can_pass_time
+        reason = f", because {MISSING}" if lacks_library else ""
         yield f"Work that starts more than {runner.timer_wait:g} s after its action{reason}."
     yield "Errors of reads, and a lease that runs out while its holder is paused."
     yield "Several faults in one run, races of three requests, and races for the memory of one process."

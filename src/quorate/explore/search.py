@@ -235,7 +235,8 @@ class Search:
     async def _plan_traffic(
         self, traffic: RecordedTraffic, runners: Sequence[Runner], scheduler: Scheduler
     ) -> TrafficCases:
-        self._emit(StageStarted(f"replaying {len(traffic.kinds)} kinds of write from {traffic.request_count} requests"))
+        counts = f"requests: {traffic.request_count}, distinct writes: {len(traffic.kinds)}"
+        self._emit(StageStarted(f"replaying the traffic ({counts})"))
         for kind in traffic.kinds:
             for sample in kind.samples:
                 self._note_request(sample.request)

@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 from tests.support.scenarios import explore, with_traffic
 
+from quorate.runtime.process import faketime
+
 pytestmark = pytest.mark.slow
 
 
@@ -33,6 +35,17 @@ def test_failed_traffic_a_new_secret_and_a_call_to_itself_are_explained(tmp_path
 
 def test_traffic_that_never_arrives_is_not_a_pass(tmp_path: Path) -> None:
     assert "traffic sent no request to $WEB" in explore(with_traffic(tmp_path, "traffic = 'true'"), 3, "--jobs=1")
+
+
+@pytest.mark.soak
+@pytest.mark.skipif(not faketime.find_library(), reason=faketime.MISSING)
+def test_timers_are_not_reported_as_tested_if_the_clock_never_moved(tmp_path: Path) -> None:
+    scenario = with_traffic(tmp_path, "traffic = '@ test /users'\nraces = false")
+    text = scenario.read_text().replace("later = false", "later = true")
+    scenario.write_text(re.sub(r"web = '(.*) serve", r"web = '\1 migrate && \1 serve", text))
+    output = explore(scenario, 0, "--jobs=1", SECRET="fixed")
+    assert "Work that starts more than" in output
+    assert "libfaketime" not in output
 
 
 @pytest.mark.soak
