@@ -183,7 +183,7 @@ def build_of(definition: Definition, project: Project) -> Build:
     options = definition.keys.get("build")
     if not options:
         return Build(definition.keys.get("image") or "", [])
-    context, origin = options["context"]
+    context, origin = options.get("context") or options["default_context"]
     path = context / options.get("dockerfile", "Dockerfile")
     inline = options.get("dockerfile_inline")
     start = inline.origin if inline else Origin(str(path), 0)

@@ -61,6 +61,7 @@ class Document:
     """The merged content of compose files. The constructor raises ConfigError.
 
     Attributes:
+        name: The project name, with which the default container names begin.
         profiles: The active profiles.
         shared_files: The top-level ``configs`` and ``secrets``, by section and name.
     """
@@ -71,9 +72,12 @@ class Document:
         self.shared_files: dict[tuple[str, str], Mount] = {}
         scope = self._scope(paths[0].parent, [], _Scope(paths[0].parent, environ), Origin(str(paths[0])))
         self.profiles = set(re.findall(r"[^,\s]+", scope.variables.get("COMPOSE_PROFILES", "")))
-        self.name = scope.variables.get("COMPOSE_PROJECT_NAME") or scope.folder.resolve().name.lower()
+        name = scope.folder.resolve().name
         for path in paths:
-            self._add(path, scope, Origin("--compose"))
+            content = self._read(path, scope, Origin("--compose"))
+            self._add(content, path, scope)
+            name = str(Interpolation(scope.variables).apply(content.get("name")) or name)
+        self.name = scope.variables.get("COMPOSE_PROJECT_NAME") or re.sub(r"[^a-z0-9_-]", "", name.lower()).lstrip("_-")
 
     def _scope(self, folder: Path, env_files: list[Path], outer: _Scope, origin: Origin) -> _Scope:
         if not env_files and (folder / ".env").is_file():
@@ -94,8 +98,7 @@ class Document:
         )
         return {"services": content} if is_version_1 else content
 
-    def _add(self, path: Path, scope: _Scope, origin: Origin) -> None:
-        content = self._read(path, scope, origin)
+    def _add(self, content: dict[str, Any], path: Path, scope: _Scope) -> None:
         for section, value in content.items():
             try:
                 if section == "include":
@@ -116,7 +119,8 @@ class Document:
         env_files = [scope.path(each) for each in _as_list(entry.get("env_file"))]
         inner = self._scope(folder, env_files, scope, names[0].origin)
         for name in names:
-            self._add(scope.path(name), inner, name.origin)
+            path = scope.path(name)
+            self._add(self._read(path, inner, name.origin), path, inner)
 
     def _service(self, name: Text, content: dict[str, Any], path: Path, scope: _Scope) -> Definition:
         """Return a service of one file, on top of the one that it extends."""
@@ -195,7 +199,9 @@ def _normalized(key: Text, value: Any, scope: _Scope) -> Any:
     elif key == "build":
         value = {"context": value} if isinstance(value, str) else value
         context = Mount(scope.path(value.get("context", ".")), key.origin)
-        value = {**value, "context": context, "args": _assignments(value.get("args") or {}, scope)}
+        # The default has a key of its own, so that it does not replace the context from an earlier file.
+        context_key = "context" if "context" in value else "default_context"
+        value = {**value, context_key: context, "args": _assignments(value.get("args") or {}, scope)}
     return value
 
 

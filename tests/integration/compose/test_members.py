@@ -135,6 +135,24 @@ def test_a_script_that_writes_the_configuration(load: Load, script: str) -> None
     assert f"sentinel monitor m {address(found['master'])} 6379 2" in lines(found["a"], "sentinel.conf")
 
 
+def test_an_override_file_keeps_the_build_context(load: Load) -> None:
+    files = {
+        "cache/Dockerfile": "ARG IMAGE\nFROM $IMAGE",
+        "compose2.yml": "services: {a: {build: {args: {IMAGE: redis}}}}",
+    }
+    assert load(MASTER + "a: {build: cache}", files)["a"].service == "redis"
+
+
+def test_container_names_begin_with_the_normalized_project_name(load: Load) -> None:
+    files = {"compose2.yml": "name: ${UNSET:-My.Shop}\ninclude: [other.yml]", "other.yml": "name: other"}
+    found = load(MASTER + "a: {image: redis, command: --replicaof myshop-master-1 6379}", files)
+    assert f"replicaof {address(found['master'])} 6379" in lines(found["a"], "redis.conf")
+
+
+def test_replicaof_no_one_is_accepted_in_upper_case(load: Load) -> None:
+    assert "replicaof NO ONE" in lines(load("a: {image: redis, command: --replicaof NO ONE}")["a"], "redis.conf")
+
+
 def test_no_path_variable_or_switch_of_the_file_reaches_this_machine(load: Load, tmp_path: Path) -> None:
     found = load(f"""
         a: {{image: redis, command: --dir {tmp_path}/X --logfile {tmp_path}/X --enable-module-command yes}}

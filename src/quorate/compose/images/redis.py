@@ -48,6 +48,10 @@ class _Directive(NamedTuple):
     values: list[str]
     origin: Origin
 
+    @property
+    def names_a_master(self) -> bool:
+        return self.name in _FOLLOWS and [value.lower() for value in self.values] != ["no", "one"]
+
 
 class Redis(Server):
     """A data server or a sentinel, with the directives of its variables, files and options, in that order."""
@@ -111,7 +115,7 @@ class Redis(Server):
         self._follows: Redis | None = None
         self._monitors: list[Redis | None] = []
         for line in self._lines:
-            if line.name in _FOLLOWS and line.values != ["no", "one"]:
+            if line.names_a_master:
                 self._follows = self._at(*self._master(line.values, line.origin))
             elif line.name == "sentinel monitor":
                 self._monitors.append(self._at(*self._master(line.values[1:-1], line.origin)))
@@ -227,7 +231,7 @@ class Redis(Server):
         if name in directives.FILES or name in directives.PROGRAMS:
             position = 1 if name.startswith("sentinel ") else 0
             values[position] = values[position] and home.copy(values[position])
-        elif name in _FOLLOWS and values != ["no", "one"]:
+        elif line.names_a_master:
             values = self._master(values, line.origin)
         elif name == "sentinel monitor":
             values[1:-1] = self._master(values[1:-1], line.origin)
