@@ -42,6 +42,8 @@ class ControlClient:
         self._data_dir = data_dir
         self._turn = threading.Lock()
         self._received = b""
+        self._unanswered = 0
+        """The number of requests whose responses have not been read, including those that were interrupted."""
         self.faults: list[tuple[float, str]] = []
         """The injected faults: the time in seconds since the Unix epoch, and a description."""
         self.own_rules: set[int] = set()
@@ -95,7 +97,8 @@ class ControlClient:
         with self._turn:
             try:
                 self._socket.sendall(messages.encode(request))
-                while b"\n" not in self._received:
+                self._unanswered += 1
+                while self._received.count(b"\n") < self._unanswered:
                     data = self._socket.recv(1 << 16)
                     if not data:
                         raise ClusterError("`quorate up` has ended")
@@ -107,7 +110,9 @@ class ControlClient:
                 ) from None
             except OSError as error:
                 raise ClusterError(f"`quorate up` does not respond: {error}") from None
-            line, _, self._received = self._received.partition(b"\n")
+            # Responses arrive in order, so any earlier lines belong to requests that timed out or were interrupted.
+            line = self._received.splitlines()[-1]
+            self._received, self._unanswered = b"", 0
         response = json.loads(line)
         if "error" in response:
             raise ClusterError(response["error"])

@@ -228,9 +228,16 @@ class Service:
         return [member for member in self.members if member != leader]
 
     def cut(self, member: Member, *, clients: bool = False) -> None:
-        """Partition a member from the other members of this service, and with ``clients`` from its clients too."""
+        """Partition a member from the other members of this service, and with ``clients`` from its clients too.
+
+        Raises:
+            UsageError: The service has no other member and ``clients`` is false, so there is nothing to cut.
+        """
         others = [other for other in self.members if other != member]
-        member.cut(*others, clients=clients)
+        if not others and not clients:
+            raise UsageError(f"{member.name} is the only member of its service; pass clients=True, or start more")
+        # An empty list would mean the members of all services. Cutting a member off from itself has no effect.
+        member.cut(*(others or [member]), clients=clients)
 
     def delay(self, ms: int) -> None:
         """Add a network delay of ``ms`` milliseconds to all members."""

@@ -3,9 +3,11 @@
 import asyncio
 import contextlib
 import http.client
+import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -23,6 +25,8 @@ from tests.support.snippets import snippet
 from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.cli.main import main
+from quorate.cluster import messages
+from quorate.cluster.control_client import ControlClient
 from quorate.cluster.services import SERVICES
 from quorate.cluster.services.zookeeper import fields
 from quorate.common.address import split_host_port
@@ -136,6 +140,35 @@ def test_no_call_waits_for_a_quorum_that_the_test_has_taken_away(cluster: Cluste
     first.start()
     assert first.role == "electing"
     cluster.heal()
+
+
+def test_the_only_member_of_a_service_has_no_peer_to_be_cut_from() -> None:
+    with Cluster(kv=1) as cluster:
+        with pytest.raises(UsageError, match="kv/1 is the only member"):
+            cluster.kv.cut(cluster.kv[1])
+        cluster.kv.cut(cluster.kv[1], clients=True)
+
+
+def test_healing_a_dead_service_does_not_wait_for_it() -> None:
+    with Cluster(kv=1) as cluster:
+        cluster.kv[1].kill()
+        cluster.kv.heal()
+        assert cluster.kv[1].pid == 0
+
+
+def test_the_response_to_an_interrupted_request_is_discarded(cluster: Cluster) -> None:
+    """Ctrl-C and pytest-timeout interrupt a test, whose teardown then uses the same connection."""
+    member = cluster.zookeeper.followers[0]
+    member.kill()
+    previous = signal.signal(signal.SIGUSR1, signal.default_int_handler)
+    interruption = threading.Timer(0.2, signal.pthread_kill, [threading.get_ident(), signal.SIGUSR1])
+    with contextlib.closing(ControlClient(cluster.data_dir)) as control:
+        with contextlib.suppress(KeyboardInterrupt):
+            interruption.start()
+            control.send(messages.Serve([member.name]))
+        signal.signal(signal.SIGUSR1, previous)
+        member.start()
+        assert len(control.members("zookeeper")) == 3
 
 
 def test_a_session_expires(cluster: Cluster, client: KazooClient) -> None:
