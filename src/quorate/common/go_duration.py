@@ -25,10 +25,16 @@ def parse_duration(text: str) -> int:
 
 def format_duration(ns: int) -> str:
     """Format nanoseconds as Go does: "500ms", "1.5s", "1m0s", "24h0m0s"."""
-    if ns < 10**9:
-        return f"{ns / 10**6:g}ms" if ns else "0s"
+    if ns < 0:
+        return "-" + format_duration(-ns)
+    if 0 < ns < 10**9:
+        return _in_unit(ns, next(unit for unit in ("ms", "µs", "ns") if ns >= _UNITS[unit]))
     minutes, rest = divmod(ns, 60 * 10**9)
-    seconds = f"{rest / 10**9:g}s"
+    seconds = _in_unit(rest, "s")
     if minutes < 60:
         return f"{minutes}m{seconds}" if minutes else seconds
     return f"{minutes // 60}h{minutes % 60}m{seconds}"
+
+
+def _in_unit(ns: int, unit: str) -> str:
+    return f"{ns / _UNITS[unit]:.9f}".rstrip("0").rstrip(".") + unit

@@ -38,7 +38,7 @@ def parse_expiration(fields: Fields, now_ms: int) -> JsonObject:
     """Return the ``ExpirationTime`` of a new token as its stored field, or no field. Raises HttpError."""
     ttl, time_ms = fields.duration("ExpirationTTL"), requested_ms(fields)
     if ttl < 0:
-        raise HttpError(500, f"Token Expiration TTL '-{format_duration(-ttl)}' should be > 0")
+        raise HttpError(500, f"Token Expiration TTL '{format_duration(ttl)}' should be > 0")
     if ttl and time_ms != inf:
         raise HttpError(500, "Token Expiration TTL and Expiration Time cannot both be set")
     if not ttl and time_ms == inf:
