@@ -387,7 +387,7 @@ class CuratorBridge:
             self._reported.add(service)
             log.warning(
                 "%s/%s is not updated with the instances of Consul's and Eureka's clients: it %s, and that program's"
-                " clients could not read ours. To publish them, set registry.curator to another path",
+                " clients could not read ours. To publish them, set zookeeper.curator_path to another path",
                 self._base,
                 service,
                 "recently held data of another program" if found in _WRITABLE else f"holds {found}",

@@ -288,7 +288,7 @@ sentinel|voters'                     3   admin                        -         
     Show the voters and the leader of a strict master
 sentinel|reset-voters'               3   admin                        -                8.0.0   N
     master-name
-    Found a new group of voters after a majority of them is lost
+    Create a new group of voters after a majority of them is lost
 shutdown                             -1  admin noscript loading stale no_multi allow_busy  -                1.0.0   1
     nosave_save<oneof>?(!nosave !save) !now?@7.0.0 !force?@7.0.0 !abort?@7.0.0
     Shut down this sentinel
