@@ -41,7 +41,7 @@ class Survey:
         cluster_id: The cluster that they belong to, or an empty string if there are none.
         unformatted: The directories without that file. The metadata directory comes first.
         failures: The reason for each directory that cannot be used.
-        has_metadata: Whether a controller's metadata directory has more than formatting writes.
+        has_metadata: Whether a controller's metadata directory contains more than what formatting creates.
         with_partitions: The directories that hold a partition.
         positions: The metadata position of each directory that has one, by path. It is the default one if a directory
             has partitions of an unknown history.
@@ -127,9 +127,10 @@ class Survey:
             )
 
     def require_startable(self) -> None:
-        """Raise UsageError also if a controller has partitions, but no metadata and no other node that could have it.
+        """Raise UsageError if a directory is not formatted, or if a controller would start without its metadata.
 
-        It would start an empty cluster, and set the partitions aside.
+        In the second case, the controller has partitions but no metadata, and no other node could have the metadata.
+        The controller would start an empty cluster, and set the partitions aside.
         """
         self.require_formatted()
         config = self._config

@@ -1,6 +1,6 @@
 """One Kafka node: a controller, a broker, or both. Mirrors Kafka's ``KafkaRaftServer`` and ``BrokerServer``.
 
-It does no I/O of its own. ``node.kafka`` gives it real disks and connections, and the simulation virtual ones.
+It does no I/O of its own. ``node.kafka`` gives it real disks and connections, and the simulation gives it virtual ones.
 """
 
 from collections.abc import Callable, Mapping
@@ -71,7 +71,7 @@ class KafkaNode:
             a controller-only node, it is called when there is an active controller.
         transports: The transports of the listeners. By default, all use ``env``.
         unusable: Log directories that the process could not lock, with the reasons. They start offline.
-        thresholds: The load from which the broker delays appends and fetches.
+        thresholds: The load at which the broker starts to delay appends and fetches.
         sweep_max: The number of partitions per metadata entry when a broker leaves or returns.
 
     Raises:
@@ -148,14 +148,14 @@ class KafkaNode:
         return "it is recovering its logs. Wait for that" if lifecycle is None else lifecycle.problem
 
     def readiness(self) -> Health:
-        """Return the part of ``health`` that a readiness check needs, which a client without rights gets too."""
+        """Return the part of ``health`` that a readiness check needs. A client needs no permission to see it."""
         image, quorum = self.metadata.image, self.metadata.health()
         brokers = [str(broker) for broker in sorted(image.brokers) if not image.brokers[broker].fenced]
         view = {CLUSTER: image.cluster_id, **quorum.view, "brokers": ", ".join(brokers)}
         return quorum._replace(problem=self.problem, view=view)
 
     def health(self) -> Health:
-        """Return the evidence for ``quorate status``. It takes time proportional to the number of partitions."""
+        """Return the health report for ``quorate status``. It takes time proportional to the number of partitions."""
         image, readiness = self.metadata.image, self.readiness()
         partitions = partition_problems(image, TopicConfigs(self.config, image))
         if self.broker is not None:
@@ -163,7 +163,7 @@ class KafkaNode:
         return readiness._replace(cluster_problems=[*readiness.cluster_problems, *partitions])
 
     def _metadata_failed(self, reason: str) -> None:
-        """Stop without a controlled shutdown, during which the broker would serve on outdated metadata."""
+        """Stop at once. During a controlled shutdown, the broker would keep serving with outdated metadata."""
         if self.broker is not None and self.broker.lifecycle is not None:
             self.broker.lifecycle.stop()
         self._failed(reason)
@@ -401,7 +401,7 @@ class Broker:
         self._node.changed()
 
     def _confirm(self, done: Callable[[int], None]) -> None:
-        """Call ``done`` as ``BrokerLifecycleManager.confirm`` does, once all logs have the settings of that image."""
+        """Call ``done`` as ``BrokerLifecycleManager.confirm`` does, once all logs have the confirmed settings."""
         if self.lifecycle is None:
             self._unconfirmed.append(done)
         else:
@@ -409,7 +409,8 @@ class Broker:
 
     def _confirmed(self, done: Callable[[int], None], time: int) -> None:
         if self._full:
-            # The replicas start with the first change after the registration, which is usually the unfencing.
+            # Start the replicas with an empty change. They start with the first metadata change after the registration.
+            # That is usually the unfencing, but a broker with a full disk stays fenced.
             self.replicas.metadata_changed(self._node.metadata.image, MetadataDelta())
         self.replicas.when_settled(partial(done, time))
 
@@ -419,7 +420,8 @@ class Broker:
             self._node._failed(reason)
         elif self.lifecycle is not None:
             self.lifecycle.directory_failed(folder.identity.directory_id)
-            # Drop them in a later turn, because the failure may be found in the middle of a replica's work.
+            # Drop the directory's replicas in a later turn, because the failure may be found in the middle of a
+            # replica's work.
             self.env.call_soon(self.replicas.drop_offline)
 
     def stop(self, stopped: Callable[[], None]) -> None:

@@ -1,4 +1,7 @@
-"""The problems of partitions that ``quorate status`` reports. It names no user's topic, because any ACL suffices."""
+"""The partition problems that ``quorate status`` reports.
+
+The report never names a user's topic, because a client with any ACL permission may read it.
+"""
 
 from collections import Counter
 from collections.abc import Collection
@@ -12,7 +15,10 @@ from quorate.kafka.metadata.image import NO_LEADER, MetadataImage
 from quorate.kafka.replication.replica_manager import ReplicaManager
 
 _WRITE_DELAY_MAX: Final = 10 * SECOND
-"""A disk that takes longer is reported. No client probe can find it, because Kafka has no write without an effect."""
+"""A disk is reported if a write takes longer than this.
+
+A client cannot probe for a slow disk, because every Kafka write has a side effect.
+"""
 
 
 def partition_problems(image: MetadataImage, topics: TopicConfigs) -> list[str]:
@@ -30,7 +36,7 @@ def partition_problems(image: MetadataImage, topics: TopicConfigs) -> list[str]:
                 refusing += 1
                 missing.update(state.replicas)
             elif len(state.isr) < len(state.replicas):
-                # A reassignment takes no redundancy away while its new replicas catch up.
+                # Skip the replicas that a reassignment is adding, because no redundancy is lost while they catch up.
                 behind.update(set(state.replicas).difference(state.isr, state.adding))
     counts = [
         (offline, "without a leader", _remedy(image, missing)),
@@ -45,7 +51,8 @@ def partition_problems(image: MetadataImage, topics: TopicConfigs) -> list[str]:
 def restoring_problem(replicas: ReplicaManager) -> str:
     """Return why the broker is not ready because of its logs, or an empty string.
 
-    It waits only for leaders that serve. So it never waits for a broker that is started only once this one is ready.
+    The broker waits only for leaders that are already serving. So it cannot block a rollout that starts the next broker
+    only after this one is ready.
     """
     if not replicas.opened:
         return "it is opening its partitions. Wait for that"

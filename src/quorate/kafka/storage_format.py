@@ -1,8 +1,8 @@
 """Formats a node's directories in the layout of Apache Kafka's ``Formatter``, so that both programs start on them.
 
 Every directory gets a ``meta.properties``. A controller's metadata directory first gets the *bootstrap snapshot*, with
-the features and users of a new cluster, and the initial voters of a dynamic quorum (KIP-853). A joiner also gets the
-file ``JOINING`` (decision 51).
+the features and users of a new cluster, and the initial voters of a dynamic quorum (KIP-853). A controller that joins
+an existing cluster also gets the file ``JOINING`` (decision 51).
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -64,8 +64,8 @@ def format_node(
     found = Survey(disks, config, {})
     found.require_cluster(cluster_id)
     if found.with_partitions and not found.identities:
-        # Next to a known directory, it would be a new disk to which partitions were moved. The broker checks their
-        # topic ids.
+        # Refuse this only if no directory is formatted. Otherwise the unformatted one is a new disk to which partitions
+        # were moved, and the broker checks their topic ids.
         raise UsageError(
             f"{found.with_partitions[0]}/{PROPERTIES} is missing, so the cluster of the partitions in this folder"
             " is unknown: restore the file, or move the partitions away"
@@ -75,14 +75,15 @@ def format_node(
             f"{root}/{PROPERTIES} is missing, so the cluster of the metadata in this folder is unknown: restore the"
             f" file, or move {kraft_import.FOLDER} away"
         )
-    # The metadata directory comes first. If this is interrupted, the others are like added log directories.
+    # Format the metadata directory first. After an interruption, the rest then look like newly added log directories.
     for path in found.unformatted:
         identity = MetaProperties(config.node_id, cluster_id, random_bytes(16))
         if path == root and config.controller:
             if config.node_id in plan.voters:
                 identity.directory_id = plan.voters[config.node_id].directory_id
             execute(f"{root}/{kraft_import.FOLDER}", _write(BOOTSTRAP, _bootstrap(config, plan, now_ms)))
-            # A position shows that the cluster exists, although a script formats every directory as a founder's.
+            # A stored metadata position shows that the cluster already exists. Join it then, even if a script formats
+            # every directory as if the cluster were new.
             if plan.joins or any(position.entry for position in found.positions.values()):
                 make_joiner(config, execute)
             elif disks(f"{root}/{member.FOLDER}").exists(JOINING):
@@ -97,7 +98,7 @@ def write_identity(path: str, identity: MetaProperties, execute: Execute, now_ms
 
 
 def make_joiner(config: "ServerConfig", execute: Execute) -> None:
-    """Keep a controller without a metadata log from founding a cluster. Raises StorageError."""
+    """Prevent a controller without a metadata log from creating a new cluster. Raises StorageError."""
     execute(f"{config.metadata_dir}/{member.FOLDER}", [Write(JOINING, 0, []), Sync(JOINING), Sync("")])
 
 

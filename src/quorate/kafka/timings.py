@@ -16,8 +16,8 @@ CONTROLLER_BACKOFF: Final = 20 * MILLISECOND  # Kafka's controller.quorum.retry.
 """The delay before a request that no controller accepted is retried, unless a new leader appears first."""
 ERROR_BACKOFF: Final = 1 * SECOND  # Long enough that a lasting error causes little load.
 """The delay before a node tries again to report its log directories, or to use a state log."""
-VOTERS_INTERVAL: Final = 500 * MILLISECOND  # Short against the restart of a node, which each edit of a file needs.
-"""The interval at which a controller compares the files' voters with the stored ones, or looks for the quorum."""
+VOTERS_INTERVAL: Final = 500 * MILLISECOND  # Much shorter than the restart that a configuration change needs.
+"""How often a controller compares the configured voters with the stored ones, or looks for the quorum."""
 INITIAL_STATE_TIMEOUT: Final = 2 * SECOND  # Kafka's controller.quorum.request.timeout.ms.
 """The timeout for fetching a voter's initial state."""
 
@@ -26,14 +26,14 @@ METADATA_FETCH_WAIT: Final = 1 * SECOND  # An idle broker learns this often whet
 METADATA_FETCH_TIMEOUT: Final = 3 * SECOND  # Must exceed METADATA_FETCH_WAIT.
 """The time for which a controller holds an empty fetch, and the longer time after which the broker gives it up."""
 METADATA_FETCH_WAIT_MAX: Final = 5 * SECOND  # Caps the wait that a fetch asks for. Exceeds METADATA_FETCH_WAIT.
-METADATA_FETCH_BACKOFF: Final = 50 * MILLISECOND  # Short against an election, so that all are tried during one.
+METADATA_FETCH_BACKOFF: Final = 50 * MILLISECOND  # Short enough to try all controllers during one election.
 """The delay before the next controller is tried."""
 LEADERLESS_MAX: Final = 1 * SECOND  # Two default election timeouts.
-"""The time after which a controller without a leader is left for another. It may be partitioned from the quorum."""
+"""How long a broker stays with a controller that has no leader. That controller may be partitioned from the quorum."""
 CATCH_UP_MAX: Final = 1 * SECOND  # Far above a metadata fetch, and far below a client's request.timeout.ms.
 """The longest time for which the response to a forwarded request waits until this broker has seen the change."""
 
-# Broker sessions. Apache Kafka fences only after broker.session.timeout.ms; these make it sooner.
+# Broker sessions. Apache Kafka fences a broker only after broker.session.timeout.ms. These timings fence it sooner.
 RECONNECT_GRACE: Final = 200 * MILLISECOND  # A live broker reconnects and sends a heartbeat within milliseconds.
 """The time for a broker to reconnect."""
 RECONNECT_GRACE_MAX: Final = 8 * RECONNECT_GRACE  # Three doublings, which stay below BROKER_SILENCE_MAX.
@@ -42,7 +42,7 @@ GRACE_RESET_TIME: Final = 1 * MINUTE  # Many sessions, so that a flapping link k
 BROKER_SILENCE_MAX: Final = 2500 * MILLISECOND  # Must exceed broker.heartbeat.interval.ms (2 s).
 """The silence after which a voter's broker is fenced, unless a session timeout is configured."""
 SUSPICION_TIME: Final = 1 * SECOND  # Brief, because the voter may be alive.
-"""The time for which a voter whose link has closed is suspected."""
+"""The time for which a voter whose link has closed is suspected to be down."""
 LIFECYCLE_BACKOFF_MIN: Final = 50 * MILLISECOND  # Below RECONNECT_GRACE, so that the first retry is in time.
 LIFECYCLE_BACKOFF_MAX: Final = 1 * SECOND  # Below broker.heartbeat.interval.ms (2 s).
 """The bounds of the exponential backoff after a broker's failed registration or heartbeat."""
@@ -68,8 +68,8 @@ NEW_MEMBER_TIMEOUT: Final = 5 * MINUTE  # Kafka's CLASSIC_GROUP_NEW_MEMBER_JOIN_
 
 A member without an id sends no heartbeats, so only this timeout reveals that it is gone.
 """
-MARKER_BACKOFF: Final = 50 * MILLISECOND  # Short against a change of leader, because consumers wait for markers.
+MARKER_BACKOFF: Final = 50 * MILLISECOND  # Much shorter than a leader change, because consumers wait for markers.
 """The delay before a transaction marker is sent again, if a partition has no leader or its leader cannot write."""
 VERIFICATION_BACKOFF: Final = 20 * MILLISECOND  # Kafka's add.partitions.to.txn.retry.backoff.ms.
 VERIFICATION_TIMEOUT: Final = 2 * SECOND  # Far below a producer's request.timeout.ms (30 s).
-"""The time for which a leader retries to verify a transaction, such as while its coordinator moves."""
+"""How long a leader retries the verification of a transaction, for example while the coordinator moves."""

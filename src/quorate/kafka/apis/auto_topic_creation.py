@@ -16,7 +16,7 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 log = getLogger(__name__)
 
 TIMEOUT: Final = 3 * SECOND
-"""After this time without the controller's response, a client's retry starts another attempt."""
+"""How long to wait for the controller's response. After that, a client's retry starts another attempt."""
 _REPLICAS_MAX: Final = 0x7FFF
 _CREATED: Final = (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS)
 """The results that count as success. Another client may have created the topic in the meantime."""
@@ -32,14 +32,20 @@ class AutoTopicCreationManager:
             "assignments": [],
             "configs": [],
         }
-        """The entry of other topics. As in Kafka, the controller's defaults apply unless this broker sets its own."""
+        """The CreateTopics entry for topics that are not in ``custom_topics``.
+
+        As in Kafka, the controller's defaults apply unless this broker sets its own.
+        """
         self.custom_topics: dict[str, Message] = {}
         """CreateTopics entries, by name, for topics that do not get the default settings."""
         self._controllers = controllers
         self._in_flight: set[str] = set()
 
     def create(self, names: Iterable[str], client: Request | None = None) -> None:
-        """Begin to create topics, with the rights of ``client`` or else the broker's. A failure is only logged."""
+        """Begin to create topics. A failure is only logged.
+
+        The request uses the permissions of ``client``, or those of the broker if there is no client.
+        """
         new_topics = sorted(set(names) - self._in_flight)
         if not new_topics:
             return

@@ -1,4 +1,4 @@
-"""The load from which a broker trades a little latency for throughput."""
+"""The load thresholds at which a broker starts to trade a little latency for throughput."""
 
 from typing import NamedTuple
 
@@ -12,13 +12,13 @@ class BusyThresholds(NamedTuple):
     """
 
     appends_per_second: int = 1000
-    """The rate of small appends from which any are delayed."""
+    """Small appends are delayed only if they arrive at this rate or faster."""
     producers: int = SIBLINGS
-    """The number of connections with outstanding appends from which any are delayed."""
+    """Appends are delayed only if at least this many connections have outstanding appends."""
     responses_per_second: int = 500
-    """The rate of responses to busy consumers above which they are delayed."""
+    """Responses to busy consumers are delayed only above this rate."""
     commits: int = 3
-    """The number of commits in one response from which a consumer is busy. One transaction causes two."""
+    """A consumer is busy only if one response covers at least this many commits. A transaction causes two commits."""
 
 
 DEFAULT_THRESHOLDS = BusyThresholds()

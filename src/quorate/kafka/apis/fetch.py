@@ -2,9 +2,10 @@
 
 The requests of followers are passed on to ``replication.follower_session``.
 
-A fetch polls the partitions that may have changed. It takes a small tail of a log from memory, and otherwise locates
-the batches in the files, from which large results are sent directly. If there are fewer bytes than the client wants,
-the fetch waits until a replica wakes it or its timeout expires.
+A fetch polls the partitions that may have changed. If it needs only a few bytes from the end of a log (the *tail*), it
+copies them from memory. Otherwise it locates the batches in the segment files. Large results are sent directly from
+those files. If there are fewer bytes than the client wants, the fetch waits until a replica wakes it or its timeout
+expires.
 
 Woken fetches are polled together, in a *round*. Consumers at the same position then share one result and its encoding.
 A broker that sends many small responses also delays the next round, so that responses grow with the load
@@ -49,32 +50,32 @@ _UNKNOWN_PARTITION_ERRORS: Final = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorC
 _NOT_ALLOWED: Final = (ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.UNKNOWN_TOPIC_ID)
 """The errors of partitions that have not passed the ACLs. An unknown id has no name to check."""
 _READ_TIMEOUT: Final = 1 * SECOND
-"""The time after its deadline for which a fetch that keeps files open waits for the reads of other partitions."""
+"""How long a fetch may wait beyond its deadline for the reads of other partitions, while it keeps files open."""
 _PARTITIONS_PER_TURN: Final = 200
 """The number of partitions to poll in one turn of the event loop."""
 _COPY_MAX_BYTES: Final = 1 << 15
 """The maximum bytes to copy into a response from one partition's tail, and from all files together.
 
-Each file slice takes two more sends, and each send wakes the client.
+Small results are copied because each file slice takes two more sends, and each send wakes the client.
 """
 _TAILS_MAX_BYTES: Final = 1 << 20
-"""The size of a response up to which tails are copied into it."""
+"""Tails are copied into a response only until the response reaches this size."""
 
 LINGER_MAX: Final = 10 * MILLISECOND
 """The maximum delay of a fetch."""
 _BURST: Final = 200 * MILLISECOND
-"""The credit of a quiet broker: it sends the responses of this much time without any delay."""
+"""The size of ``FetchLinger``'s token bucket: after a quiet period, this much time's quota is sent without delay."""
 
 _Results = dict[tuple[PartitionReplica, FetchPartition], FetchedPartition]
-"""The results that the fetches of one round share: those without errors that need no file."""
+"""The results that the fetches of one round share. A result is shared only if it has no error and needs no file."""
 
 
 class FetchLinger:
     """A token bucket that limits the rate of small responses to busy consumers.
 
     A response costs the broker and the client about the same, whether it has one small batch or fifty. A consumer is
-    busy if its last response came a moment ago, was small, left nothing behind, and covered several commits. Others are
-    never delayed, so neither a consumer that catches up nor an exchange of single messages becomes slower.
+    busy if its last response came a moment ago, was small, left no records unread, and covered several commits. Other
+    consumers are never delayed, so the limit does not slow down catching up, or an exchange of single messages.
     """
 
     __slots__ = ("_interval", "commits", "until")
@@ -175,7 +176,10 @@ class FetchApi:
 
 
 class _Activity(Enum):
-    """The activity of a fetch. A poll leads from WAITING to POLLING and back. Each read passes STARTING_READ."""
+    """What a fetch is doing.
+
+    A poll changes the state from WAITING to POLLING and back. Each read of a log passes through STARTING_READ.
+    """
 
     WAITING = auto()
     POLLING = auto()
@@ -191,7 +195,7 @@ class _Deadline(Enum):
     EXPIRED = auto()
     """The fetch responds at the end of a poll, however few bytes it has."""
     OVERDUE = auto()
-    """It has also stopped waiting for a read. It starts no other, because the callback may still come."""
+    """The fetch has also given up on a read. It starts no new read, because the old one may still call back."""
 
 
 class DelayedFetch:
@@ -227,11 +231,11 @@ class DelayedFetch:
         self._max_bytes = min(fetch_request.max_bytes, api.max_bytes)
         self._rack = fetch_request.rack_id if api.by_rack else ""
         self.variant = (request.header.version, fetch_request.isolation_level)
-        """Fetches that agree in this get the same result from the same position."""
+        """Fetches with the same variant get the same result when they read from the same position."""
         self._found: dict[CachedPartition, FetchedPartition] = {}
         """The result of each partition, as of its last poll."""
         self._size = 0
-        """The total bytes of their records."""
+        """The total size in bytes of the records in ``_found``."""
         self._sliced = False
         """True if any records are in a file."""
         self._scarce_files = 0
@@ -253,7 +257,10 @@ class DelayedFetch:
         request.force_complete = self.on_expiration
 
     def needs_deadline(self) -> bool:
-        """Return False if the fetch is complete, or only collects denials. The purgatory would keep it in memory."""
+        """Return whether the fetch must be added to the purgatory, which would keep it in memory.
+
+        The result is False if the fetch is complete, or if it only collects authorization errors.
+        """
         return not self.completed and (not self._must_respond or self._request.has_rights)
 
     def cancel(self) -> None:
@@ -271,7 +278,8 @@ class DelayedFetch:
         if self._deadline is _Deadline.AHEAD:
             self._deadline = _Deadline.EXPIRED
         elif self._sliced and self._awaited is not None:
-            # The read may wait for a descriptor that only this response, or others in the same state, can release.
+            # Give up on the read. It may be waiting for a file descriptor, which is released only when this fetch, or
+            # another one in the same state, sends its response.
             self._omitted.append(self._awaited)
             self._awaited, self._deadline = None, _Deadline.OVERDUE
             self._continue()
@@ -430,7 +438,7 @@ class DelayedFetch:
         if isinstance(result, KafkaError):
             code = result.code
             if isinstance(result, DamageError) and cached.replica is not None and cached.replica.partition.replaceable:
-                # Clients then look up the leader again, which will be another replica.
+                # This error makes clients look up the leader again, which will be another replica.
                 code = ErrorCode.KAFKA_STORAGE_ERROR
             self._found[cached] = FetchedPartition(cached.topic, cached.request_row[0], code)
             self._must_respond = True
@@ -474,7 +482,7 @@ class DelayedFetch:
         if self._sliced and self._size <= _COPY_MAX_BYTES:
             self._copy_slices()
         for cached in self._omitted:
-            session.ready[cached] = None  # They come first in the next fetch.
+            session.ready[cached] = None  # Omitted partitions come first in the next fetch.
         rows, behind = self._record_results()
         if self._fetch_request.session_epoch <= 0:
             rows = self._all_rows()
@@ -497,7 +505,7 @@ class DelayedFetch:
         self._request.send(parts)
 
     def _denies(self, rows: list[FetchedPartition]) -> bool:
-        """Return whether the ACLs do not let the client read one of these partitions."""
+        """Return whether the ACLs deny the client access to any of these partitions."""
         return self._request.connection.authorizer is not None and any(row.error_code in _NOT_ALLOWED for row in rows)
 
     def _copy_slices(self) -> None:

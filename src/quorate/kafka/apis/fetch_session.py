@@ -2,9 +2,10 @@
 
 The broker remembers which partitions a client fetches, so each request and response carries only the changes.
 
-A session ends with its client's connection. Kafka keeps it, but no client continues a session after losing its
-connection. It also ends with a response that denies a partition, so it keeps nothing that the client may not read.
-Dropping only that partition would be wrong: the client would not send it again, even after it got the right.
+A session ends with its client's connection. Kafka keeps the session longer, but no client continues a session after
+losing its connection. A session also ends when a response denies access to a partition, so that the broker caches
+nothing that the client may not read. Dropping only that partition would be wrong: the client would not send it again,
+even after it was granted access.
 
 A session also tracks which of its partitions are *ready*, which means that they may have changed. A replica marks its
 partition as ready when it changes. So the cost of a fetch depends on the changes, and not on the number of idle
@@ -64,9 +65,12 @@ class CachedPartition:
         self.request_row = request_row
         """The client's latest fetch position and limits."""
         self.caught_up: FetchPartition | None = None
-        """The value of ``request_row`` for which a poll would find nothing new until the replica changes, if known."""
+        """The ``request_row`` at which the client is caught up, or None if that is unknown.
+
+        A poll with this row would find nothing new until the replica changes.
+        """
         self.empty: FetchedPartition | None = None
-        """The result of such a poll, once a full response has needed it."""
+        """The cached result of a poll at ``caught_up``. It is built when a full response first needs it."""
         self.replica: PartitionReplica | None = None
         """The replica that wakes this partition, or None if this broker has none."""
         self.sent_high_watermark = -1
@@ -124,11 +128,11 @@ class FetchSession:
         self.pending_fetch: PendingFetch | None = None
         """The request in progress."""
         self.waiting_fetch: PendingFetch | None = None
-        """That request, while it has to be woken by the next change."""
+        """The same request while it waits to be woken by the next change, or else None."""
         self.commits = 0
         """The number of changes of the partitions since the last response."""
         self.busy_until = 0
-        """A request before this time comes from a consumer that follows a steady stream of small commits."""
+        """If the next request arrives before this time, the consumer is following a steady stream of small commits."""
         self.used_at = 0
         self.connection: RequestChannel | None = None
         """The connection that last used the session, or None if the session ends with its request."""
@@ -136,13 +140,14 @@ class FetchSession:
 
     def update(self, request: FetchRequest, version: int, metadata_offset: int) -> None:
         """Add or update the partitions of a request. Mark them as ready, unless they are known to be caught up."""
-        # A poll also depends on these. The metadata includes the ACLs.
+        # The result of a poll also depends on these values. The metadata offset covers changes of the ACLs.
         context = (metadata_offset, version, request.isolation_level, request.rack_id, self.connection)
         changed, self._context = context != self._context, context
         partitions = previous = self.cached_partitions
         ready = woken = self.ready
         if not self.id:
-            # Partitions are polled in the order of the request, which such clients rotate for fairness.
+            # Partitions are polled in the order of the request, because clients without a session rotate that order for
+            # fairness.
             partitions, ready = self.cached_partitions, self.ready = {}, {}
         for topic, rows in request.topics:
             for request_row in rows:
@@ -193,7 +198,7 @@ class FetchSession:
 class FetchSessionCache:
     """The broker's fetch sessions. ``max_sessions`` is ``max.incremental.fetch.session.cache.slots``.
 
-    It limits the sessions that clients have requested, and separately those with id 0.
+    That limit applies separately to the sessions that clients have requested and to the sessions with id 0.
     """
 
     def __init__(self, env: Environment, max_sessions: int) -> None:

@@ -1,4 +1,4 @@
-"""The topics of the container images' variable ``KAFKA_CREATE_TOPICS``."""
+"""Creates the topics that are listed in ``KAFKA_CREATE_TOPICS``, a variable of some container images."""
 
 from collections.abc import Callable, Iterable
 from logging import getLogger
@@ -17,9 +17,10 @@ _TEMPORARY = (ErrorCode.INVALID_REPLICATION_FACTOR, ErrorCode.REQUEST_TIMED_OUT,
 
 
 class InitialTopicCreator:
-    """Creates the topics that do not exist. A topic with more replicas than there are brokers waits for them.
+    """Creates the topics that do not exist. A topic with more replicas than there are brokers waits for more brokers.
 
-    ``done`` is called when the controller has created or refused the last topic, and never if there are none.
+    ``done`` is called when the controller has created or refused the last topic. It is never called if ``topics`` is
+    empty.
     """
 
     def __init__(
@@ -34,7 +35,7 @@ class InitialTopicCreator:
         self._timer: Timer | None = None
 
     def start(self) -> None:
-        """Begin once the broker serves. Later calls have no effect."""
+        """Begin to create the topics. Call this once the broker serves requests. Later calls have no effect."""
         if not self._started:
             self._started = True
             self._send()
@@ -52,7 +53,7 @@ class InitialTopicCreator:
 
     def _on_response(self, response: Message | KafkaError) -> None:
         if not self._pending:
-            return  # It has been stopped.
+            return  # ``stop`` has been called.
         for row in () if isinstance(response, KafkaError) else response["topics"]:
             name, code = row["name"], row["error_code"]
             if code in _TEMPORARY:

@@ -21,7 +21,8 @@ LATEST_TIERED: Final = -5
 EARLIEST_PENDING_UPLOAD: Final = -6
 """The special timestamps of ListOffsets.
 
-Without tiered storage, the earliest local offset is the earliest offset, and the last two have no offset.
+Without tiered storage, the earliest local offset is the earliest offset, and LATEST_TIERED and EARLIEST_PENDING_UPLOAD
+have no offset.
 """
 _SUPPORTED_FROM: Final = {
     LATEST: 1,

@@ -4,10 +4,11 @@ All three are served from this broker's metadata image.
 
 With ``auto.create.topics.enable``, a request for a missing topic begins its creation. As in Kafka, the response has
 UNKNOWN_TOPIC_OR_PARTITION, and the client retries. In ZooKeeper mode it has LEADER_NOT_AVAILABLE, which is the only one
-that KafkaJS retries.
+of the two errors that KafkaJS retries.
 
-All clients ask for the same partitions, often at the same moment, so their encoded form is cached. It does not depend
-on the principal: the ACL rules filter the topics around it, which are built for each response.
+All clients ask for the same partitions, often at the same moment, so their encoded form is cached. The cache does not
+depend on the principal, because the ACL rules filter only the enclosing topic entries, which are built for each
+response.
 """
 
 from collections.abc import Iterable
@@ -46,7 +47,7 @@ _NO_TOPIC_ID = bytes(16)
 
 
 class _CachedPartitions:
-    """The encoded partitions of one topic by listener and API version, and the states that they show."""
+    """One topic's encoded partitions, by listener and API version, and the states from which they were encoded."""
 
     def __init__(self, states: list[PartitionState]) -> None:
         self.states = states
@@ -70,7 +71,7 @@ class MetadataApis:
         fast, because unchanged states and registrations are the same objects.
         """
         self._cached_brokers: list[tuple[BrokerRegistration, bool]] = []
-        """The brokers that ``_cache`` shows, and whether each was suspected."""
+        """The brokers from which ``_cache`` was built, and whether each was suspected to be down."""
 
     def handlers(self) -> dict[Api, Handler]:
         return {
@@ -99,7 +100,10 @@ class MetadataApis:
             self._creator.create(missing, request)
 
     def _respond(self, request: Request, topic_rows: list[Message] | None, creates: bool = False) -> None:
-        """Respond with the requested topics, or with all for None. With ``creates``, missing ones are being created."""
+        """Respond with the requested topics, or with all topics if ``topic_rows`` is None.
+
+        ``creates`` is true if the missing topics are being created.
+        """
         image = self._image
         self._trim_cache()
         if topic_rows is None:
@@ -146,7 +150,7 @@ class MetadataApis:
         return _missing_topic(name, request.message["include_topic_authorized_operations"])
 
     def _trim_cache(self) -> None:
-        """Empty the cache if a broker has changed. Drop the deleted topics once they are half of it."""
+        """Empty the cache if a broker has changed. Drop the deleted topics once they make up half of the cache."""
         image = self._image
         current = [(broker, self._metadata.suspects(broker.id)) for broker in image.brokers.values()]
         if current != self._cached_brokers:
@@ -167,9 +171,10 @@ class MetadataApis:
         return encoded
 
     def _partitions(self, listener: str, topic: TopicImage, first: int = 0, end: int | None = None) -> list[Message]:
-        """Return the entries of a topic's partitions from ``first`` and before ``end``."""
+        """Return the entries of a topic's partitions from ``first`` up to, but not including, ``end``."""
         partitions = []
-        # Few placements exist, so the brokers are checked once for each.
+        # Many partitions have the same placement (leader, replicas and directories), so check the brokers only once for
+        # each placement.
         by_placement: dict[object, Message] = {}
         for number, state in enumerate(topic.partitions[first:end], first):
             placement = state.leader, state.replicas, state.directories

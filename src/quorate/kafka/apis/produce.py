@@ -178,7 +178,8 @@ class ProduceApi:
             if code != ErrorCode.NONE:
                 operation.stored(produced, replica, self._verifier.produce_error(code, version))
             elif version >= _TV2_FROM and sequence and not (known is not None and known.batches):
-                # Each such transaction begins at 0, so the log lacks a part of this one. It must not commit.
+                # With transaction version 2, each transaction begins at sequence number 0. The log therefore lacks the
+                # start of this transaction, which must not commit.
                 operation.stored(produced, replica, KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER))
             else:
                 operation.append(produced, replica, batch)

@@ -4,10 +4,12 @@ The appends of one turn share a file write, a replication round and a consumer w
 that of Zab (``consensus.batching``, decision 32). It counts connections instead of requests, so that a single
 producer never waits, however many requests it pipelines. The appends of a connection keep their order.
 
-Waiting pays off only while the CPU limits the throughput. If the network does, it halves the throughput of producers
-that wait for their responses. So the delay is limited in proportion to the time by which replication rounds exceed the
-fastest recent one, much as TCP Vegas detects queueing. Rounds are compared only with those on the same *route*, because
-a distant or slow follower says nothing about the partitions that it does not replicate.
+Waiting pays off only while the CPU limits the throughput. If the network is the limit, waiting halves the throughput of
+producers that wait for their responses. So the broker measures how much longer a replication round takes than the
+fastest recent round, much as TCP Vegas detects queueing. The maximum delay is proportional to that difference.
+
+A *route* is a set of partitions with the same in-sync replicas and flush policy. Rounds are compared only within a
+route, because a distant or slow follower says nothing about the partitions that it does not replicate.
 """
 
 from collections.abc import Callable, Hashable
@@ -26,12 +28,15 @@ DELAY_MAX: Final = 20 * MILLISECOND
 _WINDOW: Final = 100 * MILLISECOND
 """The time over which the rate of appends is measured."""
 _DELAY_PER_QUEUEING: Final = 2
-"""A factor of 4 made the batches only a tenth larger, and raised the latency."""
+"""The maximum delay, as a multiple of the measured queueing time.
+
+A factor of 4 made the batches only a tenth larger, and raised the latency.
+"""
 _FASTEST_LIFETIME: Final = 1 * MINUTE
 _STALLED: Final = 100 * MILLISECOND
-"""A request that has been in flight for this long waits for a failed replica. It no longer counts as load."""
+"""After this time in flight, a request is assumed to be waiting for a failed replica, and stops counting as load."""
 _OVERTAKEN: Final = 4
-"""Nor does one that has been in flight for this many times the duration of the latest round."""
+"""A request also stops counting as load once it has been in flight this many times as long as the latest round."""
 
 
 class _Route:
@@ -84,7 +89,7 @@ class AppendBatcher:
         """The appends whose rounds are being measured. Each must be reported to ``replicated``."""
 
     def submit(self, request: Request, key: Hashable, route_key: Hashable, append: Callable[[], None]) -> None:
-        """Call ``append`` now or within ``DELAY_MAX``. ``completed`` must follow when the request ends.
+        """Call ``append`` now or within ``DELAY_MAX``. The caller must call ``completed`` when the request ends.
 
         ``key`` identifies the append in ``timed``. Appends with equal ``route_key`` take equally long without load.
         """
@@ -108,7 +113,7 @@ class AppendBatcher:
             append()
 
     def flush(self, connection: RequestChannel) -> None:
-        """Run the connection's delayed appends now. An append that is not submitted must call this first."""
+        """Run the connection's delayed appends now. Call this before any append that bypasses ``submit``."""
         if connection in self._waiting:
             self._run(self._env.now())
 

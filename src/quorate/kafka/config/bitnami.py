@@ -57,7 +57,7 @@ _SOURCE = "the defaults of Bitnami's image"
 
 
 class ImageFiles(NamedTuple):
-    """The access to a container's files. ``read`` raises ConfigError."""
+    """The functions that access a container's files. ``read`` raises ConfigError."""
 
     is_file: Callable[[str], bool]
     read: Callable[[str], str]
@@ -76,7 +76,7 @@ def is_used(environ: Mapping[str, str], files: ImageFiles) -> bool:
 class Variables:
     """The environment of Bitnami's image. The constructor and all methods raise ConfigError.
 
-    Reading a variable with ``_get`` marks it as handled, so code that reads one must carry it out or report it.
+    Reading a variable with ``_get`` marks it as handled, so code that reads one must apply it or report it.
     ``report_unused`` reports the rest.
 
     Attributes:
@@ -148,7 +148,8 @@ class Variables:
     def apply(self, found: dict[str, Setting]) -> list[ScramUser]:
         """Add the settings that the variables imply and that ``found`` lacks. Return the SCRAM users to create.
 
-        With ``mounted_file``, only the initial controllers apply, and the users if asked for, as by the Helm chart.
+        If there is a ``mounted_file``, only the initial controllers are added. In that case the users are returned only
+        if the variables request their creation, as those of the Helm chart do.
         """
         self._add(found, self._initial_controllers(found))
         if self.mounted_file:

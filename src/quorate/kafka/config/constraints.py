@@ -35,7 +35,10 @@ _ORDERED_IF_LIMITED = (
     ("connection.failed.authentication.delay.ms", "connections.max.idle.ms", 1, 0),
     ("socket.request.max.bytes", "queued.max.request.bytes", 0, 1),
 )
-"""The same, with the lowest value of the second setting that is a limit. Lower values mean that there is none."""
+"""Like ``_ORDERED``, for upper bounds that can be turned off.
+
+The last number is the lowest value at which the second setting is a limit. Lower values mean "unlimited".
+"""
 
 
 def violations(get: Callable[[str], Any]) -> Iterator[tuple[tuple[str, ...], str]]:

@@ -64,7 +64,7 @@ class DynamicBrokerConfig:
             callback()
 
     def _set(self, name: str, text: str) -> None:
-        """Take over a new value, or warn that it has no effect. Raises KafkaError if it is invalid."""
+        """Apply a new value, or warn that it has no effect. Raises KafkaError if it is invalid."""
         definition = definitions.broker_key(name)
         listeners = [each.name.lower() for each in (*self._config.listeners, *self._config.controller_listeners)]
         if definitions.LISTENER_LIMIT.fullmatch(name) and name.split(".")[2] not in listeners:

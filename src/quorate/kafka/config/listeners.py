@@ -128,7 +128,8 @@ def _protocols(settings: StaticSettings, bound: Iterable[str]) -> dict[str, str]
             )
         found[name] = protocol
     controllers = settings.get(CONTROLLER_NAMES)
-    # Next to a secured listener, an implied PLAINTEXT would leave the controller's port open.
+    # Default the controller listeners to PLAINTEXT only if no listener is secured. Otherwise that default would leave
+    # the controller's port unprotected.
     if PROTOCOL_MAP not in settings and {*bound, *controllers}.isdisjoint(PROTOCOLS[1:]):
         found.update(dict.fromkeys(controllers, PLAINTEXT))
     return found

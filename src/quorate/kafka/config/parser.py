@@ -1,6 +1,6 @@
 """The parser of ``server.properties``, the configuration of a Kafka node in KRaft mode.
 
-It accepts and refuses what Kafka's ``KafkaConfig`` does. A setting that is unknown, or that Quorate does not carry out,
+It accepts and refuses what Kafka's ``KafkaConfig`` does. A setting that is unknown, or that Quorate does not implement,
 causes a warning, unless ``unsafe`` refuses it. Errors name the file and line, the variable or the option.
 """
 

@@ -1,6 +1,8 @@
-"""The variables that the start scripts of wurstmeister's and Debezium's images read, and those for JMX and Confluent.
+"""Environment variables that are not Kafka settings, but are read by the start scripts of container images.
 
-The images' default variables are here too, for Quorate's image and for the containers of compose files.
+This module handles those of wurstmeister's and Debezium's images, and those for JMX and Confluent's tools. It also has
+the images' default variables, which apply in Quorate's image and in the containers of compose files.
+
 Every function raises ConfigError for a variable that is invalid, or that cannot be ignored safely.
 """
 
@@ -33,7 +35,10 @@ _COMMANDS = {
     "PORT_COMMAND": ("PORT_COMMAND",),
     "CUSTOM_INIT_SCRIPT": (),
 }
-"""The variables that hold shell commands. The output is needed if a value refers to it, or none of these is set."""
+"""The variables that hold shell commands, each with the variables that can replace it.
+
+A command's output is needed if a value refers to it, or if none of its replacements is set.
+"""
 _WITHOUT_EFFECT = {
     re.compile(r"JMX_?PORT"): "there is no JMX; metrics are served at quorate.metrics.address",
     re.compile(r"CONFLUENT_(METRICS|SUPPORT)_\w+"): "nothing is reported to Confluent's tools",
@@ -70,7 +75,7 @@ _DEBEZIUM_ROLES = {"combined": "broker,controller", "broker": "broker", "control
 def image_defaults(image_name: str, environ: Mapping[str, str]) -> Mapping[str, str]:
     """Return the variables that the image sets itself, which ``environ`` overrides. Raises ConfigError.
 
-    In Quorate's image, ``image_name`` is empty. There, ``NODE_ROLE`` shows that the variables are for Debezium's.
+    In Quorate's image, ``image_name`` is empty. There, ``NODE_ROLE`` shows that the variables are for Debezium's image.
     """
     if "confluent-local" in image_name:
         return _CONFLUENT_LOCAL
@@ -150,7 +155,7 @@ def initial_topics(environ: Mapping[str, str], ignored: IgnoredSettings) -> list
     stop the broker.
     """
     topics: dict[str, InitialTopic] = {}
-    # As in a shell's IFS, each character separates. Compose files spell a newline as $'\n'.
+    # As in a shell's IFS, each character is a separator. Compose files spell a newline as $'\n'.
     separators = environ.get("KAFKA_CREATE_TOPICS_SEPARATOR", ",").replace(r"$'\n'", "\n")
     for variable, characters in (("KAFKA_CREATE_TOPICS", separators), ("CREATE_TOPICS", ",")):
         text = environ.get(variable, "").translate(dict.fromkeys(map(ord, characters), "\0"))

@@ -117,7 +117,7 @@ class SecurityConfig:
     # ---- lookup
 
     def key(self, listener: str, name: str) -> str:
-        """Return the key that gives a listener its value: the listener's own if that is set, even to an empty value."""
+        """Return the key that is in effect for a listener. A per-listener key wins even if its value is empty."""
         own = f"listener.name.{listener.lower()}.{name}"
         return own if own in self._texts else name
 
@@ -126,7 +126,7 @@ class SecurityConfig:
         return self.key(listener, name) in self._texts
 
     def mechanism_key(self, listener: str, mechanism: str, name: str) -> str:
-        """Return ``key``, unless the listener has a value for this mechanism alone."""
+        """Return the listener's key for this SASL mechanism if it is set, or else the result of ``key``."""
         own = f"listener.name.{listener.lower()}.{mechanism.lower()}.{name}"
         return own if own in self._texts else self.key(listener, name)
 
@@ -149,7 +149,7 @@ class SecurityConfig:
         return ConfigError(f"{self.key(listener, name)}: {message}", self._file)
 
     def invalid(self, listener: str, name: str, expected: str) -> ConfigError:
-        """Return an error that shows the value. It is not for secrets."""
+        """Return an error that shows the value. Do not use it for secrets."""
         return self.error(listener, name, f"invalid value {self.get(listener, name)!r}, expected {expected}")
 
     # ---- SASL
@@ -182,11 +182,14 @@ class SecurityConfig:
         try:
             return [jaas.parse_module(self._texts[key])] if self._texts.get(key) else []
         except ConfigError:
-            # The parser's message could show a part of a password.
+            # Hide the parser's message, which could show a part of a password.
             raise self.error("", key, 'invalid value, expected one MODULE required NAME="VALUE" ...;') from None
 
     def users(self, listener: str) -> dict[str, str]:
-        """Return the PLAIN passwords by user, from the ``user_NAME`` options. The first module with a name wins."""
+        """Return the PLAIN passwords by user, from the ``user_NAME`` options.
+
+        If several login modules define the same user, the first one wins.
+        """
         if "PLAIN" not in self.mechanisms(listener):
             return {}
         modules = [module for module in self.login_modules(listener, "PLAIN") if module.name == _PLAIN_MODULE]
@@ -249,7 +252,7 @@ class SecurityConfig:
         return lambda: JwksValidator(self.key_source(url, refresh), expected)
 
     def login(self, listener: str, setting: str) -> Login:
-        """Return this node's credentials for that listener of other nodes.
+        """Return the credentials with which this node logs in to ``listener`` on other nodes.
 
         ``setting`` is the name of the setting that selects the mechanism. Raises ConfigError.
         """

@@ -13,7 +13,10 @@ PLAINTEXT = "PLAINTEXT"
 SAFEGUARDS = "quorate.safeguards"
 """With ``false``, a broker protects its clients no more than Kafka does (docs/internals/safeguards.md)."""
 ZOOKEEPER_ERRORS = "quorate.zookeeper.errors"
-"""With ``true``, a topic that is being created gets the error code of ZooKeeper mode, whose settings imply this."""
+"""With ``true``, a topic that is being created gets the error code that Kafka returns in ZooKeeper mode.
+
+A configuration for ZooKeeper mode turns this on implicitly.
+"""
 QUORATE_SWITCHES = {SAFEGUARDS: True, ZOOKEEPER_ERRORS: False}
 """The boolean settings that only Quorate has, with their defaults."""
 
@@ -34,7 +37,10 @@ class ScramUser(NamedTuple):
 
 
 class InitialTopic(NamedTuple):
-    """A topic that a broker creates at its start, unless it exists. An empty ``cleanup_policy`` is the default."""
+    """A topic that a broker creates at its start, unless it exists.
+
+    An empty ``cleanup_policy`` selects the default policy.
+    """
 
     name: str
     partitions: int
@@ -158,7 +164,7 @@ class ServerConfig:
 
     @property
     def is_only_voter(self) -> bool:
-        """Whether the file lists this node as the only voter. That of a dynamic quorum does not tell."""
+        """Whether the file lists this node as the only voter. The file of a dynamic quorum lists no voters."""
         return list(self.voters) == [self.node_id]
 
     def command(self, words: str) -> str:

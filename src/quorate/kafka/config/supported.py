@@ -155,7 +155,10 @@ SUPPORTED_SETTINGS = frozenset(
 FOLDER_SETTINGS = ("log.dir", "log.dirs", "metadata.log.dir", "cordoned.log.dirs")
 FILE_SETTINGS = ("ssl.keystore.location", "ssl.truststore.location")
 URL_SETTINGS = ("sasl.oauthbearer.jwks.endpoint.url",)
-"""The settings that can name a path, the last two also after a listener's prefix. ``compose`` confines them."""
+"""The settings that can name a path. ``quorate.compose`` confines these paths.
+
+``FILE_SETTINGS`` and ``URL_SETTINGS`` can also appear after a listener's prefix.
+"""
 
 NO_EFFECT = {
     "a node runs one event loop, without thread pools or queues between them": (
@@ -230,7 +233,10 @@ NO_EFFECT = {
 
 
 def has_effect(key: ConfigKey) -> bool:
-    """Return whether a topic or group setting is supported. Most are if the broker setting for their default is."""
+    """Return whether a topic or group setting is supported.
+
+    In most cases, that depends on whether the broker setting that supplies its default is supported.
+    """
     return key.name == "internal.segment.bytes" or any(name in SUPPORTED_SETTINGS for name, _ in key.synonyms)
 
 

@@ -90,7 +90,8 @@ def _key_store(security: SecurityConfig, listener: str) -> StoreFile | None:
 def _trust_store(security: SecurityConfig, listener: str) -> StoreFile | None:
     store = _store(security, listener, "ssl.truststore", "ssl.truststore.certificates")
     if store is None:
-        # Kafka refuses these too. Falling back to the system's CAs would admit the holder of any public certificate.
+        # Refuse an empty or incomplete trust store setting, as Kafka does. Falling back to the system's CAs would admit
+        # the holder of any public certificate.
         for name in ("ssl.truststore.location", "ssl.truststore.certificates"):
             if security.is_set(listener, name):
                 raise security.error(listener, name, "is empty, expected a trust store")

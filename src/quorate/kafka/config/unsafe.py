@@ -1,6 +1,6 @@
 """The settings that a node refuses, because ignoring them would weaken security or durability.
 
-Every other setting that Quorate does not know or does not carry out only causes a warning.
+Every other setting that Quorate does not know or does not implement only causes a warning.
 """
 
 import re
@@ -11,7 +11,7 @@ from quorate.kafka.config import definitions, security
 from quorate.kafka.config.static_settings import StaticSettings
 
 _SIMILARITY = 0.88
-"""The similarity from which a key counts as a misspelling. It allows about one wrong letter in nine."""
+"""The similarity at which a key counts as a misspelling. It allows about one wrong letter in nine."""
 
 GUARDED = frozenset(
     (
@@ -45,7 +45,7 @@ GUARDED = frozenset(
         "ssl.truststore.location",
     )
 )
-"""The settings whose default is less safe than what people set them to."""
+"""The settings that are checked for misspellings, because their default is less safe than the values that users set."""
 
 PLUGINS = {
     "alter.config.policy.class.name": "any client could make the changes that the policy forbids",
@@ -79,7 +79,7 @@ def check_misspelling(settings: StaticSettings, setting: Setting, prefix: str = 
 
 
 def check_listener_name(settings: StaticSettings, setting: Setting, listeners: Iterable[str]) -> None:
-    """Raise ConfigError if a guarded setting is for a misspelling of one of ``listeners``, which lacks it."""
+    """Raise ConfigError if a guarded setting has a misspelled listener name, and the intended listener lacks it."""
     for meant in GUARDED:
         if setting.key.endswith(f".{meant}") and not _is_default(settings, meant, setting):
             written = setting.key.removeprefix("listener.name.").removesuffix(f".{meant}")
@@ -102,7 +102,7 @@ def _letters(key: str) -> str:
 
 
 def check_value(settings: StaticSettings, key: str, name: str, roles: Collection[str]) -> None:
-    """Raise ConfigError if ``key`` turns on something that Quorate lacks and that must not be missing.
+    """Raise ConfigError if ``key`` turns on a feature that Quorate lacks and cannot safely ignore.
 
     ``name`` is ``key`` without the prefix for a listener.
     """

@@ -41,7 +41,7 @@ UNREAD_FILES = (
     "/opt/bitnami/kafka/conf/server.properties",
     "/opt/bitnami/kafka/config/kraft/server.properties",
 )
-"""The other places of a configuration file in the images. Whether it applies there depends on version and command."""
+"""The other paths at which the images may read a configuration file, depending on their version and command."""
 SECRETS_DIR = "/etc/kafka/secrets"
 LOG_DIRS = ("/var/lib/kafka/data", "/tmp/kraft-combined-logs", "/tmp/kafka-logs")
 """The log directories of cp-kafka, of apache/kafka without variables, and of Kafka itself."""
@@ -60,7 +60,10 @@ _SECRET_FILES = {
     "KAFKA_SSL_TRUSTSTORE_FILENAME": "ssl.truststore.location",
     "KAFKA_SSL_TRUSTSTORE_CREDENTIALS": "ssl.truststore.password",
 }
-"""The variables that name a file in ``SECRETS_DIR``. The setting is the file's path, or for a password its content."""
+"""The variables that name a file in ``SECRETS_DIR``.
+
+A password setting gets the file's content. Any other setting gets the file's path.
+"""
 _PUBLISHERS = ("bitnami", "confluent", "apache", "wurstmeister", "debezium")
 _READERS = {"KAFKA_CREATE_TOPICS": "wurstmeister", "CREATE_TOPICS": "debezium", r"KAFKA_CFG_\w+": "bitnami"}
 """The variables that only one of the original images reads."""
@@ -127,7 +130,7 @@ def read(
     is_bitnami = publisher == "bitnami" if publisher else bitnami.is_used(environ, files)
     image = bitnami.Variables(environ, ignored, files) if is_bitnami else None
     formats = image is None or image.formats()
-    # A file for another image may contain a stray Bitnami variable.
+    # Also check KAFKA_PROCESS_ROLES, because a configuration for another image may contain a stray Bitnami variable.
     formats_rest = formats and image is not None and "KAFKA_PROCESS_ROLES" not in environ
     if image is None:
         cluster_id, from_env = environ.get("CLUSTER_ID", ""), from_variables(environ, ignored, files)
@@ -153,7 +156,7 @@ def read(
 
 
 def _read_by(publisher: str, environ: Mapping[str, str], ignored: IgnoredSettings) -> dict[str, str]:
-    """Return the variables without those that only other images read. Compose files often have some."""
+    """Return the variables, except those that only other images read. Compose files often contain such variables."""
     found = {}
     for name, value in environ.items():
         key = name.removeprefix(_PREFIX).lower().replace("_", ".")
@@ -187,7 +190,7 @@ def _apply_bitnami(image: bitnami.Variables, found: dict[str, Setting]) -> list[
 
 
 def _derive_listeners(from_env: dict[str, Setting], environ: Mapping[str, str]) -> None:
-    """Let a broker that has only advertised listeners bind their ports on all interfaces."""
+    """If a broker has only advertised listeners, add listeners that bind the same ports on all interfaces."""
     if ADVERTISED in from_env and LISTENERS not in from_env and environ.get("KAFKA_PROCESS_ROLES") != "controller":
         value = re.sub(r"://(\[[^\]]*\]|[^:]*):", "://0.0.0.0:", from_env[ADVERTISED].value)
         from_env[LISTENERS] = from_env[ADVERTISED]._replace(key=LISTENERS, value=value)
@@ -212,7 +215,8 @@ def _add_image_defaults(
         _add_defaults(found, _ONE_REPLICA)
     users = []
     if image is not None:
-        # A file for another image may contain a stray Bitnami variable, which must not cost a cluster its replicas.
+        # Apply Bitnami's default of one replica, except in a cluster that was configured for another image. There, a
+        # stray Bitnami variable must not lower the replication factors.
         if "KAFKA_PROCESS_ROLES" not in environ or _is_only_controller(found):
             _add_defaults(found, _ONE_REPLICA)
         users = _apply_bitnami(image, found)
@@ -307,7 +311,10 @@ def _add_single_node(found: dict[str, Setting]) -> None:
 
 
 def _map_controller(found: dict[str, Setting], name: str) -> None:
-    """Give an added listener its protocol. Next to SSL or SASL, the user must choose: PLAINTEXT would bypass them."""
+    """Map an added controller listener to PLAINTEXT, if all other listeners use PLAINTEXT.
+
+    If any listener uses SSL or SASL, the user must choose the protocol, because PLAINTEXT would bypass that security.
+    """
     if PROTOCOL_MAP not in found:
         return
     written = found[PROTOCOL_MAP]

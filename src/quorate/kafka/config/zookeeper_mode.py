@@ -52,7 +52,7 @@ def endpoints(config: ServerConfig) -> list[str]:
 
 
 def kraft_variables(config: ServerConfig, other_id: int, other_host: str) -> dict[str, str]:
-    """Return the variables with which this broker forms a cluster with another, both as controllers too."""
+    """Return the variables that join this broker and another one into a cluster in which both are also controllers."""
     node_id = config.node_id + 1 if config.node_id == other_id else config.node_id
     hosts = sorted({other_id: other_host, node_id: inter_broker_host(config)}.items())
     bound = [f"{each.name}://{join_host_port(each.host, each.port)}" for each in config.listeners]
@@ -68,7 +68,8 @@ def kraft_variables(config: ServerConfig, other_id: int, other_host: str) -> dic
         "KAFKA_LISTENERS": ",".join([*bound, f"{_LISTENER}://:{_SUGGESTED_PORT}"]),
         "KAFKA_ADVERTISED_LISTENERS": ",".join(endpoints(config)),
         "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": ",".join(map(":".join, protocols.items())),
-        # The other mechanisms need the metadata, which the controllers do not have before they have a quorum.
+        # Use PLAIN, because the other mechanisms need the metadata, which is unavailable until the controllers have a
+        # quorum.
         **({"KAFKA_SASL_MECHANISM_CONTROLLER_PROTOCOL": "PLAIN"} if protocols[_LISTENER].startswith("SASL") else {}),
     }
 
@@ -141,7 +142,7 @@ class ZooKeeperSettings:
         return min(ids, default=None)
 
     def _replace_old_addresses(self, ignored: IgnoredSettings) -> None:
-        """Derive the listeners from the hosts and ports that preceded them, as Kafka did before 3.0."""
+        """Derive the listeners from the legacy host and port settings, as Kafka did before 3.0."""
         found = self._found
         keys = ("host.name", "port", "advertised.host.name", "advertised.port")
         old = {key: setting for key in keys if (setting := found.pop(key, None)) is not None and setting.value}

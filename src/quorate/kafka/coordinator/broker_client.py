@@ -19,7 +19,10 @@ log = getLogger(__name__)
 
 ResponseCallback = Callable[[Message | None], None]
 LocalHandler = Callable[[Message, Callable[[Message], None]], None]
-"""Executes a request and passes on the response. Neither is encoded, so both must have every field that is read."""
+"""Executes a request in this process, and passes the response to a callback.
+
+Neither message is encoded, so each must contain every field that its receiver reads.
+"""
 
 
 class _LocalRequest:
@@ -43,8 +46,8 @@ class _LocalRequest:
 class BrokerClient:
     """Sends the requests of one API to brokers, over one connection to each on the inter-broker listener.
 
-    APIs must not share a connection. A broker runs its requests one at a time, and AddPartitionsToTxn may wait for
-    markers.
+    APIs must not share a connection, because a broker runs the requests of a connection one at a time, and
+    AddPartitionsToTxn may wait for transaction markers.
     """
 
     def __init__(
@@ -75,7 +78,7 @@ class BrokerClient:
     def send(self, broker: int, api: Api, version: int, message: Message, callback: ResponseCallback) -> None:
         """Send a request. ``callback`` gets the response, possibly within this call.
 
-        It gets None if there is no response. The request may or may not have been executed then.
+        The callback gets None if there is no response. In that case, the request may or may not have been executed.
         """
         if self._stopped:
             return

@@ -9,7 +9,7 @@ OFFSETS_TOPIC = "__consumer_offsets"
 STATE_TOPIC = "__transaction_state"
 
 _cached_hash = lru_cache(maxsize=4096)(java_hash)
-"""Every request of a group or a transaction needs the hash of its id."""
+"""The hash is cached, because every request of a group or a transaction needs the hash of its id."""
 _CACHED_MAX = 256
 """The length of the longest key to cache, which bounds the cache's memory."""
 

@@ -1,7 +1,8 @@
 """Loads a partition of an internal topic when this broker becomes its leader. Mirrors Kafka's ``CoordinatorLoader``.
 
-A leader keeps all records that it had when it was elected, so all of them will be committed. The loader waits for that,
-and then reads up to that offset. The log may be long, so the loader yields to the event loop every few hundred records.
+A leader keeps all records that it had when it was elected, so all of them will be committed. The loader waits until
+they are committed, and then reads them. The log may be long, so the loader yields to the event loop every few hundred
+records.
 """
 
 from collections.abc import Callable, Iterator

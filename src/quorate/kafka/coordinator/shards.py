@@ -11,7 +11,7 @@ from quorate.kafka.replication.replica import PartitionReplica
 from quorate.kafka.replication.replica_manager import ReplicaManager
 
 KEY_MAX = 8_191
-"""The maximum characters of a key. Records store its length in UTF-8 bytes as an int16."""
+"""The maximum length of a key in characters. Records store its length in UTF-8 bytes as an int16."""
 
 
 class CoordinatorShard(Protocol):

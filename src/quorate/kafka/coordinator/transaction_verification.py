@@ -1,6 +1,6 @@
 """A partition leader's check with the coordinator before a producer opens a transaction in the partition (KIP-890).
 
-Without it, a batch that arrives after its transaction has ended would open a transaction that never ends.
+Without this check, a batch that arrives after its transaction has ended would open a transaction that never ends.
 
 An older producer has already added the partition with AddPartitionsToTxn, so the leader only verifies that. With
 ``transaction.version`` 2 the producer does not send that request, and the leader adds the partition for it.
@@ -103,7 +103,8 @@ class AddPartitionsToTxnManager:
 
         def on_result(code: ErrorCode) -> None:
             current = replica.current()
-            # The transaction may have ended since the coordinator responded. With ``add``, its marker fences the epoch.
+            # Verify again if a marker was appended meanwhile, because the transaction may have ended since the
+            # coordinator responded. With ``add`` this is unnecessary, because the marker fences the epoch.
             outdated = not (code or add) and _last_marker(current, producer_id) != marker
             for its_id, its_epoch, its_add, its_callback in self._waiting.pop(key):
                 if outdated or (its_id, its_epoch, its_add) != (transactional_id, epoch, add):
@@ -179,7 +180,7 @@ class AddPartitionsToTxnManager:
     def produce_error(self, code: ErrorCode, version: int) -> KafkaError:
         """Translate an error of the coordinator for this version of Produce."""
         if code in _RETRIABLE:
-            # Not every client retries after the underlying error.
+            # Return NOT_ENOUGH_REPLICAS, because not every client retries after the underlying error.
             reason = f"Unable to verify the partition has been added to the transaction. Underlying error: {code.name}"
             return KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS, reason)
         if code == ErrorCode.TRANSACTION_ABORTABLE and version < 11:

@@ -23,5 +23,7 @@ module                  purpose
 ``settings``            the topic settings of a log; ``schedule`` has the intervals of the background jobs
 ======================  ===========================================================================================
 
-An append is one write, and a recent batch is located without a read. All other work runs in the background.
+An append is one write, and a recent batch is located without a read. All other work runs in the background, in tasks
+that yield *steps* (see ``volume``). Records that are *set aside* are removed from their log, but kept on disk under
+another name.
 """

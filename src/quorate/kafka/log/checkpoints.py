@@ -12,7 +12,7 @@ from quorate.kafka.log.file_names import TEMPORARY
 from quorate.kafka.log.volume import Steps, Volume, essential
 
 AWAIT_SYNCS = Remove(TEMPORARY)
-"""An operation that removes nothing, but makes the disk complete the syncs before it continues."""
+"""A ``Remove`` that removes nothing. It makes the disk complete the earlier syncs before it runs later operations."""
 
 
 class CheckpointFile:
@@ -44,11 +44,14 @@ class CheckpointFile:
             self._run(self._save())
 
     def saved(self, resume: Callable[[Any], None]) -> None:
-        """Wait until the newest content is durable. This method is a step, which never ends if the save is stopped."""
+        """Wait until the newest content is durable.
+
+        This method is a ``volume.Step``. It never completes if the save is stopped.
+        """
         if self._writing:
             self._waiting.append(resume)
         else:
-            self._volume.enqueue((), resume)  # a write barrier that superseded it may still be queued
+            self._volume.enqueue((), resume)  # A write barrier that superseded the save may still be queued.
 
     def _save(self) -> Steps:
         failed: StorageError | None = None

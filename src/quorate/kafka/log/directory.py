@@ -72,9 +72,12 @@ LOGS_PER_TURN: Final = 200
 PRODUCERS_PER_TURN: Final = 5000
 """The expiration check yields to the event loop after this many producers."""
 _LOGS_PER_MS: Final = 100
-"""A checkpoint lists all logs, so changes wait 1 ms per this many logs, for other changes that can share it."""
+"""A checkpoint write is delayed by 1 ms per this many logs.
+
+A checkpoint lists all logs, so the delay lets several changes share one write.
+"""
 _CUT_MAX: Final = 32
-"""For more deleted logs than this, encoding the checkpoints anew is cheaper than searching them for each log."""
+"""If more logs than this are deleted, encoding the checkpoints again is cheaper than cutting out each entry."""
 _FULL_RETENTION: Final = 1 * SECOND
 """The longest pause between two passes of retention while the disk is full."""
 _RECENT_TIME: Final = 5 * SECOND
@@ -99,7 +102,10 @@ def _close_unless_deleted(partition: PartitionLog) -> Steps:
 
 
 def _stored_high_watermark(partition: PartitionLog) -> int:
-    """Return the high watermark for the checkpoint. It is 0 while the files of an emptied log may still end earlier."""
+    """Return the high watermark for the checkpoint.
+
+    The result is 0 while a log is being emptied, because its files may still end before the high watermark.
+    """
     emptying = partition.segments.active.pending_rewrites and partition.written_offset == partition.start_offset
     return 0 if emptying else partition.high_watermark
 
@@ -113,8 +119,8 @@ class LogDirectory:
         failed: Called once with the reason when the directory goes offline. From then on its logs fail with
             KAFKA_STORAGE_ERROR, and nothing is written. Other directories keep working.
         confirm: Calls its argument once every log has the settings that the cluster had committed before the call.
-            It passes the time (ms) by which records expire, or -1 if none may. Each pass of retention and of compaction
-            waits for it. The default passes this host's time at once.
+            It passes the current time (ms) for expiring records, or -1 if no record may expire. Each pass of retention
+            and of compaction waits for that call. The default passes this host's time at once.
         schedule: The intervals of the background jobs.
         clean: Whether the cleaner runs.
         salvage: The directories of the logs whose damaged records are discarded when they are opened.
@@ -144,7 +150,7 @@ class LogDirectory:
         self._topic_ids: dict[tuple[str, int], int] = {}
         """The topic ids that the metadata has confirmed for ``logs`` and ``missing``, as integers."""
         self._packed_topic_ids: bytes | None = None
-        """Their checkpoint, or None if it must be encoded again."""
+        """The encoded checkpoint of ``_topic_ids``, or None if it must be encoded again."""
         self.broker_epoch = -1
         """The broker epoch at the previous shutdown if that was clean, or -1."""
         self._position = self._synced_position = b""
@@ -185,7 +191,7 @@ class LogDirectory:
         """The task that starts the cleaner again, while the cleaner is idle."""
 
     def reconfigure(self, schedule: Schedule) -> None:
-        """Take over the producer expiration and the cleaner's backoff. A new backoff ends the current one."""
+        """Apply a new producer expiration and cleaner backoff. If the backoff has changed, the cleaner runs at once."""
         before, self._volume.schedule = self._volume.schedule, schedule
         if schedule.cleaner_backoff != before.cleaner_backoff and self._cleaner_backoff is not None:
             self._cleaner_backoff.stop()
@@ -256,7 +262,9 @@ class LogDirectory:
                 yield volume.pause
         recovery_points, starts, high_watermarks, cleaned, self._topic_ids = checkpoints
         if recovery_points.keys() - high_watermarks.keys() or HIGH_WATERMARKS not in names:
-            self.broker_epoch = -1  # Without that checkpoint, a lost log would go unnoticed, and count as complete.
+            # Treat the shutdown as unclean. Without the high watermark checkpoint, a lost log would go unnoticed and
+            # count as complete.
+            self.broker_epoch = -1
         # A log takes precedence over a copy in the same directory.
         present = {key: name for parse in (parse_future, parse_folder) for name in names if (key := parse(name))}
         self.missing = {key: offset for key, offset in high_watermarks.items() if key not in present}
@@ -349,7 +357,10 @@ class LogDirectory:
     # ---- logs
 
     def create(self, topic: str, partition: int, topic_id: bytes, *, future: bool = False) -> PartitionLog:
-        """Create a log, or with ``future`` the copy for a move, which can be used at once. Raises KafkaError."""
+        """Create a log, which can be used at once. Raises KafkaError.
+
+        With ``future``, the log is the copy that a move between log directories writes.
+        """
         volume = self._volume
         if volume.error is not None:
             raise volume.failure()
@@ -425,14 +436,15 @@ class LogDirectory:
     def set_aside(self, partition: PartitionLog, reason: str, *, expected: bool = False) -> None:
         """Remove the log at once, but keep its directory under the name ``TOPIC-N.ID-stray``, as Kafka does.
 
-        ``expected`` says that ordinary operation explains this, so that the operator need not look at the records.
+        ``expected`` means that normal operation explains the stray log, so the operator need not look at the records.
         """
         name = self._retire(partition, STRAY)
         if name and not self.offline:
             if not expected and partition.segments.size:
                 self._volume.set_aside.add(name)
                 self._volume.enqueue([Allocate(f"{partition.folder}/{UNEXPECTED}", 0)], self._volume.check)
-            # Before a rejoin, the operator empties a folder in order to give up its records.
+            # Ignore ``expected_end`` after ``quorate rejoin``. An operator who empties a folder before a rejoin intends
+            # to give up its records.
             reached = max(partition.high_watermark, 0 if partition.rejoined else partition.expected_end)
             if reached > 0:
                 self.missing[partition.topic, partition.partition] = reached
@@ -503,7 +515,7 @@ class LogDirectory:
         """
         if not self._volume.held:
             self._volume.hold()
-            # The rename of a save in progress would be held too, and then restore the old offsets.
+            # Cancel the saves in progress. Their renames would be held too, and would later restore the old offsets.
             for file in (
                 self._topic_ids_file,
                 self._high_watermarks,
@@ -575,7 +587,9 @@ class LogDirectory:
         With ``cut``, the files only lose the entries of these partitions. The other logs are not visited, and keep the
         entries that they would have had without this barrier.
         """
-        self._release()  # If this barrier were held, it would overwrite the newer one that goes ahead of it.
+        # Release the queue first. A held barrier would overwrite the newer checkpoints that the release writes ahead of
+        # it.
+        self._release()
         return self._pack_barrier(cut)
 
     def _pack_barrier(self, cut: Collection[tuple[str, int]] = ()) -> list[Operation]:
@@ -617,7 +631,8 @@ class LogDirectory:
     def delete_old(self, done: Callable[[], None]) -> None:
         """Start a retention pass by this host's clock, and call ``done`` after it. The pass needs a controller quorum.
 
-        It is for tests that have advanced all clocks. The cluster's time follows only with the next heartbeats.
+        This method is for tests that have advanced all clocks. The cluster's time follows only with the next
+        heartbeats.
         """
 
         def work() -> Steps:

@@ -23,21 +23,27 @@ TEMPORARY: Final = ".tmp"
 EPOCHS: Final = "leader-epoch-checkpoint"
 METADATA: Final = "partition.metadata"
 MANIFEST: Final = "quorate-manifest" + DELETED
-"""The manifest. Apache Kafka deletes files with this suffix when it opens a log, so it never outlives Kafka's
-changes.
+"""The name of the manifest file.
+
+Apache Kafka deletes files with this suffix when it opens a log, so no outdated manifest remains after Kafka has changed
+the log.
 """
 WRITTEN_EPOCH: Final = "quorate-epoch" + DELETED
-"""The file with evidence for the batch fields that no CRC covers: the last leader epoch, and the end of the last
-gap.
+"""The file that records the last leader epoch, and the end of the last gap between offsets.
+
+It is used to verify the batch fields that no CRC covers.
 """
 REJOINED: Final = "quorate-rejoined"
 """The empty file with which ``quorate rejoin`` marks a log that was written under another history of the metadata."""
 UNEXPECTED: Final = "quorate-unexpected"
-"""The empty file in a stray directory whose records no deletion or reassignment explains."""
+"""An empty file that marks a stray directory as unexpected: no deletion or reassignment explains its records."""
 DAMAGED: Final = ".damaged"
-"""The suffix of records that are set aside."""
+"""The suffix of a file that is *set aside*: its records are removed from the log, but kept on disk."""
 TAIL: Final = ".tail" + DAMAGED
-"""The same for the end of a log that a crash or a failover explains. It was not synced, or not known as committed."""
+"""The suffix of a log's tail that was set aside after a crash or a failover.
+
+Such records were not synced, or were not known to be committed.
+"""
 
 CLEAN_SHUTDOWN: Final = ".kafka_cleanshutdown"
 HIGH_WATERMARKS: Final = "replication-offset-checkpoint"

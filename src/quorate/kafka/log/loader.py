@@ -63,7 +63,7 @@ _UNBOUNDED: Final = 1 << 63
 
 
 class CheckpointedState(NamedTuple):
-    """A log's entries in the directory's checkpoints. These have no checksums, so the manifest takes precedence."""
+    """A log's entries in the directory's checkpoints, which have no checksums. The manifest takes precedence."""
 
     clean: bool
     """Whether the log was closed cleanly in this directory."""
@@ -95,7 +95,7 @@ def load(
 
 
 class _LogLoader:
-    """The steps of ``load``, in their order, and the findings that each passes on to the later ones."""
+    """The steps of ``load``, in order. The attributes hold the findings that each step passes on to the later ones."""
 
     def __init__(
         self, volume: Volume, folder: str, names: list[str], settings: LogConfig, known: CheckpointedState
@@ -194,7 +194,7 @@ class _LogLoader:
         return self._segments[min(self._trusted, len(self._segments) - 1)]
 
     def _begin_empty_log(self, recovery: LogRecovery) -> None:
-        """Replace all segments by an empty one at the log start offset, which none of them reaches."""
+        """Replace all segments by an empty one at the log start offset, because no segment reaches that offset."""
         folder, start, listed = self._folder, self._start_offset, self._manifest.segments
         recovery.drop(0, deleted=bool(listed) and listed[0].base >= start)
         recovery.operations += [Remove(path_of(folder, snapshot, SNAPSHOT)) for snapshot in self._snapshots]
@@ -222,7 +222,8 @@ class _LogLoader:
         volume, segments, epochs, manifest = self._volume, self._segments, self._epochs, self._manifest
         oldest_time = yield from first_time(volume, segments[0])
         if 0 <= oldest_time < volume.env.wall_ms() - volume.schedule.producer_expiration:
-            recovery.producers.forgotten = True  # no snapshot has a producer that has been idle since then
+            # Producers that have been idle since the oldest batch have expired, so no snapshot has them.
+            recovery.producers.forgotten = True
         start, end = max(self._start_offset, segments[0].base_offset), segments[-1].end
         epochs.truncate_from_end(end)
         epochs.truncate_from_start(start)
@@ -254,7 +255,7 @@ class _LogLoader:
         yield from _save_findings(loaded, self._manifest, self._stored is None, self._names)
 
     def _is_newest_segment_gone(self) -> bool:
-        """Return whether the last segment has no file, although it had one that a power failure would have left."""
+        """Return whether the last segment's file is missing, and a power failure cannot explain that."""
         if not self._bases:
             return WRITTEN_EPOCH in self._names
         return any(self._bases[-1] < each.base <= self._manifest.recovery_point for each in self._manifest.segments)
@@ -269,8 +270,8 @@ def _start_offset(
 ) -> Generator[Step, Any, int]:
     """Return the log start offset. If the first segments are lost, insert an empty one into ``bases``.
 
-    The loss is then a gap like any other. As a higher start offset, it would spread to the followers. The leader
-    raises the start offset if no replica has these segments.
+    The loss is then a gap like any other. If the start offset were raised instead, the loss would spread to the
+    followers. The leader raises the start offset if no replica has these segments.
     """
     if not bases:
         return manifest.start_offset
@@ -289,10 +290,10 @@ def _start_offset(
 def _with_gaps_checked(
     volume: Volume, manifest: Manifest, known: CheckpointedState, segments: list[LogSegment]
 ) -> Manifest:
-    """Lower ``written_from`` to the first listed segment that is missing or short, or it would pass as a normal gap.
+    """Lower ``written_from`` to the first listed segment that is missing or too short.
 
-    The cleaner also removes segments, but it rewrites the one before them. After a crash during a cleaner pass, the
-    manifest may be older than the cleaner's last change.
+    Otherwise the loss would pass as a normal gap. The cleaner also removes segments, but it rewrites the one before
+    them. After a crash during a cleaner pass, the manifest may be older than the cleaner's last change.
     """
     sizes_hold = known.clean or not manifest.rewriting
     summaries = {summary.base: summary for summary in manifest.segments}
@@ -428,7 +429,7 @@ def _open_prefix(
 
 
 def _entries_with_crc(entries: bytes, expected: int) -> bytes:
-    """Return the first entries of a transaction index that have this CRC-32C together, or no bytes."""
+    """Return the prefix of a transaction index whose CRC-32C is ``expected``, or empty bytes if there is none."""
     crc = 0
     for end in range(ABORTED_ENTRY_SIZE, len(entries) + 1, ABORTED_ENTRY_SIZE):
         if (crc := crc32c(entries[end - ABORTED_ENTRY_SIZE : end], crc)) == expected:
@@ -464,7 +465,8 @@ def _report(
     for segment, following in pairwise(loaded.segments.all):
         if loaded.evidence.written_from <= segment.end < following.base_offset:
             loaded.report(missing(segment, segment.end, following.base_offset))
-    # Valid batches prove nothing here: a copy from before a compaction has records whose tombstones are gone.
+    # Compare the sizes with the manifest, to detect a segment that was replaced by an old copy. Valid batches prove
+    # nothing here, because a copy from before a compaction has records whose tombstones are gone.
     synced = _UNBOUNDED if known.clean else 0 if manifest.rewriting else manifest.recovery_point
     summaries = {summary.base: summary for summary in manifest.segments if summary.base < synced}
     for segment in loaded.segments.all:

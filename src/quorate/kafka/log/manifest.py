@@ -49,7 +49,7 @@ class Manifest(NamedTuple):
     epochs_from: int = 0
     """The leader epochs of batches before this offset are not verified, and later batches may have lower ones."""
     rewriting: bool = False
-    """Whether compaction or salvage may have replaced segments since, so that sizes may differ from ``segments``."""
+    """Whether compaction or salvage may have replaced segments, so that their sizes differ from ``segments``."""
     lacks_records: bool = False
     """See ``LogHealth.lacks_records``."""
 

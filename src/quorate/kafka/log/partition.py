@@ -53,8 +53,11 @@ _unpack_header: Final = Struct(">qiibIhi8xqqhi").unpack_from
 _pack_log_fields: Final = LOG_FIELDS.pack
 
 _Batch = tuple[int, int, int, int, int, int, int, int, int, EndTxnMarker | None]
-"""A checked batch: first and last offset, size, leader epoch, maximum timestamp, attributes, producer id, producer
-epoch, first sequence number, and the marker in it."""
+"""A checked batch.
+
+The fields are the first and last offset, size, leader epoch, maximum timestamp, attributes, producer id, producer
+epoch, first sequence number, and the batch's transaction marker, if any.
+"""
 
 
 class LogAppendInfo:
@@ -120,7 +123,7 @@ class PartitionLog(LogFiles):
         self.moving = False
         """Whether the log is being copied to another directory.
 
-        Compaction waits meanwhile, or the copy could miss tombstones and markers.
+        Compaction waits meanwhile, because the copy could otherwise miss tombstones and markers.
         """
         super().__init__(volume, loaded.segments[0].folder, settings, loaded)
 
@@ -141,7 +144,7 @@ class PartitionLog(LogFiles):
 
     @property
     def incomplete(self) -> bool:
-        """Whether records were lost from the end of the log, or may be because it has rejoined."""
+        """Whether records were lost from the end of the log, or may have been lost because the log has rejoined."""
         return self.health.expected_end >= 0 or self.health.rejoined
 
     @property
@@ -235,10 +238,11 @@ class PartitionLog(LogFiles):
     def confirm_duplicate(
         self, sent: Data, known: LogAppendInfo, done: Callable[[LogAppendInfo | KafkaError], None]
     ) -> None:
-        """Pass ``known`` to ``done`` if that batch, which must be in the file, has the records of the batch ``sent``.
+        """Check that ``sent`` has the same records as the stored batch ``known``, and then pass ``known`` to ``done``.
 
-        Sequence numbers alone prove nothing if two producers use one id. Other records get
-        OUT_OF_ORDER_SEQUENCE_NUMBER, after which clients report an error or write them with a new epoch.
+        The stored batch must already be in the file. Sequence numbers alone prove nothing if two producers use one id.
+        If the records differ, ``done`` gets OUT_OF_ORDER_SEQUENCE_NUMBER. Clients then report an error, or write the
+        records with a new epoch.
         """
         self.volume.run(self._confirm_duplicate(sent, known, done))
 
@@ -293,7 +297,8 @@ class PartitionLog(LogFiles):
         following = self.end_offset
         found: list[_Batch] = []
         at, available = 0, len(view)
-        # This loop runs for every replicated batch, so it calls the functions that raise only for suspicious ones.
+        # This loop runs for every replicated batch, so the checks are inline. The functions that raise the errors are
+        # called only for a suspicious batch.
         while available - at >= HEADER_SIZE:
             first, size, epoch, magic, crc, attributes, delta, time, producer, producer_epoch, sequence = (
                 _unpack_header(view, at)
@@ -418,8 +423,9 @@ class PartitionLog(LogFiles):
     def read_tail(self, offset: int, below: int, max_bytes: int) -> tuple[bytes, int] | None:
         """Return the batches that ``read`` would locate and the offset after them, if they are in memory.
 
-        The result has at least one batch and at most ``max_bytes``. In every other case, including all errors, it is
-        None, and the caller uses ``read``. Readers of exactly one write all get the same bytes object.
+        The result has at least one batch and at most ``max_bytes``. If that is not possible, or if there is an error,
+        the result is None, and the caller uses ``read``. Readers whose range is exactly one cached write all get the
+        same bytes object.
         """
         segment = self.segments.active
         if below > self.flusher.written_offset:
@@ -537,7 +543,10 @@ class PartitionLog(LogFiles):
         yield from self.volume.discard_later(paths, 0)
 
     def skip_lost(self, leader_epoch: int) -> None:
-        """As the leader, enclose the offsets up to ``expected_end`` in empty batches, so that readers skip them."""
+        """As the leader, append an empty batch at each end of the lost offset range, so that readers skip the range.
+
+        The range reaches from the log end offset up to ``expected_end``.
+        """
         end, expected = self.end_offset, self.expected_end
         if end >= expected or self.volume.error is not None:
             return
@@ -572,11 +581,14 @@ class PartitionLog(LogFiles):
         self.save_manifest()
 
     def missing_head_end(self) -> int:
-        """Return the base offset of the oldest segment that exists, if the first damage is that earlier ones are gone.
+        """If the log's first damage is that its oldest segments are missing, return the offset at which it resumes.
 
-        Operators delete them to free a disk. The result is -1 for any other damage, and for a log that is only
-        compacted, whose oldest segments hold current values. A coordinator's log continues without them, as in Kafka,
-        because none of its groups or transactions could be served otherwise.
+        That is the base offset of the oldest segment that still exists. Operators delete old segments to free disk
+        space.
+
+        The result is -1 for any other damage. It is also -1 if the only cleanup policy is compaction, because the
+        oldest segments then hold current values. A coordinator's log is an exception, as in Kafka, because none of its
+        groups or transactions could be served otherwise.
         """
         damage = self.health.damage
         may_skip = self._settings.delete or self.topic in _COORDINATOR_TOPICS
@@ -592,7 +604,7 @@ class PartitionLog(LogFiles):
         logger.warning(
             "%s: no replica has the segments before offset %d; the log now starts there", self.folder, offset
         )
-        # The empty file stands for the lost segments, until the operator has seen it.
+        # Set aside an empty file in place of the lost segments, so that the operator sees the loss.
         note = self.volume.aside_path(self.segments.containing(self.start_offset).path)
         self.volume.enqueue([Allocate(note, 0)], self.volume.check)
         self.high_watermark = max(self.high_watermark, offset)  # After a crash, its checkpoint may be older.

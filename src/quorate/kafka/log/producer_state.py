@@ -48,7 +48,7 @@ _IDLE_AT: Final = _STATE.size - 8
 _unpack_expected: Final = Struct(f"<{_BATCHES_RETAINED * _BATCH.size}xhiq8x12s8x").unpack
 """Return the epoch, the next sequence number, the transaction start, and the two fields that few batches change."""
 _pack_added: Final = Struct(f"{_BATCH.format}{(_BATCHES_RETAINED - 1) * _BATCH.size}shiqq12s8x").pack
-"""Pack a new batch, the old state, which is cut off after its four newest batches, and the other fields."""
+"""Pack a state from the new batch, the four newest batches of the old state, and the other fields."""
 _IDLE: Final = Struct("<Q")
 _USUAL_MARKER: Final = Struct(">8sB3siB")
 """The record of a marker as brokers write it: ``_BEFORE_TYPE``, type, ``_BEFORE_EPOCH``, epoch, header count."""
@@ -182,8 +182,11 @@ class ProducerStateManager:
         self._packed: dict[int, bytes] = {}
         self.states: Mapping[int, ProducerStateEntry] = _Entries(self._packed)
         self.rejected: dict[int, tuple[int, int, int]] = {}
-        """For each producer without batches that got a retriable error here: its epoch, and the sequence numbers of
-        the first and the last batch in its latest round of attempts."""
+        """The producers that have no batch in this log yet, and got a retriable error from this broker.
+
+        Each entry has the producer's epoch, and the sequence numbers of the first and the last batch in its latest
+        round of attempts.
+        """
         self._open: dict[int, int] = {}
         """The producer of each open transaction, keyed and ordered by the transaction's first offset."""
         self._completed: dict[int, int] = {}
@@ -242,8 +245,8 @@ class ProducerStateManager:
     ) -> BatchMetadata | None:
         """Check a batch like ``check``, but without the safeguards that Kafka 4.4 lacks.
 
-        An unknown producer may begin at any sequence number. Only in a transaction must it not overtake a batch that
-        this leader has rejected, as with Kafka's ``VerificationStateEntry``.
+        An unknown producer may begin at any sequence number. The only restriction is that a transactional batch must
+        not overtake a batch that this leader has rejected, as with Kafka's ``VerificationStateEntry``.
         """
         state = self.states.get(producer_id)
         if state is None:
@@ -258,13 +261,13 @@ class ProducerStateManager:
     def _check_first_batch(self, producer_id: int, epoch: int, first: int, forgotten: bool) -> None:
         """Check the first batch of a producer in this log. Raises KafkaError if the producer has to retry.
 
-        A sequence number other than 0 has two causes. Either the earlier batches are gone: deleted, expired, or in an
-        earlier topic of this name. Or one of them was rejected, and the producer will retry it. Kafka 4.4 accepts the
-        batch in both cases, and then never accepts the rejected one (KAFKA-15591).
+        A sequence number other than 0 has two possible causes. Either the earlier batches are gone: deleted, expired,
+        or in an earlier topic of this name. Or one of them was rejected, and the producer will retry it. Kafka 4.4
+        accepts the batch in both cases, and then never accepts the rejected one (KAFKA-15591).
 
-        A producer retries its batches in order. So a batch that returns without an earlier one before it is the
-        oldest that the producer has. If the log may have ``forgotten`` the producer, the first attempt is enough,
-        unless this leader has rejected an earlier batch. The error is one that every client retries.
+        A producer retries its batches in order. So if it retries a rejected batch without first sending an earlier one,
+        that batch is its oldest, and is accepted. If the log may have ``forgotten`` the producer, the first attempt is
+        accepted, unless this leader has rejected an earlier batch. The error is one that every client retries.
         """
         known = self.rejected.get(producer_id)
         if not first or (known[1] == first if known is not None and known[0] == epoch else forgotten):
@@ -277,8 +280,8 @@ class ProducerStateManager:
     def reject(self, producer_id: int, epoch: int, first: int) -> None:
         """Record that the batch with the sequence number ``first`` got a retriable error.
 
-        A batch that does not follow the last rejected one begins a new round. The producer may have given up the
-        batches before it, so the leader must not wait for them.
+        A batch that does not follow the last rejected one begins a new round of attempts. The producer may have given
+        up on the batches before it, so the leader must not wait for them.
         """
         state, known = self.states.get(producer_id), self.rejected.get(producer_id)
         if producer_id < 0 or (state is not None and state.last_offset >= 0):
@@ -456,12 +459,12 @@ class ProducerStateManager:
                 self.last_marker = snapshot_offset - 1  # The snapshot does not say where the markers are.
 
     def pack(self) -> Generator[None, None, list[bytes]]:
-        """Encode a ``.snapshot`` file in steps, and return its pieces. It has the state at the first step.
+        """Encode a ``.snapshot`` file in steps, and return its pieces. The file has the state as of the first step.
 
         An entry of Kafka's format has only one batch, but after a restart the producer may retry any of five. So the
-        older batches precede it as extra entries, and Kafka keeps the last entry. No extra entry has a later timestamp,
-        or Kafka could keep it after the last one has expired. An entry with the producer id -1 represents
-        ``forgotten``.
+        older batches precede it as extra entries, and Kafka keeps the last entry. No extra entry has a later timestamp
+        than the last entry, because Kafka could then keep it after the last one has expired. An entry with the producer
+        id -1 represents ``forgotten``.
         """
         # A state is replaced and never changed, so the references are enough.
         producer_ids, states = [*self._packed], [*self._packed.values()]
@@ -496,9 +499,10 @@ def _pack_entries(producer_ids: list[int], states: list[bytes]) -> bytes:
 def unpack_producers(
     content: bytes, offset: int, now_ms: int, expiration_ms: int = EXPIRATION // MILLISECOND, safeguards: bool = True
 ) -> Generator[None, None, ProducerStateManager | None]:
-    """Decode the ``.snapshot`` file for ``offset`` in steps, without its expired producers. It is None if damaged.
+    """Decode the ``.snapshot`` file for ``offset`` in steps. Return None if the file is damaged.
 
-    Without ``safeguards``, it has only what Kafka would read: no expired producer, and the last batch of the others.
+    Expired producers are dropped, except for the ``PRODUCERS_RETAINED`` most recent. Without ``safeguards``, the result
+    has only what Kafka would read: no expired producer at all, and only the last batch of each other producer.
     """
     if len(content) < _HEAD.size:
         return None

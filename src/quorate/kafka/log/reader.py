@@ -32,7 +32,10 @@ _ATTEMPTS: Final = 3
 """The number of index entries that are tried before a search starts at the beginning of the segment."""
 _ABORTED_CHUNK: Final = 4096 * ENTRY_SIZE
 SCARCE_FILES_MAX: Final = 2
-"""The number of slices with a ``scarce`` file that one response may hold. The rest waits for the next response."""
+"""The maximum slices that one response may hold while file descriptors are running low (``File.scarce``).
+
+The remaining records wait for the next response.
+"""
 
 
 class FileSlice:
@@ -207,7 +210,7 @@ def seek(log: LogFiles, segment: LogSegment, offset: int, read_bytes: int = 0) -
     entries = [(positions[each], segment.base_offset + offsets[each]) for each in range(max(at - _ATTEMPTS, 0), at)]
     entries = [entry for entry in entries if entry[1] < offset]  # a damaged index is not sorted
     if at < len(offsets) and positions[at] - (entries[-1][0] if entries else 0) > _LARGE_GAP_BYTES:
-        # A large batch has its own index entry.
+        # Try the later index entry first, because a large batch has an entry of its own.
         near = scan_of(log, segment)
         if (yield from near.begin_at(positions[at], segment.base_offset + offsets[at])) and near.next_offset <= offset:
             near.chunk, scan, entries = scan.chunk, near, []

@@ -1,8 +1,9 @@
 """Log recovery, which reads the segments that cannot be trusted at start-up and rebuilds their indexes.
 
 An invalid batch is a *torn tail* only if a crash explains it: the data was not synced, and either nothing valid follows
-in the file or a whole sector was never written. The log ends there, and valid batches after it are set aside. Any other
-invalid batch is *damage*: it stays in place and is reported, and recovery continues after it.
+in the file or a whole sector was never written. The log ends there, and valid batches after it are set aside in a
+``*.damaged`` file. Any other invalid batch is *damage*: it stays in place and is reported, and recovery continues after
+it.
 """
 
 from collections.abc import Generator
@@ -66,7 +67,7 @@ class LogRecovery:
         self._dense_from = dense_from
         self._epochs_from = epochs_from
         self._epoch_is_new = False
-        """Whether only the batch that was read last has the latest epoch."""
+        """Whether the batch that was read last is the only one with the latest epoch."""
         self.producers = ProducerStateManager()
         self.operations: list[Operation] = []
         """The changes to the files, for the caller to submit."""
@@ -81,7 +82,8 @@ class LogRecovery:
     def run(self, first: int, producers: ProducerStateManager | None) -> Steps:
         """Read the segments from the index ``first`` on.
 
-        With ``producers``, that segment is already open up to the recovery point, and this is the state there.
+        If ``producers`` is given, the first segment is already open up to the recovery point, and ``producers`` is the
+        state at that point.
         """
         segments, snapshots = self._segments, self._snapshots
         base, folder = segments[first].base_offset, segments[first].folder
@@ -108,7 +110,10 @@ class LogRecovery:
             self.operations += segment.finish()
 
     def _begin(self, segment: LogSegment) -> Steps:
-        """Continue from the segment's producer snapshot if it was synced: compaction or damage may remove batches."""
+        """Continue from the segment's producer snapshot if it was synced.
+
+        The snapshot is preferred to the replayed state, because compaction or damage may have removed batches.
+        """
         folder, base = segment.folder, segment.base_offset
         saved = (yield from read_snapshot(self._volume, folder, base)) if base in self._snapshots else None
         if saved is not None:
@@ -215,8 +220,8 @@ class LogRecovery:
         if epoch > epochs.latest or (epoch >= 0 and batch.base_offset <= self._epochs_from):
             epochs.assign(epoch, batch.base_offset if epochs.latest >= 0 else scan.next_offset)
             return
-        # The CRC does not cover the epoch. The wrong one is either this batch's, or that of the latest epoch's only
-        # batch.
+        # The CRC does not cover the epoch. Either this batch has the wrong epoch, or the previous batch does, if it is
+        # the only batch of the latest epoch.
         offset, reason = batch.base_offset, f"leader epoch {epoch} follows epoch {epochs.latest}"
         if was_new and epoch >= max(epochs.epoch_of(epochs.latest_start - 1), 0):
             offset = epochs.latest_start

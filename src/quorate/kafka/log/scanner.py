@@ -103,7 +103,7 @@ class SegmentScanner:
                     raise
 
     def advance(self, below: int, stop: int) -> Steps:
-        """Verify the batches that are before the offset ``below`` and end by the byte ``stop``.
+        """Verify the batches that are before the offset ``below`` and end at or before the byte ``stop``.
 
         Afterwards ``position`` is where the last of them ends. Raises DamageError.
         """
@@ -118,7 +118,7 @@ class SegmentScanner:
     def skip_similar(self) -> list[int]:
         """Move past ``batch`` and the valid, buffered batches that continue its offsets in the same leader epoch.
 
-        Return the positions of the latter in ``data``. ``batch`` is None afterwards.
+        Return the positions of those following batches in ``data``. ``batch`` is None afterwards.
         """
         assert self.batch is not None
         epoch = self.batch.leader_epoch
@@ -198,7 +198,10 @@ class SegmentScanner:
         return crc
 
     def _overlaps_next(self, batch: BatchHeader) -> Generator[Step, Any, bool]:
-        """Distinguish a corrupt offset from a gap left by compaction: with the former, the next batch is in the gap."""
+        """Return whether the next batch's base offset lies within this batch, or in the offset gap before it.
+
+        That shows that this batch's offset is corrupt, and that the gap was not left by compaction.
+        """
         after = self.at + batch.size
         header = self.data[after : after + HEADER_SIZE]
         if len(header) < HEADER_SIZE <= self.end - self.position - batch.size:

@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 _DEDUPE_BUFFER_MAX: Final = 1 << 31
 """Kafka's limit for one offset map, in bytes."""
 _LOAD_FACTOR_MAX: Final = 0.99
-"""A search in a fuller hash table takes too many probes."""
+"""The maximum load factor of an offset map. A search in a fuller hash table takes too many probes."""
 
 
 class Schedule(NamedTuple):

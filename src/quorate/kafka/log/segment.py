@@ -83,7 +83,10 @@ class LogSegment:
         self.first_time = -1
         """The maximum timestamp (ms) of the first batch, or -1 if it has none."""
         self.roll_time = UNKNOWN
-        """A batch with a later timestamp (ms) rolls the log. UNKNOWN until computed, and FULL if any batch does."""
+        """A batch with a timestamp (ms) after this one rolls the log.
+
+        The value is UNKNOWN until it is computed, and FULL if the next batch must roll the log in any case.
+        """
         self.last_offsets = array("q")
         """The last offset of each recent batch. ``positions`` and ``times`` are parallel arrays."""
         self.positions = array("q")
@@ -151,8 +154,9 @@ class LogSegment:
     def find_range(self, offset: int, below: int, max_bytes: int, at_least_one: bool) -> tuple[int, int, int]:
         """Locate whole batches, from the recent one that contains ``offset`` to the last one before ``below``.
 
-        Return the positions at which they start and stop, and the offset after them. They take at most ``max_bytes``,
-        unless that would leave none and ``at_least_one`` is set. Without any, both positions are equal.
+        Return the positions at which they start and stop, and the offset after them. They take at most
+        ``max_bytes``, unless that would leave none and ``at_least_one`` is set. If there are no batches, both positions
+        are equal.
         """
         lasts, positions = self.last_offsets, self.positions
         first = bisect_left(lasts, offset)

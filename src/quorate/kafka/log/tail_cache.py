@@ -1,7 +1,7 @@
 """The newest bytes of each log, kept in memory for consumers and followers that read at the end of the log.
 
-Each small write of a log becomes one chunk. A reader that keeps up gets that very object, without a system call or a
-copy. Large writes are not cached, because the kernel sends them from the file without any copy.
+Each small write of a log becomes one chunk. A reader that keeps up gets the same bytes object, without a system call or
+a copy. Large writes are not cached, because the kernel sends them from the file without any copy.
 """
 
 from bisect import bisect_left, bisect_right
@@ -50,7 +50,7 @@ class Tail:
 class TailCache:
     """The memory limit that the tails of a directory share.
 
-    Whenever half of the limit has been added, the half before it is evicted. That needs no bookkeeping per chunk.
+    Each time the new chunks fill half of the limit, all older chunks are evicted. That needs no bookkeeping per chunk.
     """
 
     __slots__ = ("_room", "_tails")

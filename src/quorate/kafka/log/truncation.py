@@ -1,4 +1,4 @@
-"""The removal of the end or all of an open log."""
+"""Truncation of an open log, which removes either its last records or all of them."""
 
 from collections.abc import Generator
 from functools import partial
@@ -94,7 +94,7 @@ def _truncate(log: LogFiles, offset: int, *, keeps: bool, tail: bool = False) ->
 def _plan(log: LogFiles, offset: int, keeps: bool, tail: bool) -> Generator[Step, Any, _Plan]:
     """Read the state that the log needs after a truncation to ``offset``. Raises DamageError.
 
-    With ``keeps``, also copy the end of a segment that stays in part.
+    With ``keeps``, if a segment is only partly removed, its removed end is also copied to a ``*.damaged`` file.
     """
     volume, number = log.volume, log.segments.index_of(offset)
     old = log.segments.all[number]
@@ -121,7 +121,7 @@ def _plan(log: LogFiles, offset: int, keeps: bool, tail: bool) -> Generator[Step
 
 
 def _set_aside(log: LogFiles, plan: _Plan, tail: bool) -> list[Operation]:
-    """Rename the files of the segments of which nothing stays, and leave empty ones for ``_apply`` to remove."""
+    """Rename the files of the segments that are removed entirely. Leave empty files for ``_apply`` to remove."""
     first = plan.number + 1 if plan.kept.size else plan.number
     operations: list[Operation] = []
     kept: list[LogSegment] = []

@@ -102,7 +102,10 @@ class Volume:
         return KafkaError(self.error.code, self.error.message)
 
     def aside_path(self, path: str, *, tail: bool = False) -> str:
-        """Return the name under which a segment, or a part of it, is set aside. Note it, unless it is a ``TAIL``."""
+        """Return the name under which a segment, or a part of it, is set aside.
+
+        Unless it is a ``TAIL``, the name is also added to ``set_aside``.
+        """
         target = f"{path}.{self.env.wall_ms()}{TAIL if tail else DAMAGED}"
         if not tail:
             self.set_aside.add(target)
@@ -140,7 +143,7 @@ class Volume:
         return self._held is not None
 
     def hold(self) -> None:
-        """Keep all further submissions from the disk until ``release``. The queue must not be held already."""
+        """Hold back all further submissions until ``release``. The queue must not be held already."""
         self.submit_appends()
         self._held = []
 
@@ -152,7 +155,7 @@ class Volume:
             self._submit(operations, done)
 
     def append_soon(self, log: Appender) -> None:
-        """Take the writes of ``log`` after the pending events, or before the next other operation."""
+        """Submit the writes of ``log`` after the pending events, or earlier if another operation is submitted."""
         if not self._appenders:
             self.env.call_soon(self._execute_appends)
         self._appenders.append(log)

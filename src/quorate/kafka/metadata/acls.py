@@ -103,7 +103,7 @@ class AclTable(MutableMapping[bytes, Acl]):
         self._by_name: dict[str, dict[bytes, Acl]] = {}
         self._by_principal: dict[str, dict[bytes, Acl]] = {}
         self._prefix_lengths: set[int] = set()
-        """The lengths that a prefix has or once had."""
+        """The lengths of the names of all PREFIXED entries, including deleted ones."""
 
     def copy(self) -> "AclTable":
         return AclTable(self._entries)

@@ -69,7 +69,7 @@ class MetadataSource(Protocol):
         """The reason why the image may be outdated, with the remedy, or None."""
 
     def health(self) -> Health:
-        """Return the part of the node's evidence that concerns the controllers."""
+        """Return the part of the node's health report that concerns the controllers."""
 
     def suspects(self, broker: int) -> bool:
         """Return whether the broker may have just died, which will soon be known for certain.

@@ -10,7 +10,10 @@ LOST = bytes(15) + b"\x02"
 DAMAGED = 2
 """A ``leader_recovery_state`` of AlterPartition that only Quorate has: the sender's replica has lost records."""
 RECORDS_LOST = 3
-"""Another one: the only eligible replica has lost records, so the named one, which may be itself, is ``recovering``."""
+"""Another ``leader_recovery_state`` that only Quorate has: the only eligible replica has lost records.
+
+The replica that the request names is then ``recovering``. It may be that same replica.
+"""
 
 
 @dataclass(slots=True)
@@ -59,7 +62,7 @@ class PartitionState:
 
     @property
     def loss_accepted(self) -> bool:
-        """Whether the operator allows this leader to serve without records that are lost."""
+        """Whether the operator allows this leader to serve although records are lost."""
         return self.accepted_epoch == self.leader_epoch
 
     def directory_of(self, broker: int) -> bytes:

@@ -14,11 +14,14 @@ from quorate.kafka.metadata.image import MetadataImage
 _FORMAT = Struct(">QQQqI")
 SIZE = _FORMAT.size
 _POSITIONS_MAX = 1024
-"""The number of positions that count in a request. A broker has one more than it has log directories."""
+"""The maximum number of positions that are read from a request. A broker has one per log directory, plus one."""
 
 
 class MetadataPosition(NamedTuple):
-    """A ``Position`` of the Paxos log, and the offset and ``kraft_epoch`` of its image. The default is before both."""
+    """A ``Position`` of the Paxos log, and the offset and ``kraft_epoch`` of its image.
+
+    The default value precedes every log entry and every image.
+    """
 
     origin: int = UNKNOWN
     term: int = UNKNOWN

@@ -185,7 +185,7 @@ def _change_partition(image: MetadataImage, message: Message, delta: MetadataDel
         adding=ids("adding_replicas", old.adding),
         removing=ids("removing_replicas", old.removing),
         elr=ids("eligible_leader_replicas", old.elr),
-        # A change that omits these two, as Apache Kafka's do, clears them.
+        # Apache Kafka's records omit these two fields. A record that omits them clears them.
         former_isr=ids("former_isr", ()),
         crashed_elr=ids("crashed_elr", ()),
         recovering=old.recovering if recovery == -1 else recovery == 1,

@@ -2,8 +2,8 @@
 
     position (``metadata.position``), u32 length of the terms, terms (``consensus.terms``), body
 
-The body is the start of a snapshot, or log entries. Each entry follows the offset of its first record (i64) and its
-length (u32).
+The body is the start of a snapshot, or log entries. Each entry is preceded by the offset of its first record (i64) and
+its length (u32).
 """
 
 from struct import Struct
@@ -21,7 +21,10 @@ _TERMS_AT = SIZE + 4
 
 
 class MetadataUpdate(NamedTuple):
-    """``body`` leads to ``position``. ``terms`` are those of the log up to there, or empty if the reader has them."""
+    """An update whose ``body`` brings the reader's metadata to ``position``.
+
+    ``terms`` are the log's terms up to that position. They are empty if the reader already has them.
+    """
 
     position: MetadataPosition
     terms: Terms

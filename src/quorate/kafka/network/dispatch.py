@@ -19,7 +19,7 @@ from quorate.kafka.protocol.apis import VERSIONS
 from quorate.kafka.protocol.messages import check_items
 
 ITEMS_WITHOUT_RIGHTS: Final = 5000
-"""The maximum items in a request of a client that is denied everything. Each costs work, if only for its error."""
+"""The maximum number of items in a request from a client without any permission. Even a denied item costs work."""
 _VERSION_CAPS: Final = {Api.FETCH: 17}
 """Caps on the advertised versions. Later versions imply support for tiered storage."""
 _ADVERTISED_FROM: Final = {Api.PRODUCE: 0}
@@ -48,7 +48,10 @@ Features = dict[str, tuple[int, int]]
 
 
 def _drop_repeated_partitions(message: Message) -> None:
-    """Drop duplicate partitions: four bytes request all producers of a partition, or an offset's metadata."""
+    """Drop duplicate partitions from a request.
+
+    A partition takes only four bytes in the request, but the response has all its producers, or its offset's metadata.
+    """
     seen: dict[Hashable, set[int]] = {}
     for group in message.get("groups") or [message]:
         for topic in group["topics"] or ():
@@ -62,7 +65,7 @@ def _drop_repeated_partitions(message: Message) -> None:
 def _decode(request: Request) -> None:
     """Set ``request.message``, unless the handler decodes the request. Raises RemoteProtocolError."""
     header, api = request.header, request.header.api
-    # An item has at least one byte.
+    # An item has at least one byte, so a shorter frame cannot exceed the limit.
     if len(request.frame) > ITEMS_WITHOUT_RIGHTS and not request.has_rights:
         try:
             check_items(header, request.frame, request.body_offset, ITEMS_WITHOUT_RIGHTS)
@@ -98,7 +101,7 @@ class Dispatcher:
         self.guard: Callable[[Request, Handler], None] | None = None
         """A hook that runs the handler if the client is authorized."""
         self.health: Callable[[Request], Health | None] = lambda request: None
-        """Returns the evidence for ``quorate status``, or None if the client may not see it."""
+        """Returns the health report for ``quorate status``, or None if the client may not see it."""
         self._handlers: dict[Api, tuple[Handler, int, int]] = {}
         """The handler of each API, with its oldest and newest supported version."""
         self.add({Api.API_VERSIONS: self._api_versions})
@@ -174,7 +177,10 @@ class Dispatcher:
             request.connection.close()  # The rest of the probe is for brokers, and would cause a warning.
 
     def _health_features(self, request: Request) -> list[Message]:
-        """Report the build and the health as features, only to ``quorate status``. No field of the protocol fits."""
+        """Report the build and the health to ``quorate status`` only.
+
+        They are encoded as feature names, because the protocol has no field for them.
+        """
         health = self.health(request) if request.frame == KAFKA_REQUEST else None
         names = () if health is None else (f"quorate_build_{builds.running()}", health.marked())
         return [{"name": name, "min_version": 0, "max_version": 1} for name in names]

@@ -142,8 +142,8 @@ class NodeConnection(BaseHandler):
     def set_authenticated(self, reauthenticate: Callable[[], None] | None, at: int) -> None:
         """Send the requests that waited for a re-authentication.
 
-        The first request from the time ``at`` on (nanoseconds) calls ``reauthenticate``, if there is one. Requests then
-        wait until this method is called again.
+        If ``reauthenticate`` is given, the first request at or after the time ``at`` (nanoseconds) calls it. Requests
+        then wait until this method is called again.
         """
         self._reauthenticate, self._reauthenticate_at = reauthenticate, at
         self._reauthenticating = False

@@ -23,11 +23,12 @@ log = getLogger(__name__)
 
 _RESPONSE_MAX_BYTES: Final = 1 << 20
 _MIN_TIMEOUT: Final = 3 * SECOND
-"""The minimum timeout for authentication. The server has accepted the connection, but may be busy and slow to
-compute.
-"""
+"""The minimum timeout for authentication. A server that has accepted the connection may still be slow to respond."""
 _ITERATIONS_MAX: Final = 1_000_000
-"""Bounds the time for which a server can make its client compute. Kafka stores credentials with at most 16,384."""
+"""The maximum number of SCRAM iterations that a server may demand, which bounds the client's CPU time.
+
+Kafka stores credentials with at most 16,384 iterations.
+"""
 _RENEWAL_PERCENT: Final = 80
 """The part of a session's lifetime after which it is renewed. The rest is for requests that are already on the way."""
 

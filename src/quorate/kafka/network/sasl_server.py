@@ -201,7 +201,10 @@ class SaslServerAuthenticator:
         )
 
     def _bare_token(self, connection: RequestChannel, session: _Session, token: bytes) -> bytes | None:
-        """Return the response to a token without a header. This format has no errors, so a failure only closes."""
+        """Return the response to a token without a header.
+
+        This format cannot report errors, so a failure just closes the connection.
+        """
         try:
             return self._evaluate(connection, session, token)[0]
         except PermissionError as error:

@@ -1,9 +1,9 @@
 """The server side of client connections (Kafka's ``SocketServer``). Responses are sent in request order.
 
 As in Kafka, a connection runs its next request only after the previous one has its response, so that a client reads its
-own writes. Produce requests are the exception: they are appended in order anyway, so one need not wait until the
-previous one is replicated. A follower's waiting Fetch ends when its next request arrives, because that is how a
-follower reports a new offset (``replication.replica_fetcher``). A consumer's Fetch waits as long as it has asked to,
+own writes. Produce requests are the exception: they are appended in order anyway, so a Produce request need not wait
+until the previous one is replicated. A follower's waiting Fetch ends when its next request arrives, because that is how
+a follower reports a new offset (``replication.replica_fetcher``). A consumer's Fetch waits as long as it has asked to,
 but holds back a later request only for ``STALL_TIMEOUT``.
 
 Nothing is read from a client that has queued requests or does not read its responses. A connection therefore buffers at
@@ -39,7 +39,7 @@ IN_FLIGHT_MAX = 64
 _BUFFERED_MAX = 512 << 20
 """The limit on the total bytes of incomplete requests, unless ``queued.max.request.bytes`` is positive."""
 BYTES_WITHOUT_RIGHTS = 4 << 20
-"""The limit on an incomplete request of a client that is denied everything. Producers send 1 MiB by default."""
+"""The size limit for an incomplete request from a client without any permission. Producers send 1 MiB by default."""
 STALL_TIMEOUT = 1 * MINUTE
 """A client is disconnected if an incomplete request, or the sending of a response, makes no progress for this long."""
 _IDLE_CHECK_MIN, _IDLE_CHECK_MAX = 100 * MILLISECOND, 10 * SECOND
@@ -92,7 +92,7 @@ class ClientConnection:
         self.token_handler: Callable[[bytes], bytes | None] | None = None
         """While it is set, frames are SASL tokens without a header. It returns the response to each, if any."""
         self.hand_over: Callable[[bytes], None] | None = None
-        """If it is set, it gets the bytes that have arrived behind the SASL login, which are then not run here."""
+        """If set, this callback gets the bytes that follow the SASL login. They are then not run as requests here."""
         self.unsent = 0
         """The bytes that were queued for sending at the last idle check."""
         self._connection: Connection | None = None
@@ -388,7 +388,7 @@ class SocketServer:
         self.run = run
         self.arrivals = TimeSlicer(env)
         self.serving = True
-        """Whether requests are run. Until a broker can serve, it holds all but that of ``quorate status``."""
+        """Whether requests are run. Until a broker can serve, it holds every request except ``quorate status``."""
         self.authorizer: Authorizer | None = None
         """The authorizer for requests. Without one, every request is allowed."""
         self._security = config.security

@@ -16,7 +16,7 @@ from quorate.kafka.security.login import Login
 log = getLogger(__name__)
 
 _REPORT_INTERVAL: Final = 1 * MINUTE
-"""The failures of an address are counted for this long. The first with each reason is logged."""
+"""The period over which the failures of an address are counted. The first failure with each reason is logged."""
 _PERSISTENT: Final = 5
 """A failure that occurs this often is logged again as a warning. Fewer are normal when a node restarts."""
 _CLOSED_HERE: Final = ("closed here", "dropped here")

@@ -1,4 +1,4 @@
-"""Explains the requests that a broker does not serve, because their clients show only "EOF", or nothing."""
+"""Log messages that explain why a broker does not serve a request. The client itself shows only "EOF", or nothing."""
 
 from logging import getLogger
 
@@ -12,7 +12,7 @@ _NO_SHARE_GROUPS = "Quorate has no share groups (KIP-932); use a consumer group"
 
 
 def version_error(request: Request, oldest: int, newest: int) -> str:
-    """Return the line for a request outside of the served versions. ``newest`` is -1 if its API is not served."""
+    """Return the log line for a request with an unsupported version. ``newest`` is -1 if its API is not served."""
     version, expected = request.header.version, f"expected version {oldest} to {newest}"
     if newest < 0:
         return _line(request, f"the listener {request.listener} does not serve this API")
@@ -25,7 +25,7 @@ def version_error(request: Request, oldest: int, newest: int) -> str:
 def share_group_heartbeat(request: Request) -> None:
     """Refuse a share consumer with the error code of a Kafka whose share groups are disabled.
 
-    The API is advertised for this alone. Without it, librdkafka keeps looking for another coordinator.
+    The API is advertised only to send this error. Otherwise librdkafka would keep looking for another coordinator.
     """
     log.warning("%s", _line(request, _NO_SHARE_GROUPS))
     request.respond({"error_code": ErrorCode.UNSUPPORTED_VERSION, "error_message": _NO_SHARE_GROUPS})

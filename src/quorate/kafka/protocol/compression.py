@@ -29,7 +29,10 @@ _DEFAULT_LEVELS: Final = {GZIP: -1, LZ4: 9, ZSTD: 3}
 """Kafka's defaults of ``compression.CODEC.level``."""
 _ZSTD_BLOCK: Final = 128 << 10
 _ZSTD_LEVEL_MAX: Final = 19
-"""Higher levels need up to 700 MB for one stream, and a second to initialize it. This one needs 90 MB."""
+"""The highest zstd level that is used. It needs 90 MB for one stream.
+
+Higher levels need up to 700 MB, and take a second to initialize the stream.
+"""
 
 
 def compress(codec: int, data: Data) -> bytes:

@@ -35,7 +35,7 @@ RESPONSE_ITEMS: Final = 10_000_000
 """The same limit for responses. It is higher because this node chose the server."""
 
 COMPILE_LISTENERS: Final[list[Callable[[object], None]]] = []
-"""Each is called with the arguments for ``compile_ahead`` when this process first needs a codec."""
+"""Callbacks that get the arguments for ``compile_ahead`` when this process first needs a codec."""
 
 _I16: Final = Struct(">h")
 
@@ -77,7 +77,11 @@ def _encoder(name: str, version: int, path: tuple[str, ...]) -> Encoder:
 
 
 def compile_ahead(name: str, version: int, path: Iterable[str] | None) -> None:
-    """Compile the encoder of the array at ``path``, of the message if that is empty, or the decoder if it is None."""
+    """Compile a codec before its first use.
+
+    If ``path`` is None, compile the message's decoder. If it is empty, compile the message's encoder. Otherwise compile
+    the encoder of the array at ``path``.
+    """
     if path is None:
         _decoder(name, version)
     else:

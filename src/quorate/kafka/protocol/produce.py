@@ -89,7 +89,7 @@ _OUTCOME_V3: Final = Struct(">ihqq")
 PARTITIONS_MAX: Final = 100_000
 """The maximum number of partitions in a request."""
 _COPIED_MAX: Final = 4096
-"""The records of a request up to this size are copies, which are cheaper than views. Those of others are views."""
+"""In a request up to this size, records are copied, which is cheaper than creating views. Larger requests use views."""
 _BY_ID: Final = 13
 _LEADERS_FROM: Final = 10
 _LOG_START_FROM: Final = 5

@@ -1,7 +1,8 @@
 """The loops over encoded batches and records. Every installation that has a C compiler compiles them with mypyc.
 
-They work on positions, and decode no record into objects. ``log.validation`` and ``batches.records`` are the plain
-implementations of the same rules, and tests/unit/kafka/protocol/test_record_loops.py compares them with these.
+The loops work on byte positions, and do not decode records into objects. ``log.validation`` and ``batches.records`` are
+the plain implementations of the same rules, and tests/unit/kafka/protocol/test_record_loops.py compares the loops with
+them.
 
 Compiled and interpreted code must give the same results. So a position or size is an ``i64`` that is compared with the
 length of the data before it is used, and a timestamp, which may have any value, is an ``int``. This module imports
@@ -36,8 +37,8 @@ _FIRST_BYTE: Final[list[i64]] = [-1 << 20 if byte & 1 else (byte & 127) >> 1 for
 def verify_batches(data: bytes, at: i64, end: i64, offset: int, below: int, epoch: i64) -> tuple[list[int], int, int]:
     """Walk over the intact batches in ``data[at:end]`` that have this leader epoch and continue from ``offset``.
 
-    It stops before the first other batch, and before one that reaches the offset ``below``. The header has 61 bytes.
-    The length counts the bytes from byte 12 on, and the CRC covers those from byte 21 on.
+    The walk stops before the first batch that does not match, or that reaches the offset ``below``. The header has 61
+    bytes. The length counts the bytes from byte 12 on, and the CRC covers those from byte 21 on.
 
     Returns:
         The positions of the batches, the position after them, and the offset after them.
@@ -63,8 +64,8 @@ def check_records(
 ) -> tuple[i64, i64, i64, int, int]:
     """Check about ``STEP`` records and headers of a producer's batch, from the record ``index`` at the byte ``at``.
 
-    This accepts only ordinary records. The caller finds out whether and why another one is invalid. Varints of one and
-    two bytes are read inline, because a call would double the time in the interpreter.
+    This accepts only ordinary records. For any other record, the caller must find out whether it is invalid, and why.
+    Varints of one and two bytes are read inline, because a call would double the time in the interpreter.
 
     Args:
         data: All ``count`` records of the batch, decompressed.
@@ -204,7 +205,7 @@ def _skip_headers(data: bytes, at: i64, count: i64) -> i64:
 
 
 def _read_varint(data: bytes, at: i64) -> tuple[i64, i64]:
-    """Return a signed 32-bit varint and its end. Any negative value may stand for another.
+    """Return a signed 32-bit varint and its end. For a negative number, only the sign is reliable.
 
     Raises IndexError or ValueError.
     """
@@ -347,7 +348,7 @@ class RecordCursor:
     def rebase(self, old_base: int, new_base: int, append_time: int | None, pieces: list[bytes]) -> bool:
         """Encode one step of records for another base timestamp, add them to ``pieces``, and return ``end_step()``.
 
-        With ``append_time``, that is the timestamp of every record.
+        If ``append_time`` is given, it becomes the timestamp of every record.
         """
         out, delta = BytesWriter(), BytesWriter()
         while self.next():
@@ -380,7 +381,8 @@ class OffsetMap:
     fixed size, however far apart the offsets are, and a record outside it is looked up by its key. The caller must add
     the records in order, and from ``first_offset`` on it must ask only about records that it has added.
 
-    Both are in one array, which is never resized and is freed at once. Call ``allocate`` until it is complete.
+    The hash table and the bitmap share one array, which is never resized and is freed at once. Call ``allocate`` until
+    it is complete.
     """
 
     __slots__ = ("_bits", "_first_offset", "_seed", "_slots", "_table", "capacity", "size")
@@ -419,7 +421,7 @@ class OffsetMap:
         return records.end_step()
 
     def all_obsolete(self, first_offset: i64, last_offset: i64) -> bool:
-        """Return whether the bitmap has all of these offsets, and a later record has replaced the one at each."""
+        """Return whether all of these offsets are within the bitmap, and are marked as replaced by a later record."""
         bit, stop = first_offset - self._first_offset, last_offset - self._first_offset + 1
         if bit < 0 or stop > self._bits:
             return False
@@ -473,7 +475,7 @@ class RetainedRecords:
         self.highest_timestamp_delta = 0
 
     def add(self, records: RecordCursor, newest: OffsetMap | None, base_offset: i64, tombstones: bool) -> bool:
-        """Add those of one step of ``records`` that are the newest of their keys, or all if ``newest`` is None.
+        """Read one step of ``records``. Keep each record that is the newest for its key, or all if ``newest`` is None.
 
         Unless ``tombstones`` is true, records with a null value are dropped. Return ``end_step()``.
         """

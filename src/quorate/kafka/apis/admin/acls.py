@@ -30,7 +30,7 @@ class AclApis:
         """Handle DescribeAcls.
 
         Like the other two handlers, it raises RemoteProtocolError for enum values that no client sends. Kafka also
-        closes the connection then.
+        closes the connection in that case.
         """
         if not self._authorizing:
             request.respond({**_NO_AUTHORIZER, "error_message": "No Authorizer is configured on the broker"})

@@ -150,7 +150,7 @@ class AlterConfigsApis:
     def _names_current_store(self, key: str, value: str) -> bool:
         """Return whether this sets a listener's key store or trust store to the file that it already uses.
 
-        Operators do that to make Kafka reload the file. Quorate reloads it whenever it changes.
+        Operators make such a change to force Kafka to reload the file. Quorate reloads the file whenever it changes.
         """
         match = _STORE_LOCATION.fullmatch(key)
         return match is not None and self._config.security.get(match[1], match[2]) == value

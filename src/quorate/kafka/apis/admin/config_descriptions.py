@@ -179,7 +179,7 @@ DESCRIPTIONS = {
     "unclean.leader.election.enable": "Whether a replica that may lack records leads if no complete one is left.",
     "unclean.leader.election.interval.ms": "How often the controller tries unclean elections where they are enabled.",
 }
-"""The supported and the refused settings. A topic or group setting has the text of its broker setting."""
+"""The description of each supported or refused setting. A topic or group setting uses that of its broker synonym."""
 
 
 def describe(key: ConfigKey) -> str:

@@ -165,7 +165,7 @@ class DescribeConfigsApis:
 
 
 def check_node(node: int, name: str, alternative: str, kind: str = "Broker") -> None:
-    """Raise KafkaError unless ``name`` is this node's id. Only a broker itself handles its own configs."""
+    """Raise KafkaError unless ``name`` is this node's id. A broker handles only its own configs."""
     if not name.removeprefix("-").isdecimal() or len(name) > 20:
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"{kind} id must be an integer, but it is: {name}")
     if int(name) != node:

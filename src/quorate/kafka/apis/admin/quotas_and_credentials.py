@@ -35,7 +35,8 @@ class QuotaAndCredentialApis:
         except KafkaError as error:
             request.respond({"error_code": error.code, "error_message": error.message, "entries": None})
             return
-        # Kafka copies the entities that match the first component to a hash map, and then removes the others.
+        # Filter in two steps, as Kafka does: it copies the entities that match the first component to a hash map, and
+        # then removes those that do not match the other components.
         candidates = [entity for entity in quotas if _matches(entity, components[:1])]
         entries = [
             {

@@ -53,7 +53,7 @@ def fetch_offsets(request: Request, image: MetadataImage, handler: Handler) -> N
     several = request.header.version >= 8
     groups = message["groups"] if several else [message]
     builders: list[Callable[[Message | None], Message]] = []
-    """For each group, a function that builds its entry from the handler's, or from None if the group was denied."""
+    """For each group, a function that builds its response entry from the handler's entry (None for a denied group)."""
     rest = []
     for group in groups:
         if not request.authorize(DESCRIBE, GROUP, group["group_id"]):

@@ -203,7 +203,7 @@ def filter_response(response_field: str, name: str, type: int) -> Rule:
 
 
 def limit_operations(request: Request, row: Message, field: str, type: int, name: str) -> None:
-    """Clear the bits of the operations that the client may not perform in an authorized-operations field."""
+    """In an authorized-operations field, clear the bit of each operation that the client may not perform."""
     operations = row.get(field, _OPERATIONS_OMITTED)
     if operations != _OPERATIONS_OMITTED:
         row[field] = sum(1 << bit for bit in range(16) if operations >> bit & 1 and request.authorize(bit, type, name))

@@ -134,7 +134,7 @@ RULES: Final[dict[Api, Rule]] = {
     Api.LEAVE_GROUP: require(READ, GROUP, "group_id"),
     Api.CONSUMER_GROUP_HEARTBEAT: consumer_heartbeat,
     Api.CONSUMER_GROUP_DESCRIBE: describe_consumers,
-    Api.SHARE_GROUP_HEARTBEAT: _unchecked,  # It is always refused.
+    Api.SHARE_GROUP_HEARTBEAT: _unchecked,  # The handler always refuses this request.
     Api.OFFSET_COMMIT: commit(transactional=False),
     Api.OFFSET_FETCH: fetch_offsets,
     Api.OFFSET_DELETE: delete_offsets,
@@ -193,7 +193,10 @@ _NODES_ONLY: Final = require(CLUSTER_ACTION, CLUSTER)
 
 
 def _describe_controllers(request: Request, image: MetadataImage, handler: Handler) -> None:
-    """Authorize DescribeCluster on a controller: for administrators (KIP-919), and nodes that look for the voters."""
+    """Authorize DescribeCluster on a controller.
+
+    The request is allowed for administrators (KIP-919), and for nodes that are looking for the voters.
+    """
     if request.authorize(ALTER, CLUSTER, CLUSTER_NAME) or request.authorize(CLUSTER_ACTION, CLUSTER, CLUSTER_NAME):
         describe_cluster(request, image, handler)
     else:
@@ -219,7 +222,7 @@ CONTROLLER_RULES: Final[dict[Api, Rule]] = {
     Api.ASSIGN_REPLICAS_TO_DIRS: _NODES_ONLY,
     Api.ALLOCATE_PRODUCER_IDS: _NODES_ONLY,
 }
-"""The rules on the controller listener: those of the brokers, and those for what only a controller serves."""
+"""The rules on the controller listener: the brokers' rules, and rules for the APIs that only a controller serves."""
 
 
 def guard(image: MetadataImage, rules: dict[Api, Rule] = RULES) -> Callable[[Request, Handler], None]:

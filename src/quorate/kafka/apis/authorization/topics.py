@@ -142,7 +142,10 @@ def delete_topics(request: Request, image: MetadataImage, handler: Handler) -> N
     upgrade_request(request.header.api, request.message)
 
     def unknown(row: Message) -> bool:
-        """Return whether the id is unknown here. Its ACLs cannot be checked then, yet the controller may know it."""
+        """Return whether the topic id is unknown to this broker.
+
+        The controller may still know the topic, but this broker cannot check its ACLs without its name.
+        """
         return row.get("name") is None and row["topic_id"] != NO_TOPIC_ID and row["topic_id"] not in image.topic_ids
 
     def allowed(row: Message) -> bool:

@@ -19,7 +19,10 @@ from quorate.kafka.protocol import ErrorCode, Message
 
 
 def init_producer_id(request: Request, image: MetadataImage, handler: Handler) -> None:
-    """Authorize InitProducerId: WRITE on the transactional id, or else IDEMPOTENT_WRITE or WRITE on any topic."""
+    """Authorize InitProducerId: WRITE on the transactional id.
+
+    A producer without a transactional id needs IDEMPOTENT_WRITE on the cluster, or WRITE on any topic.
+    """
     name = request.message["transactional_id"]
     if name is not None:
         type_, allowed = TRANSACTIONAL_ID, request.authorize(WRITE, TRANSACTIONAL_ID, name)
@@ -35,7 +38,10 @@ def init_producer_id(request: Request, image: MetadataImage, handler: Handler) -
 
 
 def add_partitions(request: Request, image: MetadataImage, handler: Handler) -> None:
-    """Authorize AddPartitionsToTxn: WRITE on the transactional id and on all topics. One denial fails all."""
+    """Authorize AddPartitionsToTxn: WRITE on the transactional id and on all topics.
+
+    If any permission is missing, the whole request fails.
+    """
     message = request.message
     if request.header.version >= 4:
         # Only brokers send these versions.

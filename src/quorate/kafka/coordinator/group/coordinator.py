@@ -77,7 +77,8 @@ class GroupCoordinator:
         self.topics.metadata_changed(delta)
         self.shards.metadata_changed(delta)
         if delta.is_snapshot or delta.deleted:
-            # A tombstone also removes newer offsets that are not committed yet. These topic names cannot have any.
+            # Delete only the offsets of topics that are gone. A tombstone would also remove newer offsets that are not
+            # committed yet, but these topic names cannot have any.
             deleted = {topic.name for topic in delta.deleted.values()}
             known = set(image.topics) if delta.is_snapshot else image.topics
             for shard in self.shards.by_partition.values():
@@ -98,9 +99,9 @@ class GroupCoordinator:
         )
 
     def _loaded(self, shard: GroupShard) -> None:
-        # The topic of every loaded offset was in the metadata before this broker became the leader, so a missing topic
-        # was deleted since. An open transaction may hold an offset of a newer topic with that name, which a tombstone
-        # would remove.
+        # Delete the offsets of deleted topics. The topic of every loaded offset was in the metadata before this broker
+        # became the leader, so a missing topic has been deleted since. Skip the keys that are in an open transaction:
+        # it may hold an offset for a newer topic with the same name, which the tombstone would remove too.
         shard.delete_offsets_if(
             lambda key, offset: topic_deleted(self.image, key[1], offset) and not shard.offsets.unstable(key)
         )

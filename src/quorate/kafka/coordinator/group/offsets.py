@@ -128,6 +128,6 @@ class OffsetStore:
 
 
 def topic_deleted(image: MetadataImage, topic: str, offset: CommittedOffset) -> bool:
-    """Return whether the topic that the offset was committed for is deleted. A newer topic may have its name."""
+    """Return whether the offset's topic has been deleted, even if a newer topic has the same name."""
     found = image.topics.get(topic)
     return found is None or (bool(offset.topic_id) and offset.topic_id != found.id)

@@ -1,9 +1,9 @@
 """The records of offsets and classic groups in ``__consumer_offsets``, in Kafka's format.
 
 Every key and value begins with its version as an int16, and a key's version is the record type. A record without a
-value is a tombstone. Offsets are written with every commit, so their records are encoded by hand (``OffsetCommitKey``
-1, ``OffsetCommitValue`` 4). Group records use the schemas of ``protocol``. Other record types belong to other kinds of
-groups, and are not handled here.
+value is a tombstone. Offsets are written with every commit, so their records have a hand-written codec
+(``OffsetCommitKey`` 1, ``OffsetCommitValue`` 4). Group records use the schemas of ``protocol``. Other record types
+belong to other kinds of groups, and are not handled here.
 """
 
 from struct import Struct

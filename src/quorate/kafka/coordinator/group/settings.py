@@ -22,13 +22,13 @@ class GroupSettings:
         self.max_consumers: int = get("group.consumer.max.size")
         """The maximum number of members of a consumer group."""
         self.migration: str = get("group.consumer.migration.policy").lower()
-        """The protocol changes allowed with members: ``upgrade``, ``downgrade``, ``bidirectional`` or ``disabled``."""
+        """How a group with members may change protocol: ``upgrade``, ``downgrade``, ``bidirectional``, ``disabled``."""
         self.assignors = definitions.assignor_names(get("group.consumer.assignors"))
         """The names of the assignors that members of consumer groups may choose. The first is the default."""
         self.consumer_protocol = "consumer" in get("group.coordinator.rebalance.protocols")
         """Whether the consumer protocol (KIP-848) is enabled."""
         self.max_metadata: int = get("offset.metadata.max.bytes")
-        """The maximum characters of the metadata that a client stores with an offset."""
+        """The maximum length, in characters, of the metadata that a client stores with an offset."""
         self.load_buffer: int = get("offsets.load.buffer.size")
         """The bytes per read when a partition is loaded."""
         self.codec: int = get("offsets.topic.compression.codec")

@@ -58,7 +58,7 @@ class GroupShard:
     ) -> None:
         """Start to load. When a group is upgraded, ``rejoin`` gets each pending JoinGroup and its member id.
 
-        ``cluster_time`` returns the time in milliseconds by which offsets expire, or -1 if none may.
+        ``cluster_time`` returns the current time for expiring offsets, in milliseconds, or -1 if no offset may expire.
         """
         self.replica = replica
         self.leader_epoch = replica.partition.leader_epoch
@@ -343,13 +343,13 @@ class GroupShard:
     # ---- offsets
 
     def _prepare_commit(self, offsets: list[tuple[Key, CommittedOffset]]) -> None:
-        """Keep tombstones for older offsets from removing these."""
+        """Make sure that no tombstone for an older offset removes the offsets that are about to be committed."""
         if self._deletions and any(deleted(key[1]) for deleted in self._deletions for key, _ in offsets):
             self._delete_offsets_of_deleted_topics()  # A new topic has the name of a deleted one.
         self._postpone_expiry(offsets)
 
     def _postpone_expiry(self, offsets: list[tuple[Key, CommittedOffset]]) -> None:
-        """Keep the offsets that these will replace from expiring: their tombstones would remove the new ones too."""
+        """Postpone the expiry of the offsets being replaced, because their tombstones would remove the new ones too."""
         for key, offset in offsets:
             present = self.offsets.get(key)
             if present is not None:
@@ -491,7 +491,11 @@ class GroupShard:
             self._delete_with_offsets(group, _ignore)
 
     def _retained_from(self, group: Group, emptied_ms: int, offset: CommittedOffset) -> int:
-        """Return the start of an offset's retention. Kafka considers only one of the two times, by the group's type."""
+        """Return the time at which an offset's retention starts.
+
+        With ``quorate.safeguards``, this is the later of the commit time and the time at which the group became empty.
+        Kafka considers only one of the two, depending on the group's type.
+        """
         if self._settings.safeguards:
             return max(emptied_ms, offset.commit_time)
         return emptied_ms if emptied_ms and not isinstance(group, ConsumerGroup) else offset.commit_time

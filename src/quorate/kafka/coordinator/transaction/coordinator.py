@@ -3,8 +3,9 @@
 It handles InitProducerId (versions 0 to 5), AddPartitionsToTxn (0 to 5), AddOffsetsToTxn (0 to 4), EndTxn (0 to 5),
 DescribeTransactions (0) and ListTransactions (0 to 2).
 
-A response that has written nothing waits for a ``ReadBarrier``. The exceptions are retriable errors, and two successes
-that are too frequent for that: a verification, and AddOffsetsToTxn for a partition that the transaction already has.
+If a request writes nothing, its response waits for a ``ReadBarrier``, which confirms that this broker is still the
+coordinator. Retriable errors skip the barrier. So do two successful requests that are too frequent to wait for it: a
+verification, and AddOffsetsToTxn for a partition that the transaction already has.
 """
 
 from collections.abc import Callable, Collection
@@ -242,7 +243,8 @@ class TransactionCoordinator:
             request.respond({"error_code": code})
 
         if topic is None:
-            # Clients retry this request, and look up the group's coordinator only after it has succeeded.
+            # Create the offsets topic here, because clients look up the group's coordinator only after this request has
+            # succeeded. They retry it until then.
             self._finder.create(OFFSETS_TOPIC)
             on_result(ErrorCode.COORDINATOR_NOT_AVAILABLE)
             return
@@ -316,7 +318,8 @@ class TransactionCoordinator:
                 fresh_id,
             )
             if next_state is None:
-                # In an outdated state, the producer's next transaction looks like a retry too.
+                # The request looks like a retry. Confirm that the state is current, because in an outdated state the
+                # producer's next transaction would look like a retry too.
                 shard.barrier.confirm(partial(respond, state=transaction.state))
                 return
             # The producer id and epoch after the markers are written. The producer can use them immediately.

@@ -22,7 +22,7 @@ _FENCED = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_F
 
 
 class PendingCompleteTxn:
-    """A transaction whose markers are being written. ``done()`` is called when no partition is ``missing`` one."""
+    """A transaction whose markers are being written. ``done()`` is called when every partition has its marker."""
 
     def __init__(
         self,

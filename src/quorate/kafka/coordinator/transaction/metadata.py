@@ -48,9 +48,12 @@ class TransactionMetadata(NamedTuple):
     started: int = NONE
     updated: int = NONE
     version: int = 0
-    """The ``transaction.version`` of the last transaction. With 2, its end has bumped the epoch, or will."""
+    """The ``transaction.version`` of the last transaction. With version 2, ending a transaction bumps the epoch."""
     last_epoch: int = NONE
-    """The previous epoch, with which the same producer may retry. -1 if another one has taken over. Not stored."""
+    """The previous epoch, with which the same producer may retry, or -1 if another producer has taken over.
+
+    This field is not stored in the log.
+    """
     previous_producer_id: int = NONE
     next_producer_id: int = NONE
     """The producer id to use after this transaction, because the epochs of the current one are exhausted."""

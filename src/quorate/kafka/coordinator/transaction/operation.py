@@ -1,9 +1,9 @@
 """A request that changes a transactional id, and waits if another transition of that id is in progress.
 
-Kafka responds with CONCURRENT_TRANSACTIONS, and the client retries after a backoff. This happens in almost every
-transaction of a busy producer, because EndTxn returns before the markers are written. Here the request runs again as
-soon as the transition has finished, which is the same as a retry at the best moment. The client gets the error only if
-the transition takes longer than ``HOLD_MAX``.
+In that situation, Kafka responds with CONCURRENT_TRANSACTIONS, and the client retries after a backoff. This happens in
+almost every transaction of a busy producer, because EndTxn returns before the markers are written. In Quorate, the
+request runs again as soon as the transition has finished, which is the same as a retry at the best moment. The client
+gets the error only if the transition takes longer than ``HOLD_MAX``.
 """
 
 from collections.abc import Callable
@@ -33,7 +33,7 @@ class OperationContext(NamedTuple):
     ids: ProducerIdManager
     deadlines: Purgatory
     holds_requests: bool = True
-    """False if requests get the error at once, as in Kafka (``quorate.safeguards``)."""
+    """False if requests get CONCURRENT_TRANSACTIONS at once, as in Kafka (``quorate.safeguards``)."""
 
 
 class TransactionOperation:
@@ -101,7 +101,8 @@ class TransactionOperation:
         try:
             self.run()
         except Exception:
-            # The caller is completing another request, and more may wait behind this one.
+            # Do not let the exception escape: the caller is completing another request, and more requests may be
+            # waiting behind this one.
             log.exception("a request for the transactional id %s failed", self._id)
             self.fail(ErrorCode.UNKNOWN_SERVER_ERROR)
 

@@ -1,11 +1,12 @@
-"""Confirms that a coordinator still leads its partition, before it sends a response that has written nothing.
+"""Confirms that a coordinator still leads its partition, before it responds to a request that wrote nothing.
 
 A coordinator that is cut off from the cluster does not know that it was replaced, so its state may be outdated. It
 cannot commit a write, but it could fence a live producer, or report a commit that never happened. So such a response
-waits until a later record is committed. All in-sync replicas then followed this leader after the state was read.
+waits until a later record is committed. That commit proves that all in-sync replicas still followed this leader after
+the state was read.
 
-The record is a tombstone for the empty transactional id, which no producer can have. Coordinators ignore it when they
-load the partition, Apache Kafka's too, and compaction removes it.
+The record is a tombstone for the empty transactional id, which no producer can have. Both Quorate and Apache Kafka
+ignore it when they load the partition, and compaction removes it.
 """
 
 from logging import getLogger
@@ -39,8 +40,8 @@ class ReadBarrier:
     def confirm(self, callback: ResultCallback) -> None:
         """Call ``callback`` with NONE if the state that was read before this call was current.
 
-        Otherwise it gets the error of a failed write, such as NOT_COORDINATOR or COORDINATOR_NOT_AVAILABLE. It may be
-        called within this call.
+        Otherwise the callback gets the error of a failed write, such as NOT_COORDINATOR or COORDINATOR_NOT_AVAILABLE.
+        It may be called within this call.
         """
         state = self._partition.state
         # A single replica needs no barrier: another could take over only after it has fetched from this one.
@@ -57,7 +58,7 @@ class ReadBarrier:
 
         def on_result(code: ErrorCode) -> None:
             if code:
-                # The later requests would most likely wait for a second timeout.
+                # Fail the later requests too, because they would most likely just wait for a second timeout.
                 callbacks.extend(self._waiting)
                 self._waiting.clear()
             self._env.call_at(self._env.now() + _INTERVAL, self._write)

@@ -43,12 +43,12 @@ log = getLogger(__name__)
 
 
 HOLD_MAX = 200 * MILLISECOND
-"""The longest time for which a request waits for a transition, and the age from which a transition is not waited for.
+"""The longest time for which a request waits for a transition. No request waits for a transition older than this.
 
-A waiting request delays the others on its connection, so a transition that is stuck must do that only once.
+A waiting request delays the others on its connection, so a stuck transition must cause that delay only once.
 """
 _COMPLETE_DELAY = 20 * MILLISECOND
-"""The time for which the record of a Complete state waits for a next state that makes it unnecessary."""
+"""How long the record of a Complete state is delayed, in case the next state makes it unnecessary."""
 IDS_PER_TURN = 250
 """The number of transactional ids to check for a timeout or for expiry in one turn of the event loop."""
 
@@ -200,7 +200,7 @@ class TransactionShard:
         return transaction
 
     def reject(self, error: ErrorCode, callback: ResultCallback) -> None:
-        """Report an error that follows from the state. Unless clients retry it, the state is confirmed first."""
+        """Report an error that follows from the state. Unless the error is retriable, the state is confirmed first."""
         if error == ErrorCode.CONCURRENT_TRANSACTIONS:
             callback(error)
         else:

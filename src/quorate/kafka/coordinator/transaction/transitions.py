@@ -113,12 +113,12 @@ def end(
 ) -> TransactionMetadata | None:
     """Return the state after EndTxn, or None for a retry of a request whose transaction has completed.
 
-    ``version`` is the ``transaction.version`` that the request's version implies, whichever the producer has used.
-    ``fresh_id`` is needed with ``version`` 2 if the state is ``exhausted``.
+    ``version`` is the ``transaction.version`` that the request's version implies, regardless of the one that the
+    producer has used so far. ``fresh_id`` is needed with ``version`` 2 if the state is ``exhausted``.
     """
     _check_next_id(state, producer_id)
-    # Only a request of version 2 expects a bumped epoch. And only an end that has bumped the epoch can be retried with
-    # the epoch before it: otherwise that epoch belongs to a producer that was replaced.
+    # Only a version 2 request expects a bumped epoch. A retry may carry the previous epoch only if ending the
+    # transaction has bumped the epoch. Otherwise the previous epoch belongs to a producer that was replaced.
     bumps_epoch = version >= 2 and state.version >= 2
     bumped_once = bumps_epoch and state.producer_id == producer_id and state.epoch == epoch + 1
     replaced = bumps_epoch and state.previous_producer_id == producer_id and epoch == EPOCH_MAX - 1 and state.epoch == 0
@@ -141,7 +141,8 @@ def end(
         if status != (COMPLETE_COMMIT if commit else COMPLETE_ABORT):
             raise KafkaError(ErrorCode.INVALID_TXN_STATE)
         if state.epoch == EPOCH_MAX:
-            # ``fence`` has left no epoch for the response (KAFKA-20090). An end without partitions replaces the id.
+            # ``fence`` has left no epoch for the response (KAFKA-20090). To replace the producer id, end a transaction
+            # without partitions.
             status = PREPARE_COMMIT if commit else PREPARE_ABORT
             return state._replace(status=status, updated=now, last_epoch=epoch, next_producer_id=fresh_id)
         return None

@@ -121,7 +121,8 @@ def _clean(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> Genera
         if isinstance(error, DamageError):
             partition.report(error.damage)
         else:
-            # Otherwise this would remain the dirtiest log, and no other log would be compacted.
+            # Exclude the log from compaction. Otherwise it would remain the dirtiest, and no other log would be
+            # compacted.
             partition.uncleanable = True
             log.error("%s is not compacted until the next start: %s", partition.folder, error)
         return False
@@ -147,7 +148,10 @@ def _rules(settings: LogConfig) -> tuple[bool, int, int]:
 
 
 class _CleaningPass:
-    """One pass of the cleaner. ``generation`` is the value that the log has if only this pass has changed it."""
+    """One pass of the cleaner.
+
+    ``generation`` equals the log's ``LogSegments.generation`` as long as only this pass has changed the segments.
+    """
 
     def __init__(self, partition: PartitionLog) -> None:
         self._partition = partition
@@ -179,7 +183,8 @@ class _CleaningPass:
         self._check()
         keys, end = yield from self._build_offset_map(dirty, end, dirty_transactions)
         starts = {start for _, start in partition.epochs.entries()}
-        # New delete horizons start from the later clock: the cluster's time may be unknown, or held back by one node.
+        # Start new delete horizons from this host's clock if it is later than the cluster's time, which may be unknown
+        # or held back by one node.
         retention_ms = partition.settings.delete_retention_ms + max(partition.volume.env.wall_ms() - now_ms, 0)
         record_filter = RecordFilter(keys, end, transactions, partition.producers.states, now_ms, retention_ms, starts)
         before = partition.segments.size
@@ -219,7 +224,10 @@ class _CleaningPass:
     def _build_offset_map(
         self, dirty: int, end: int, transactions: CleanedTransactionMetadata
     ) -> Generator[Step, Any, tuple[OffsetMap, int]]:
-        """Map the keys of the dirty segments before ``end``, or of as many batches as fit. Also return their end."""
+        """Build the offset map of the dirty segments before ``end``, or of as many batches as fit into it.
+
+        Return the map, and the offset at which the mapped batches end.
+        """
         partition = self._partition
         segments = [segment for segment, following in _inactive_segments(partition) if dirty < following <= end]
         max_keys = end - partition.segments.containing(dirty).base_offset
@@ -227,7 +235,7 @@ class _CleaningPass:
         seed = int.from_bytes(partition.volume.env.secret(_SEED_BYTES))
 
         def offset_map(capacity: int) -> OffsetMap:
-            """Return a map within the buffer's size, if possible. It is faster with free slots, so it gets some."""
+            """Return a map that fits into the buffer if possible. It gets spare slots, which make it faster."""
             return OffsetMap(capacity, min(2 * capacity, buffer // SLOT_BYTES), dirty, seed)
 
         keys = offset_map(min(max_keys, int(buffer // SLOT_BYTES * load_factor)))
@@ -265,7 +273,7 @@ class _CleaningPass:
     ) -> Steps:
         """Run the steps of ``visit`` for each verified batch, with a buffer and the batch's position in it.
 
-        The batches that it adds to ``copy`` are written on the way.
+        The batches that ``visit`` adds to ``copy`` are written during the scan.
         """
         partition, time_slice = self._partition, self._time_slice
         scan = scan_of(partition, segment)

@@ -1,4 +1,8 @@
-"""The facts with which readers and recovery distinguish a log's normal gaps and leader epochs from damage."""
+"""The facts with which readers and recovery distinguish a log's normal gaps and leader epochs from damage.
+
+A *gap* is a range of offsets without a batch. Compaction leaves gaps, but so does a lost or corrupt file. A batch's CRC
+covers neither its offset nor its leader epoch, so the log records which gaps and epochs it expects.
+"""
 
 from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
 from quorate.kafka.log.manifest import Manifest, pack_evidence

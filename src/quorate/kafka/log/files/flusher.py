@@ -79,7 +79,7 @@ class LogFlusher:
         """The task that syncs after ``flush.ms``. It runs only while there are unsynced records."""
         self._unsynced_paths: list[_UnsyncedPath] = []
         if segments.size:
-            # A killed process may not have synced the evidence for its batches.
+            # Require a sync of ``WRITTEN_EPOCH``, because a killed process may have left that file unsynced.
             self.require(0, f"{self._folder}/{WRITTEN_EPOCH}")
         else:
             self._require_auxiliary_paths()
@@ -93,7 +93,8 @@ class LogFlusher:
             recovery_point: The offset before which the log is known to be synced.
         """
         if settings.flush_messages == 1 and not self.syncs_each_append:
-            # A broker that does not know its topics yet opens their logs with other settings.
+            # Trust only the recovery point, because earlier appends may be unsynced: a broker that does not know its
+            # topics yet opens their logs with other settings.
             self.durable_offset = min(self.durable_offset, recovery_point)
             self._require_auxiliary_paths()
             if not self._syncing:
@@ -178,7 +179,8 @@ class LogFlusher:
         """Record that the active segment was truncated to the offset ``end``."""
         self.written_offset = min(self.written_offset, end)
         self.durable_offset = min(self.durable_offset, end)
-        # If a power loss undid the truncation, a later segment would not continue the log.
+        # Require a sync of the truncated file. If a power loss undid the truncation, a later segment would not continue
+        # the log.
         path = self._segments.active.path
         self._unsynced_paths = [
             _UnsyncedPath(min(entry.offset, end), entry.path) for entry in self._unsynced_paths if entry.path != path

@@ -1,4 +1,4 @@
-"""The known damage of an open log."""
+"""The known damage of an open log: the records that are corrupt or missing."""
 
 from logging import getLogger
 
@@ -46,7 +46,10 @@ class LogHealth:
         self.credible_epoch: int | None = None
         """The last valid leader epoch if the newer ones are corrupt, or None."""
         self.rejoined = False
-        """Whether the log has the file ``REJOINED``. It may lack records, or have others in the same leader epochs."""
+        """Whether ``quorate rejoin`` has marked the log with the file ``REJOINED``.
+
+        Such a log may lack records, or have different records in the same leader epochs.
+        """
         self.set_aside: tuple[SetAsideSegments, ...] = ()
         """The segments that repairs have set aside since this process started."""
         self._reported: set[tuple[str, int]] = set()
@@ -97,7 +100,7 @@ class LogHealth:
         return repairs
 
     def forget_before(self, start: int) -> Damage | None:
-        """Clear the damage that ends by the log start offset ``start``. Return ``unresolved`` if it was cleared."""
+        """Clear the damage that lies before the log start offset ``start``. Return ``unresolved`` if it was cleared."""
         if self.damage is not None and self.damage.end <= start:
             self.damage = None
         unresolved = self.unresolved
@@ -107,7 +110,7 @@ class LogHealth:
         return unresolved
 
     def accept_loss(self) -> int:
-        """Clear ``lacks_records`` and ``expected_end``, and return the previous value of that offset."""
+        """Clear ``lacks_records`` and ``expected_end``, and return the previous value of ``expected_end``."""
         self.lacks_records = False
         expected, self.expected_end = self.expected_end, -1
         return expected

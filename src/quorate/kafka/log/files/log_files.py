@@ -1,4 +1,8 @@
-"""The offsets and the manifest of an open log, and the changes that involve several owners (Kafka's ``LocalLog``)."""
+"""The files of an open log, with its offsets and its manifest (Kafka's ``LocalLog``).
+
+Each other module of this package owns one part of the log's state. This module makes the changes that involve several
+of those parts, such as a roll or a truncation.
+"""
 
 from bisect import bisect_left
 from functools import partial
@@ -47,7 +51,7 @@ class LogFiles:
 
     Invariants:
         - ``start_offset <= end_offset``, and the active segment ends at ``end_offset``.
-        - Before a truncation removes data, the manifest and the checkpoints stop claiming that data durably.
+        - Before a truncation removes data, the manifest and the checkpoints are durably updated to exclude that data.
 
     Args:
         volume: The disk of the log directory.
@@ -148,7 +152,7 @@ class LogFiles:
 
     @property
     def damaged(self) -> bool:
-        """Whether the log has lost records, at any offset, or may have because it has rejoined."""
+        """Whether the log has lost records at any offset, or may have lost some because it has rejoined."""
         return self.health.damage is not None or self.health.expected_end >= 0 or self.health.rejoined
 
     @property
@@ -336,7 +340,7 @@ class LogFiles:
     # ---- compaction
 
     def begin_compaction(self) -> None:
-        """Keep retention away from the segments until ``end_compaction``."""
+        """Prevent retention from deleting segments until ``end_compaction``."""
         self.compacting = True
 
     def end_compaction(self) -> None:
@@ -413,7 +417,7 @@ class LogFiles:
         return self._manifest_barrier() + operations
 
     def remove_inner_snapshots(self, *, below: int = FOREVER, keep: int = -1) -> None:
-        """Remove the producer snapshots before the offset ``below`` that start no segment, except for ``keep``."""
+        """Remove the producer snapshots before the offset ``below``, except those at a segment start or at ``keep``."""
         if self.closing or self.deleted or self.volume.error is not None:
             return
         if operations := self.segments.remove_inner_snapshots(below, keep):
@@ -425,7 +429,8 @@ class LogFiles:
 
     def _discard(self, paths: list[str]) -> Steps:
         yield self.volume.sleep(self._settings.file_delete_delay_ms)
-        # Until the manifest has the new start offset, these files are the evidence that the segments were not lost.
+        # Wait until the manifest has the new start offset. Until then, these files are the evidence that the segments
+        # were not lost.
         yield self.manifest.saved
         yield from self.volume.discard_later(paths, 0)
 

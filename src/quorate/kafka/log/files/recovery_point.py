@@ -42,7 +42,7 @@ class RecoveryPoint:
 
     Invariants:
         - The segments before ``offset`` are synced, with their indexes and the producer snapshot at ``offset``.
-        - ``offset`` does not move up if the segments' generation changed during the syncs.
+        - ``offset`` does not move up if ``LogSegments.generation`` changed during the syncs.
         - The snapshots that an earlier point needs are removed only after the manifest has the new point.
     """
 
@@ -79,7 +79,8 @@ class RecoveryPoint:
     def wait_flushed(self, offset: int, resume: Callable[[Any], None]) -> None:
         """Call ``flush_to`` and wait until it completes. With ``offset`` bound, this method is a step.
 
-        It never ends if the log is deleted. A waiter that may see a deletion must be one of the log's tasks.
+        The step never completes if the log is deleted. If a deletion is possible, the caller must therefore run as one
+        of the log's tasks.
         """
         self._waiting.append(resume)
         self.flush_to(offset)

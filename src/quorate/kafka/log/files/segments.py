@@ -11,7 +11,10 @@ from quorate.kafka.log.segment import LogSegment
 from quorate.kafka.log.volume import Steps, Volume
 
 _PENDING_SNAPSHOTS_MAX: Final = 4
-"""If a log rolls faster than its snapshots are encoded, it waits for the oldest. Each holds a copy of the state."""
+"""The maximum number of producer snapshots that wait to be encoded. Each holds a copy of the producer state.
+
+A log that exceeds this limit finishes encoding its oldest snapshot before it continues.
+"""
 
 
 class LogSegments:
@@ -192,7 +195,7 @@ class LogSegments:
         return []
 
     def remove_inner_snapshots(self, below: int, keep: int) -> list[Operation]:
-        """Remove the snapshots before the offset ``below`` that start no segment, except for the one at ``keep``."""
+        """Remove the snapshots before the offset ``below``, except those at a segment start or at ``keep``."""
         inner = set(self.snapshots).difference(map(_base, self._segments), [keep])
         return self._remove_snapshots(sorted([offset for offset in inner if offset < below]))
 

@@ -1,4 +1,4 @@
-"""The background work of one log."""
+"""The background tasks of one log. ``kafka.log.volume`` explains tasks and their steps."""
 
 from collections.abc import Callable, Generator
 from typing import Any

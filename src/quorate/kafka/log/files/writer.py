@@ -1,4 +1,4 @@
-"""The appended bytes of a log, on their way to the active segment's file."""
+"""The write queue that carries a log's appended bytes to the active segment's file."""
 
 from collections import deque
 
@@ -79,8 +79,8 @@ class LogWriter:
         self._empty = not segments.size
         """Whether the log has no records yet.
 
-        Its directory and files are not synced before the first append, or thousands of idle partitions would keep the
-        disk busy.
+        Its directory and files are not synced before the first append. Otherwise thousands of idle partitions would
+        keep the disk busy.
         """
 
     def write(self, segment: LogSegment, size: int, end: int, content: tuple[Data, ...]) -> None:
@@ -108,7 +108,8 @@ class LogWriter:
             self._empty = False
             # An empty manifest shows that Quorate wrote this log.
             self._volume.enqueue([Allocate(f"{self._folder}/{MANIFEST}", 0)], self._volume.check)
-            # A log without its topic id would be removed, with all records that it has received since.
+            # Sync the topic id now. A log that lost this id would be removed, with all records that it has received
+            # since.
             self._tasks.run(self._flusher.sync_paths(end + 1))
 
     def write_evidence(self, end: int) -> None:
@@ -132,7 +133,8 @@ class LogWriter:
             operations.append(Write(path, position, (chunk,)))
             self._volume.tails.add(self.tail, position, chunk)
         else:
-            # The disk would copy the pieces of one write together, but it passes adjacent writes to one system call.
+            # Use one write for each piece. The disk would copy the pieces of a single write into one buffer, whereas it
+            # passes adjacent writes to one system call.
             for piece in pieces:
                 operations.append(Write(path, position, (memoryview(piece),)))
                 position += len(piece)

@@ -1,7 +1,7 @@
 """``quorate kafka --salvage``, which discards the damaged records of a log that no other replica can repair.
 
 Each damaged or missing range ends with an empty batch, like those that compaction leaves. Consumers and followers then
-skip these offsets. The damaged segments are set aside.
+skip these offsets. The damaged segments are set aside as ``*.damaged`` files.
 """
 
 from collections.abc import Iterator

@@ -33,7 +33,8 @@ class Scrubber:
         yield volume.sleep(delay_ms)
         while volume.error is None:
             logs = [log for log in self._logs.values() if log.segments.size]
-            # A broker that restarts before a pass completes must not always read the same logs.
+            # Shuffle the logs, so that a broker that restarts before a pass completes does not always read the same
+            # ones.
             volume.env.random.shuffle(logs)
             for log in logs:
                 yield from self._scrub(log)
@@ -41,7 +42,7 @@ class Scrubber:
             yield volume.sleep(interval_ms)
 
     def _scrub(self, log: PartitionLog) -> Steps:
-        """Verify one log. ``retry_until_stable`` reports any damage to it."""
+        """Verify one log. ``retry_until_stable`` reports any damage to the log."""
         volume = self._volume
         offset, end = 0, log.written_offset
         while (offset := max(offset, log.start_offset)) < min(end, log.written_offset) and volume.error is None:

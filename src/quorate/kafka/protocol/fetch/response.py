@@ -21,7 +21,8 @@ class FilePart(Protocol):
 class FetchedPartition:
     """One partition of a Fetch response.
 
-    It keeps its encoding. Once it is in a response, it must not change, and further responses must have that version.
+    The object caches its encoding. After its first response it must not change, and may be reused only in the same
+    version.
 
     Attributes:
         records: The batches, or their place in a file.

@@ -124,7 +124,8 @@ class ClassicGroup(RebalanceStateMachine):
             self._complete_if_joined(now)
             return
         if self.state == COMPLETING_REBALANCE or self.members.choose_protocol() != self.protocol:
-            # The leader may be assigning to the old member id right now, or has assigned under another protocol.
+            # Rebalance, because the leader may be assigning partitions to the old member id right now, or has assigned
+            # them under another protocol.
             self._prepare_rebalance(now)
             return
 
@@ -143,7 +144,8 @@ class ClassicGroup(RebalanceStateMachine):
             if join.version >= SKIP_ASSIGNMENT:
                 response["skip_assignment"] = self.members.leader == member_id
             else:
-                # A client that sees itself as the leader would compute an assignment, which would be ignored.
+                # Report the old leader id. A client that sees itself as the leader would compute an assignment, which
+                # would be ignored.
                 response["leader"] = old_leader
                 response["members"] = []
             self._events.append(SendResponse(join.request, response))

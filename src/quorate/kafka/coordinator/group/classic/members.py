@@ -50,7 +50,10 @@ class ClassicMember:
         """The pending JoinGroup request, or None. ``syncing`` is the pending SyncGroup request."""
         self.syncing: object = None
         self.is_new = False
-        """True until the member is part of a generation. If it gives up before that, only a timeout reveals it."""
+        """True until the member is part of a generation.
+
+        If the client gives up before that, the coordinator finds out only through a timeout.
+        """
         self.deadline = NEVER
         """The time at which its session expires."""
 
@@ -93,7 +96,7 @@ class ClassicMembers:
         self.set_joining(member, request)
 
     def remove(self, member_id: str) -> ClassicMember | None:
-        """Remove and return a member, or None if it is unknown. Respond to its pending requests first."""
+        """Remove and return a member, or None if it is unknown. The caller must first answer its pending requests."""
         member = self.by_id.pop(member_id, None)
         if member is None:
             return None

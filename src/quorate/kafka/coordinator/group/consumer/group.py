@@ -8,7 +8,7 @@ epoch* follows it at the next heartbeat, but at most once per assignment interva
 one assignment. A *member epoch* follows the assignment epoch once the member has revoked the partitions that it must
 give up.
 
-The group changes only after the change is stored. A request produces :class:`GroupChanges`, and ``apply`` takes them
+The group changes only after the change is stored. A request produces :class:`GroupChanges`, and ``apply`` applies them
 when they are committed. Until then the group is *busy*, and the next request waits.
 """
 
@@ -76,7 +76,7 @@ class MemberHeartbeat:
     assignor: str | None
     owned: PartitionSet | None
     classic: ClassicMemberMetadata | None = None
-    """Set if this stands for a JoinGroup. ``epoch`` is then 0 if the member has no id yet."""
+    """Set if this heartbeat was converted from a JoinGroup. ``epoch`` is then 0 if the member has no id yet."""
     acls: MemberAcls | None = None
     """None if the broker has no authorizer."""
 
@@ -170,11 +170,13 @@ class ConsumerGroup:
         members = {**self.members, member.id: member}
         for gone in [name for name, each in changes.members.items() if each is None]:
             members.pop(gone, None)
-        # Without safeguards, one member's ACLs are assumed for all, as in Kafka.
+        # With ``quorate.safeguards=false``, one member's ACLs are assumed for all members, as in Kafka.
         own_acls = self._safeguards or not self._acls or member.id in self._acls
         if own_acls and member.regex and heartbeat.acls is not None and heartbeat.acls != self._acls.get(member.id):
             if member.id in self.members and member.id not in self._acls:
-                self._assigned_at = None  # An assignment by assumed ACLs is corrected at once.
+                # The last assignment assumed other ACLs for this member, so correct it without waiting for the
+                # interval.
+                self._assigned_at = None
             self._acls[member.id] = heartbeat.acls
             self._topics_seen = -1
         epoch = self._next_epoch(member, members, changes, topics)
@@ -187,7 +189,8 @@ class ConsumerGroup:
                 # The last assignment stays in force, except for topics that the member no longer subscribes to.
                 target = topics.subscribed(target, member, self._acls.get(member.id))
                 epoch = self.assignment_epoch
-        # A partition that the member revokes in this heartbeat, or held under its old id, is free for it.
+        # A partition is available to this member if the member revokes it in this heartbeat, or held it under its old
+        # id.
         own_ids = {member.id, *changes.members}
         member = reconcile(
             member,
@@ -337,7 +340,8 @@ class ConsumerGroup:
         if heartbeat.epoch == LEAVE_EPOCH or heartbeat.instance_id is None:
             return self.without([member.id])
         changes = GroupChanges()
-        # As in Kafka, the member that takes over the instance id has owned the partitions from the start.
+        # As in Kafka, the member that takes over the instance id is treated as if it had owned the partitions from the
+        # start.
         changes.members[member.id] = member.replace(
             epoch=STATIC_LEAVE_EPOCH,
             previous_epoch=member.epoch,
@@ -432,14 +436,15 @@ class ConsumerGroup:
         return member
 
     def is_behind(self, now: int, member: ConsumerGroupMember, interval: int) -> bool:
-        """Return whether a JoinGroup would bring a classic member to a newer assignment, which it may have to compute.
+        """Return whether a JoinGroup would bring a classic member to a newer assignment.
 
-        ``interval`` is the minimum time between two assignments, in milliseconds.
+        The JoinGroup may have to compute that assignment first. ``interval`` is the minimum time between two
+        assignments, in milliseconds.
         """
         return member.epoch < (self.epoch if self._may_assign(now, interval) else self.assignment_epoch)
 
     def classic_heartbeat(self, now: int, member: ConsumerGroupMember, interval: int) -> None:
-        """Renew a classic member's session, but not its time to rejoin. ``interval`` is as for ``is_behind``.
+        """Renew a classic member's session, but not its deadline to rejoin. ``interval`` is as for ``is_behind``.
 
         Raises:
             KafkaError: REBALANCE_IN_PROGRESS if the member must rejoin to revoke or receive partitions.
@@ -483,7 +488,7 @@ class ConsumerGroup:
         for name in overdue.keys() - present:
             self._acls.pop(name, None)
         for name in present:
-            # Expire it again later, in case the removal cannot be stored.
+            # Expire the member again later, in case the removal cannot be stored.
             self._sessions[name] = now + ERROR_BACKOFF
         self.deadline = min((when for due in timers for when in due.values()), default=NEVER)
         return self.without(present) if present else None
@@ -531,7 +536,8 @@ class ConsumerGroup:
     ) -> None:
         """Raise KafkaError unless the member may commit offsets for all of ``partitions``.
 
-        An older epoch than the member's is valid for the partitions that it has owned ever since (KIP-1251).
+        The request may carry an older member epoch, if the member has owned the partitions ever since that epoch
+        (KIP-1251).
         """
         if self.dead:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)

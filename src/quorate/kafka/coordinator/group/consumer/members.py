@@ -12,7 +12,11 @@ from typing import Any, NamedTuple
 from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet, TopicIdPartition
 
 STABLE, UNREVOKED, UNRELEASED = range(3)
-"""The member states: it has its target assignment; it must revoke partitions; it waits for others to release some."""
+"""The member states.
+
+A STABLE member has its target assignment. An UNREVOKED member must revoke partitions. An UNRELEASED member waits for
+other members to release partitions.
+"""
 
 LEAVE_EPOCH = -1
 """The epoch with which a member leaves. A static member that will come back sends ``STATIC_LEAVE_EPOCH``."""
@@ -35,7 +39,10 @@ class ConsumerGroupMember:
     id: str
     _: KW_ONLY
     epoch: int = 0
-    """The epoch of its current assignment, 0 when it joins. ``previous_epoch`` covers a lost response."""
+    """The epoch of the member's current assignment, or 0 when it joins.
+
+    A member that has missed a response may still send ``previous_epoch``.
+    """
     previous_epoch: int = -1
     state: int = STABLE
     assigned: PartitionSet = NO_PARTITIONS
@@ -105,7 +112,7 @@ def reconcile(
         member: The member's current state.
         epoch: The assignment epoch of ``target``.
         target: The member's target assignment. It can shrink within an epoch, when the member unsubscribes.
-        owned: The partitions that the member reports to own, or None if it reports nothing.
+        owned: The partitions that the member reports as owned, or None if it reports nothing.
         taken: Tells whether another member owns a partition.
         safeguards: False if a member that must revoke again keeps its epoch, as in Kafka.
     """
@@ -117,7 +124,8 @@ def reconcile(
             return member
         member = member.revoked()
         if safeguards:
-            # A new epoch fences its commits for these partitions, even if it must now revoke others.
+            # Bump the epoch to fence the member's commits for the revoked partitions, even if it must now revoke
+            # others.
             current = min(current + 1, epoch)
     kept = member.assigned & target
     revoking = member.assigned - kept

@@ -53,7 +53,8 @@ def downgrade(group: ConsumerGroup, topics: TopicResolver) -> Message:
     protocol = next(name for name, _ in members[0][1].protocols if group.supports(CONSUMER, (name,)))
     return {
         "protocol_type": CONSUMER,
-        # Use the highest epoch, so that its members are asked to rejoin instead of getting ILLEGAL_GENERATION.
+        # Use the highest epoch, so that the members at that epoch are asked to rejoin instead of getting
+        # ILLEGAL_GENERATION.
         "generation": max(member.epoch for member, _ in members),
         "protocol": protocol,
         "leader": members[0][0].id,

@@ -41,7 +41,7 @@ class TopicResolver:
         self._sizes: dict[bytes, int] = {}
         """The number of partitions by topic id, as of ``version``."""
         self._matches: dict[str, tuple[set[str], set[str]]] = {}
-        """For each regular expression, the topic names that it matches, and those created or deleted since."""
+        """For each regular expression, the matching topic names, and the names created or deleted since the match."""
 
     def metadata_changed(self, delta: MetadataDelta) -> None:
         """Advance ``version`` if the change can affect a subscription. A new leader or ISR cannot."""

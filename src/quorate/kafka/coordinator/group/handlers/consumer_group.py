@@ -63,8 +63,8 @@ class ConsumerGroupApis:
             if heartbeat.epoch == 0:
                 group = shard.consumer_group(name)
             elif self._settings.safeguards and heartbeat.epoch > 0 and isinstance(shard.groups.get(name), ClassicGroup):
-                # The member was silent for so long that the group was downgraded to the classic protocol. Kafka's
-                # GROUP_ID_NOT_FOUND would be fatal for the consumer.
+                # The member was silent for so long that the group was downgraded to the classic protocol. Return
+                # UNKNOWN_MEMBER_ID, because Kafka's GROUP_ID_NOT_FOUND would be fatal for the consumer.
                 raise KafkaError(
                     ErrorCode.UNKNOWN_MEMBER_ID, f"Member {heartbeat.member_id} is not a member of group {name}."
                 )

@@ -21,7 +21,7 @@ from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 
 NAME_MAX = 249
-"""The maximum characters of a ``group.instance.id``, as in Kafka's clients, and of a protocol's name and type."""
+"""The maximum length of a ``group.instance.id`` (as in Kafka's clients), a protocol name or a protocol type."""
 CLIENT_ID_MAX = 255
 """The number of characters of a client id that are kept. They are the prefix of the member id."""
 _NULL_PROTOCOL_FROM = 7
@@ -154,7 +154,7 @@ class MembershipApis:
             )
             shard.process_events(group)
         except KafkaError as error:
-            # Members need not notice that the coordinator has moved and is still loading.
+            # Report success while the coordinator is loading, because members need not notice that it has moved.
             code = ErrorCode.NONE if error.code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS else error.code
         request.respond({"error_code": code})
 

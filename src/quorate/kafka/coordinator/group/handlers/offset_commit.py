@@ -21,7 +21,7 @@ _BY_ID = {Api.OFFSET_COMMIT: 10, Api.TXN_OFFSET_COMMIT: 6}
 _TV2_FROM = 5
 """From this version of TxnOffsetCommit on, the producer uses ``transaction.version`` 2.
 
-It has then not added the group to its transaction.
+Such a producer does not add the group to its transaction before it sends this request.
 """
 _METADATA_BYTES = 32_767
 

@@ -52,7 +52,7 @@ class OffsetFetchApis:
         request.respond(response)
 
     def _fetch(self, message: Message, version: int, stable: bool) -> Message:
-        """Return the response entry of one group. If the request's ``topics`` is None, it has all of them."""
+        """Return the response entry of one group. If the request's ``topics`` is None, the entry lists all topics."""
         group_id = message["group_id"]
         try:
             shard = self._shards.for_key(group_id)
