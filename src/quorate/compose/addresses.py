@@ -20,7 +20,7 @@ from quorate.runtime.net.container import MACHINE, allocate_addresses, has_addre
 
 _FILE: Final = "containers.json"
 OWN: Final = "address"
-"""The file in a container's folder that has the address with which its data was written."""
+"""The file in a container's folder that records which address the container had when it wrote its data."""
 
 
 def assign(site: Site, names: Sequence[str], *, can_share: bool) -> dict[str, str]:

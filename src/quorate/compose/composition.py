@@ -1,4 +1,4 @@
-"""The containers of compose files, as a producer of members."""
+"""Turns the containers of compose files into the members of a cluster."""
 
 import itertools
 import os
@@ -114,9 +114,9 @@ class Composition:
         return members
 
     def _seats(self, servers: Sequence[Server], known: Collection[str], data_dir: str) -> dict[Server, seats.Seat]:
-        """Return each server's ``Seat``.
+        """Return each server's ``Seat``: its id, its role and the voters of its cluster.
 
-        Raises ConfigError if it conflicts with the data of the ``known`` containers.
+        Raises ConfigError if a seat conflicts with the data of the ``known`` containers.
         """
         seated: dict[Server, seats.Seat] = {}
         absent = set(known) - {server.container.replica for server in servers}
@@ -188,7 +188,8 @@ class Composition:
             try:
                 build = build_of(definition, self._project)
             except ConfigError as error:
-                # This is usually an application, whose Dockerfile does not matter.
+                # Skip a service whose build cannot be read. It is usually an application, whose Dockerfile does not
+                # matter.
                 raise NotAServerError(error.reason) from None
             image = images.find(build.image) or images.running(build.command(definition.keys))
             if image is None:
@@ -284,7 +285,7 @@ def _refusing(definition: Definition, container: Container | None = None) -> Ite
 
 
 def _configure(container: Container, build: Build, definition: Definition, document: Document) -> Iterator[ConfigError]:
-    """Apply the Dockerfile and the service's keys. Yield the errors, which matter only if it is a server."""
+    """Apply the Dockerfile and the service's keys. Yield the errors, which matter only for a server."""
     steps = [partial(_build, container, build, instruction) for instruction in build.instructions]
     for step in [*steps, partial(container.configure, definition.keys, document.shared_files)]:
         try:

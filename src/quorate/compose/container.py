@@ -37,8 +37,8 @@ class Container:
     """A container's environment, command, files and network, from which a ``Server`` produces a member.
 
     Attributes:
-        replica: The name that all servers of the container share. Each has its own ``name``.
-        origin: The line with the name of its service.
+        replica: The name that all servers of the container share. Each server has its own ``name``.
+        origin: The line of the compose file that names the container's service.
         notices: One sentence for each difference from what Docker would do.
     """
 
@@ -58,7 +58,7 @@ class Container:
         self.notices: list[str] = []
 
     def process(self, number: int, environment: dict[str, str]) -> "Container":
-        """Return the container as one of its servers sees it. They share the address, the files and the notices."""
+        """Return the container as one of its servers sees it. All views share the address, files and notices."""
         view = self if number == 1 else copy.copy(self)
         view.name = self.replica if number == 1 else f"{self.replica}.{number}"
         view.environment = environment
@@ -173,7 +173,7 @@ class Build(NamedTuple):
     arguments: Mapping[str, str] = {}
 
     def command(self, keys: Mapping[str, Any]) -> str:
-        """Return the start of the command of a service with these keys, without quotes and brackets."""
+        """Return the start of a service's command, without quotes and brackets. ``keys`` defines the service."""
         last = {each.keyword: re.findall(r'[^\s\[\]",]+', each.text) for each in self.instructions}
         return " ".join(keys.get("entrypoint") or last.get("ENTRYPOINT") or keys.get("command") or last.get("CMD", []))
 

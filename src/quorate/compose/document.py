@@ -34,7 +34,7 @@ class EnvFile(NamedTuple):
 
 @dataclass
 class Definition:
-    """One service. ``unset`` and ``errors`` are those of ``Interpolation``."""
+    """The definition of one service. ``Interpolation`` explains ``unset`` and ``errors``."""
 
     name: Text
     keys: dict[str, Any] = field(default_factory=dict)
@@ -123,7 +123,7 @@ class Document:
             self._add(self._read(path, inner, name.origin), path, inner)
 
     def _service(self, name: Text, content: dict[str, Any], path: Path, scope: _Scope) -> Definition:
-        """Return a service of one file, on top of the one that it extends."""
+        """Return a service of one file, merged over the service that it ``extends``."""
         if name not in content.get("services", {}):
             raise name.origin.error(f"{path} has no service {name} to extend")
         interpolation = Interpolation(scope.variables)
@@ -183,7 +183,7 @@ def _normalized(key: Text, value: Any, scope: _Scope) -> Any:
         return None
     if key in ("command", "entrypoint"):
         words = [Text(word, key.origin) for word in shlex.split(value)] if isinstance(value, str) else value
-        value = tuple(words)  # Unlike a list, a tuple is not appended to the earlier one.
+        value = tuple(words)  # Use a tuple, because ``_merge`` would append a list to the earlier command.
     elif key in ("volumes", "ports") and not isinstance(value, list):
         raise TypeError(key)
     elif key == "environment":

@@ -116,7 +116,8 @@ class Files:
     def copy_into(self, target: str, name: str, mount: Mount) -> None:
         """Copy the file ``name`` to ``target``, as ``cp`` and ``COPY`` do.
 
-        The image's folders are unknown, so the file appears both as ``target`` and inside of it.
+        Quorate does not know whether ``target`` is a folder in the image, so the file appears both as ``target`` and
+        inside of it.
         """
         is_folder = isinstance(mount.source, Path) and os.path.isdir(mount.source)
         if is_folder or not target.endswith(("/", ".", ".d")):
@@ -125,7 +126,7 @@ class Files:
             self.mount(posixpath.join(target, name), mount)
 
     def find(self, path: str) -> Mount:
-        """Return the origin of a path, by the innermost mount that contains it."""
+        """Return the origin of a path, according to the innermost mount that contains it."""
         full_path = PurePosixPath(self.absolute(path))
         for target in (full_path, *full_path.parents):
             mount = self._mounts.get(str(target))

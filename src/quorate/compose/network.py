@@ -19,7 +19,7 @@ _LAST_PORT: Final = 65535
 
 
 class ServiceReplica(NamedTuple):
-    """One of the ``total`` containers of a service. They count from 1."""
+    """One of the ``total`` containers of a service. ``number`` starts at 1."""
 
     definition: Definition
     number: int

@@ -1,4 +1,4 @@
-"""The types that all images share: a server that has been read from a container, and the folder of its member."""
+"""The types that all images share: ``Server``, which is read from a container, and ``Home``, its member's folder."""
 
 import itertools
 import os
@@ -61,7 +61,8 @@ class Home:
         self._server = server
         self._files = server.container.files
         self._written: dict[Path, bytes] = {}
-        shutil.rmtree(Path(self.folder, _ROOT), ignore_errors=True)  # An old copy may be stale.
+        # Remove the copies from an earlier start, which may be stale.
+        shutil.rmtree(Path(self.folder, _ROOT), ignore_errors=True)
 
     def path(self, name: str) -> str:
         return os.path.join(self.folder, name)
@@ -158,7 +159,7 @@ class Server(ABC):
     SIGNATURE: ClassVar[str]
     """A pattern that shows that a script starts the server, even if the script cannot be evaluated."""
     TOOLS: ClassVar[str] = ""
-    """A pattern for its other programs that a start script may call."""
+    """A pattern for the image's other programs that a start script may call."""
     SHARES_CONTAINER: ClassVar[bool] = False
     """Whether one script may start several servers, because each call has its own configuration."""
     WORKING_DIR: ClassVar[str] = "/"
@@ -197,7 +198,7 @@ class Server(ABC):
         return found
 
     def seat(self, skipped: Collection[Seat]) -> Seat:
-        """Return this server's ``Seat``. Call ``meet`` on all servers first.
+        """Return this server's ``Seat``: its id, role and voters. Call ``meet`` on all servers first.
 
         ``skipped`` contains the recorded seats of the servers that are not started this time.
         """

@@ -51,7 +51,7 @@ _PROBE: Final = re.compile(
 )
 """The commands that ask whether another container is ready."""
 _WRAPPERS: Final = {"nohup": 1, "tini": 1, "dumb-init": 1, "--": 1, "gosu": 2, "su-exec": 2}
-"""The commands that run another one, each with the number of words before it."""
+"""The commands that wrap another command, each with the number of words that precede the wrapped command."""
 _SHELLS: Final = ("sh", "bash", "ash", "dash")
 _SHELL_BUILTINS: Final = (":", ".", "source", "cd", "exit", "export", "local", "set", "unset")
 _PATH: Final = ("/usr/local/bin", "/usr/bin", "/bin")
@@ -477,7 +477,7 @@ class Shell:
         if arguments == ["random-uuid"]:
             return _Result()  # The cluster chooses its own id.
         if path == "/etc/confluent/docker/run":
-            # Many files append commands to these steps, which the script runs first.
+            # Evaluate the two scripts that `run` calls first, because many compose files append commands to them.
             self._source("/etc/confluent/docker/configure; /etc/confluent/docker/ensure", is_inline=True)
         if self.calls and self._calls_folder != self._files.working_dir:
             raise UnsupportedError("programs in different working directories")
@@ -536,7 +536,7 @@ class Shell:
     def _change(self, name: str, arguments: list[str]) -> None:
         match [name, *arguments]:
             case ["cp", source, target] if self._path(source) != self._path(target):
-                self._read(source)  # It must exist.
+                self._read(source)  # Raise an error if the source does not exist.
                 file = posixpath.basename(source)
                 if target.endswith("/") or self._files.is_folder(target):
                     target = posixpath.join(target, file)
@@ -546,7 +546,7 @@ class Shell:
             case ["touch", path]:
                 self._write(path, "", append=True)
             case ["sed", "-i", script, path] | ["sed", "-i", "-e", script, path]:
-                # The edits of Confluent's scripts remove checks that Quorate does not make.
+                # Ignore edits of Confluent's scripts, because they remove checks that Quorate does not make anyway.
                 if not _CONFLUENT_STEPS.fullmatch(path):
                     self._write(path, shell_filters.sed(script, self._read(path)))
             case _:

@@ -41,7 +41,7 @@ def _tr(arguments: list[str], text: str) -> str:
 
 
 FILTERS: Final[dict[str, Callable[[list[str], str], str]]] = {"awk": _awk, "tr": _tr}
-"""Each takes the arguments and the standard input, and returns the output."""
+"""The filters by name. Each takes the arguments and the standard input, and returns the output."""
 
 
 def sed(script: str, text: str) -> str:
@@ -57,7 +57,8 @@ def sed(script: str, text: str) -> str:
     def replacement(match: re.Match[str]) -> str:
         return "".join(match[0] if part == "&" else part[-1] for part in parts)
 
-    # After a match of `.*`, Python would find an empty one too.
+    # Replace only once if the pattern can match the empty string. After a match of `.*`, Python would otherwise find a
+    # second, empty match.
     count = 0 if command[4] and not pattern.match("") else 1
     edited = "\n".join(pattern.sub(replacement, line, count) for line in _lines(text))
     return edited + ("\n" if text.endswith("\n") else "")

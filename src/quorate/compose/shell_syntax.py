@@ -29,7 +29,7 @@ class UnsupportedError(Exception):
         super().__init__(what)
         self.line = line
         self.file_line: Origin | None = None
-        """The same line, if the script is a file."""
+        """The position of ``line`` on this machine, if the script is a file."""
 
     def config_error(self, command: Origin, way_out: str) -> ConfigError:
         """Return the error for the user. ``command`` is the line that has or calls the script."""
@@ -47,7 +47,7 @@ class Command:
 
 
 class If(NamedTuple):
-    """An ``if``. An ``elif`` is another one in ``otherwise``."""
+    """An ``if`` statement. An ``elif`` is stored as a nested ``If`` in ``otherwise``."""
 
     condition: "Script"
     then: "Script"

@@ -87,7 +87,7 @@ class Expansion:
         if re.fullmatch(r"\$\([^#]*\)|`[^\\]*`", expansion):
             return self.output_of(expansion.removeprefix("$")[1:-1]).rstrip("\n")
         if expansion == "$!":
-            return "1"  # Any number could be the id of the process.
+            return "1"  # No process is started, so any number can serve as its id.
         match = _PARAMETER.fullmatch(expansion)
         if match is None or SPECIAL_VARIABLES.fullmatch(name := match[1] or match[2]):
             raise UnsupportedError(f"`{expansion}`")

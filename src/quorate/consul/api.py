@@ -1,4 +1,4 @@
-"""Builds a server's HTTP API of Consul. The simulations use this too."""
+"""Builds the Consul HTTP API of a server. The simulations use this too."""
 
 from functools import cached_property
 

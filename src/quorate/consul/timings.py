@@ -1,7 +1,7 @@
-"""The fixed timings of Consul's API, and between agents and servers.
+"""The fixed timings of Consul's API, and of the requests between agents and servers.
 
-The comment after a value names its source in Consul, or gives the reason for our own choice. Those are needed because
-heartbeats and Paxos replace Consul's gossip and Raft (decision 39).
+The comment after a value names its source in Consul, or gives the reason for our own choice. We need our own values
+because heartbeats and Paxos replace Consul's gossip and Raft (decision 39).
 """
 
 from typing import Final
@@ -11,7 +11,7 @@ from quorate.common.time_units import DAY, MINUTE, SECOND
 # Liveness of agents
 HEARTBEAT_INTERVAL: Final = 2 * SECOND  # Balances the servers' load per agent against the time to detect a failure.
 SERF_TTL: Final = 8 * SECOND  # Four heartbeats, so that an agent can try every server four times.
-"""An agent that has reached no server for this long is failed."""
+"""An agent that has reached no server for this long counts as failed."""
 HEDGE_DELAY: Final = 1 * SECOND  # Half of HEARTBEAT_INTERVAL.
 """The time after which a heartbeat also goes to all other servers, so that one failed server cannot fail the agent."""
 HEARTBEAT_TIMEOUT: Final = 4 * SECOND  # Half of SERF_TTL, so that a heartbeat that hangs is sent again in time.
@@ -30,7 +30,7 @@ SYNC_RETRY_INTERVAL: Final = 15 * SECOND  # Consul's retryFailIntv.
 
 # Requests from agents to servers
 WRITE_GRACE: Final = 8 * SECOND  # Exceeds the 7 s within which a server without a leader responds.
-"""The time that a write still waits for a former server."""
+"""How long a write still waits for its response after the agent has switched to another server."""
 RESPONSE_TIMEOUT: Final = 1 * MINUTE  # Far above any wait of a healthy server, so that no slow request is cut off.
 """The limit for one connection that hangs while its server is healthy, on top of a blocking query's wait time."""
 OWN_RESPONSE_TIMEOUT: Final = 20 * SECOND  # Exceeds a server's waits for a leader (7 s) and its response (10 s).
@@ -45,13 +45,13 @@ FORGET_AFTER: Final = 30 * SECOND  # Exceeds ORPHANED_AFTER.
 JOIN_INTERVAL: Final = 30 * SECOND  # Consul's retry_interval.
 """The interval between requests to a join address while the server is healthy."""
 ABORT_AFTER: Final = 10 * SECOND  # Twice the age up to which a status counts as current (5 s).
-"""The time that the founders have to store a proposal."""
-ORPHANED_AFTER: Final = 20 * SECOND  # Far above that age and STATUS_TIMEOUT together.
+"""The time within which the first servers of a new cluster must store the proposal to create it."""
+ORPHANED_AFTER: Final = 20 * SECOND  # Far above the sum of that age (5 s) and STATUS_TIMEOUT.
 """The time after which no status of a replaced coordinator is still in flight, or counts as current."""
 DEAD_AFTER: Final = (2 * SECOND, 10 * SECOND)  # Two and ten polls.
-"""The silence after which autopilot removes a voter, for an even and an odd number of voters.
+"""How long a voter may be silent before autopilot removes it, for an even and for an odd number of voters.
 
-With an even number, the dead one only enlarges the quorum.
+The time is shorter for an even number, because the dead voter then only enlarges the quorum.
 """
 
 # The API

@@ -85,12 +85,15 @@ class Applications:
         """The services of each application. Their names may differ in case."""
         self._encoded: dict[Key, _EncodedInstance] = {}
         self._qualified: dict[str, list[Key]] = {}
-        """The instances whose Eureka ID is not their own ID, because it includes the node, by that Eureka ID."""
+        """The instances whose Eureka ID includes the node and so differs from their own ID, keyed by Eureka ID."""
         self._by_address: dict[tuple[str, str], set[Key]] = {}
-        """The instances by the name of a field and each VIP address in it."""
+        """The instances by (field name, VIP address)."""
         self._whole = Listing()
         self._delta = Listing()
-        """Each application's changes are in order, because an ID that moves to another node is deleted and added."""
+        """The delta. It keeps each application's changes in order.
+
+        The order matters because an ID that moves to another node is first deleted and then added.
+        """
         self._sequence = count()
         self._statuses: dict[str, int] = {}
         """The number of instances with each status."""
@@ -249,7 +252,8 @@ class Applications:
             self._delta.remove(self._changes.pop(key).position)
         change = self._changes[key] = _Change(self._env.now() + DELTA_RETENTION, (app, next(self._sequence)))
         self._delta.add(change.position, entry)
-        # Dropping two for each new change keeps up. A higher limit would slow a log entry that has many changes.
+        # Dropping two old changes for each new one is enough to keep up. A higher limit would slow down a log entry
+        # that has many changes.
         self._drop_old_changes(2)
 
     def _drop_old_changes(self, limit: int = _DROP_BATCH_SIZE) -> bool:

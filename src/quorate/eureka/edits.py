@@ -1,4 +1,4 @@
-"""The record changes of Eureka's operations, as edits for ``Registry.change``."""
+"""The changes that Eureka's operations make to an instance's record, as edits for ``Registry.change``."""
 
 from collections.abc import Mapping
 from typing import Any

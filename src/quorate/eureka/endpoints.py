@@ -140,7 +140,7 @@ class EurekaEndpoints:
         if not acceptable(request):
             return self._error(request, 406)
         if not self._registry.loaded:
-            # The client then tries the next server.
+            # Status 503 makes the client try the next server.
             return self._error(request, 503)
         names = tuple(part for part, name in zip(parts, path, strict=True) if name == "*")
         if request.authorizer.restricted and not self._allowed(request, names):

@@ -89,7 +89,7 @@ def instance_info(instance: Instance, address: str, action: str = "") -> dict[st
     result["securePort"] = {TEXT: secure_port[0], ENABLED: _boolean(secure_port[1])}
     result["countryId"] = known.get("countryId", 1)
     center = known.get("dataCenterInfo", _OWN_DATA_CENTER)
-    # The registry stores JSON, in which a key has no type.
+    # Turn the class key back into a ``MarkupKey``, because the registry's JSON stores it as a plain string.
     result["dataCenterInfo"] = {CLASS if key == CLASS else key: value for key, value in center.items()}
     result["leaseInfo"] = {
         "renewalIntervalInSecs": known.get("renewalIntervalInSecs", RENEWAL_INTERVAL // SECOND),

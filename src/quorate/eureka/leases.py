@@ -58,20 +58,21 @@ class Leases:
         new = parse_instance(fields, app, now, self._safeguards)
         old = self._applications.find(app, new.id)
         if old is not None and old.id != new.id and replicated:
-            # The peer has sent back its copy of an instance of another API.
+            # Ignore the registration: the peer has sent back its copy of an instance that came from another API.
             callback(LeaseResult(NO_CONTENT))
             return
         if old is not None and old.id == new.id:
             new = new._replace(service=old.service)
         else:
-            # Another API may have registered it from the same host, under a name that differs in case.
+            # Reuse the service's spelling if another API has registered this instance from the same host, under a name
+            # that differs in case.
             names = self._applications.services(app)
             known = (name for name in names if self._registry.catalog.instance(new.key._replace(service=name)))
             new = new._replace(service=next(known, new.service))
 
         def plan(transaction: Transaction) -> None:
             before = transaction.with_id(new.key, SOURCE)
-            # An ID is one instance, so its record moves when its address changes.
+            # An ID identifies one instance, so move the existing record to the new node if the address has changed.
             moved = new if before is None else new._replace(service=before.service)
             edit = registration(moved, self._registry.member, now, replicated)
             if before is None:

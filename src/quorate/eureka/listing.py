@@ -28,7 +28,7 @@ _GZIP_TRAILER: Final = struct.Struct("<II")
 Encoding = Generator[None, None, bytes]
 """A generator that yields between time slices and returns the encoded bytes."""
 Position = tuple[str, Key | int]
-"""An entry's application, and its rank within that."""
+"""An entry's application, and the entry's rank within that application."""
 
 
 class Format(NamedTuple):
@@ -71,7 +71,11 @@ class _Block:
         self.positions = positions
         self.entries = entries
         self.pieces: _Pieces = {}
-        """A change replaces this dict, because a body that is being built still adds the old text to it."""
+        """The cached encodings.
+
+        A change replaces this dict instead of clearing it, because a body that is being built still adds old text to
+        it.
+        """
 
 
 class Listing:
@@ -151,7 +155,7 @@ def _body(
 
 
 def _text(entries: Sequence[ListEntry], previous: str | None, format: Format) -> Encoding:
-    """Encode entries that follow one of the application ``previous``. The last application is left open."""
+    """Encode entries, without closing the last application. ``previous`` is the preceding entry's application."""
     is_json, texts = format.type == JSON, []
     for count, entry in enumerate(entries, 1):
         if entry.app != previous:

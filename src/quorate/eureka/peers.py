@@ -1,10 +1,10 @@
 """Replicates changes to peer Eureka servers, so that clients can use either kind during a rolling migration.
 
-The member that owns an instance sends its changes, and heartbeats while it is alive. Changes from a peer are not sent
-back: an instance whose client talks to a peer is marked until the client talks to a member.
+The member that owns an instance sends the instance's changes, and sends heartbeats while the instance is alive. Changes
+from a peer are not sent back: an instance whose client talks to a peer is marked until the client talks to a member.
 
-An unreachable peer or a failed member loses nothing for long. The response to a heartbeat shows that the peer's copy is
-missing or outdated, and a registration follows.
+If a peer is unreachable or a member fails, the missed changes are soon repaired. The response to a heartbeat shows that
+the peer's copy is missing or outdated, and a registration follows.
 """
 
 import json
@@ -72,7 +72,8 @@ class Peers:
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
         instance = after or before
-        # Until its copy has been current, a member replays old changes from its journal.
+        # Send nothing before the first read barrier, because the member is still replaying old changes from its
+        # journal.
         if instance is None or not self._registry.barrier.passed or not self._is_ours(instance):
             return
         actions = [_REGISTER]
@@ -142,7 +143,9 @@ class _PeerNode:
         if not self._waiting:
             return
         if not self._registry.loaded:
-            self._soon(_BATCH_DELAY)  # An instance's status depends on its node, which may still be missing.
+            # Wait for the catalog to load, because an instance's status depends on its node, which may still be
+            # missing.
+            self._soon(_BATCH_DELAY)
             return
         sent = dict(list(self._waiting.items())[:_BATCH_MAX])
         for task_key in sent:

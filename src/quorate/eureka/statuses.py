@@ -18,7 +18,7 @@ _OVERRIDABLE: Final = (UP, OUT_OF_SERVICE)
 SOURCE: Final = "eureka"
 """The source of Eureka's instances, and the key of Eureka's data in ``Instance.extra``."""
 PEER: Final = "peer"
-"""The key in that data that marks an instance whose client talks to a peer Eureka server."""
+"""The key in Eureka's data that marks an instance whose client talks to a peer Eureka server."""
 
 
 def lease_id(id: str) -> str:
@@ -27,7 +27,7 @@ def lease_id(id: str) -> str:
 
 
 def report_id(id: str) -> str:
-    """Return the ID of the check that shows the reported status to other APIs. It exists only if that is not UP."""
+    """Return the ID of the check that shows the reported status to other APIs. An UP instance has no such check."""
     return f"status:{id}"
 
 

@@ -1,7 +1,8 @@
 """Converts between Eureka's XML and the values of its JSON.
 
 Both have the same fields in the same order. The XML attribute ``enabled`` is the JSON key ``@enabled``, and the text of
-an element with attributes is the key ``$``. Only a key of the type ``MarkupKey`` is encoded so: all others are data.
+an element with attributes is the key ``$``. Only a key of the type ``MarkupKey`` is encoded in this way. All other keys
+are treated as data.
 """
 
 import re
@@ -104,7 +105,7 @@ def parse(text: bytes) -> dict[str, Any]:
         stack[-1].text.append(data)
 
     def refuse(*_: object) -> None:
-        # Entities could expand a small document into a huge one.
+        # Refuse a document type declaration, because its entities could expand a small document into a huge one.
         raise ValueError("a document type declaration (DOCTYPE) is not allowed")
 
     parser.StartElementHandler = start

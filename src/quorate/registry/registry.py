@@ -163,7 +163,7 @@ class Registry:
             self.remove_imported(imported.key, lambda error: done(error) if error else self.deregister_node(name, done))
 
     def _drop_imported(self) -> None:
-        """On a leader without the bridge, remove the Curator clients' instances, which nothing keeps current."""
+        """On a leader without the bridge, remove the Curator clients' instances, because nothing updates them."""
         if self.service.leading and self.remove_imported is None:
             for instance in filter(is_imported, list(self.catalog.all().values())):
                 self.deregister(instance.key, _ignore)

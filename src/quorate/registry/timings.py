@@ -8,15 +8,15 @@ from typing import Final
 from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 
 ELECTION_GRACE: Final = 400 * MILLISECOND  # Several of the store's 50 ms retries of a held request.
-"""A new leader expires nothing for this time, in which the heartbeats that the election has delayed arrive."""
-OUTAGE: Final = 2 * SECOND  # Four election timeouts, so that an ordinary election is no outage.
+"""A new leader expires nothing for this time, so that heartbeats delayed by the election can arrive."""
+OUTAGE: Final = 2 * SECOND  # Four election timeouts, so that an ordinary election does not count as an outage.
 """After this time without a leader, clients may have given up a heartbeat, so all TTLs start again."""
-EXPIRY_RETRY_DELAY: Final = 200 * MILLISECOND  # Short against a TTL. It follows a failed write of an expiry.
+EXPIRY_RETRY_DELAY: Final = 200 * MILLISECOND  # The delay after a failed write of an expiry. Far below a TTL.
 PRESERVED_INTERVAL: Final = 1 * SECOND  # The unit in which Eureka's leases are given.
-"""The interval at which a lease that self-preservation keeps is checked again."""
+"""The interval between checks of an overdue lease that self-preservation has kept."""
 MEMBER_POLL_INTERVAL: Final = 500 * MILLISECOND  # A quarter of MEMBER_FAILED_AFTER.
 MEMBER_FAILED_AFTER: Final = 2 * SECOND  # Four times the longest pause before Paxos dials a member again.
-"""The time without a connection to the leader after which other members take over a member's records."""
+"""If a member has no connection to the leader for this time, other members take over its records."""
 CATCH_UP_TIMEOUT: Final = 100 * MILLISECOND  # Far above the round trip in which the entry normally arrives.
 """The time after which a member that lacks a committed entry asks the leader."""
 START_TIMEOUT: Final = 2 * SECOND  # Four election timeouts.

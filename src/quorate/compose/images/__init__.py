@@ -1,7 +1,7 @@
-"""The table of images.
+"""The table of the supported Docker images, with the ``Server`` class that handles each.
 
 The variables of Kafka's and ZooKeeper's images are not interpreted here. Their rules are in ``kafka.config.variables``
-and ``zookeeper.config.environment``, with which the servers also start inside Quorate's own images.
+and ``zookeeper.config.environment``. The servers also use those rules when they start inside Quorate's own images.
 """
 
 import re
@@ -49,6 +49,6 @@ def running(command: str) -> Image | None:
 def find(name: str) -> Image | None:
     """Return the entry for an image such as ``docker.io/bitnami/kafka:3.9``."""
     last = re.split("[:@]", name.rpartition("/")[2])[0]
-    # Registries without nested names put the publisher in front.
+    # Remove the publisher, which registries without nested names put in front, as in "bitnami-kafka".
     last = re.sub(r"^(quorate|bitnami|confluentinc|apache|library)-", "", last)
     return next((image for image in IMAGES if re.fullmatch(image.names, last)), None)

@@ -203,7 +203,8 @@ class Broker(Server):
             if name in java_options.FILES:
                 value = home.copy(value.removeprefix("=").removeprefix("file:"))
             if name == java_options.JAAS_FILE:
-                value = Path(value).as_uri()  # A space in the data folder's path would end the option.
+                # Pass a URI, because a space in the data folder's path would end the option.
+                value = Path(value).as_uri()
             options.append(f"-D{name}={value}")
         return " ".join(options)
 
@@ -235,7 +236,7 @@ class Broker(Server):
             self.put(ADVERTISED, ",".join(entries))
 
     def _rank(self, listener: Listener) -> tuple[bool, ...]:
-        """Return a sort key that puts first the best listener for KAFKA_BOOTSTRAP_SERVERS and Quorate's own clients."""
+        """Return a sort key. The best listener for KAFKA_BOOTSTRAP_SERVERS and Quorate's own clients sorts first."""
         host, _ = listener.advertised or (listener.host, 0)
         is_published = bool(self.container.published(listener.port))
         is_unreachable = host in _LOCAL and not is_published

@@ -31,7 +31,7 @@ _BITNAMI_FLAGS: Final = {
     "CONSUL_RETRY_JOIN_ADDRESS": "retry-join",
 }
 _OWN_ADDRESSES: Final = re.compile(r"(bind|client|advertise)_addr\w*|serf_[lw]an|addresses\..*")
-"""The keys that choose among a container's interfaces and sockets. A member has one address."""
+"""The keys that choose among a container's interfaces and sockets. A member has only one address, so it needs none."""
 
 
 class Consul(Server):
@@ -65,14 +65,14 @@ class Consul(Server):
         voters = self._voters()
         if self not in voters:
             return Seat(role="an agent")
-        # Consul has no setting that lists the voters. For a skipped server, only the seat recorded in its folder shows
-        # that it is a voter.
+        # Consul has no setting that lists the voters. To learn whether a skipped server is a voter, use the ``Seat``
+        # (id, role and voters) that is recorded in its folder.
         own = self.container.network.address
         absent = {seat.id for seat in skipped if own in seat.voters}
         return Seat(own, frozenset(each.container.network.address for each in voters) | absent)
 
     def _voters(self) -> list["Consul"]:
-        """Return the servers of its cluster that keep their state."""
+        """Return the servers of this agent's cluster, except for ``-dev`` servers, which store no state."""
         return [each for each in self.cluster if each._settings.get("server") and not each._settings.dev]
 
     def _joins(self) -> list[Value]:
@@ -157,7 +157,7 @@ class Consul(Server):
 
 
 class _Settings(sources.Settings):
-    """Settings whose files are those of a container."""
+    """Settings that read configuration files from the container's file system."""
 
     def __init__(self, container: Container) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""The init files of the images of database servers."""
+"""Reads the init files of a database container: the SQL and shell scripts that set up a new database."""
 
 import gzip
 import posixpath
@@ -16,7 +16,7 @@ _INIT_FOLDER: Final = "/docker-entrypoint-initdb.d"
 
 
 class Script(NamedTuple):
-    """SQL, the database in which it starts, and the file in the container from which it comes."""
+    """An SQL script, with the database that it first connects to and the path of its file in the container."""
 
     text: str
     database: str

@@ -63,7 +63,8 @@ class Kafka(Broker):
         for call in tools:
             self._apply_tool(call)
         if self.get("authorizer.class.name").endswith(("auth.SimpleAclAuthorizer", "authorizer.AclAuthorizer")):
-            self.put("authorizer.class.name", security.AUTHORIZER)  # It replaces those authorizers in KRaft mode.
+            # Use the authorizer that replaces these two in KRaft mode.
+            self.put("authorizer.class.name", security.AUTHORIZER)
         if not any(key.endswith(supported.URL_SETTINGS) for key in self.settings):
             # Quorate normally refuses these settings with unsigned tokens. Here they are ignored with a warning,
             # because Kafka accepts unsigned tokens regardless of them.
@@ -134,7 +135,10 @@ class Kafka(Broker):
             self.container.notices += [f"the topic {name} is created without {key}" for key in config]
 
     def _ensemble(self, servers: Sequence[Server]) -> set[tuple[str, str]]:
-        """Return the address of each member of its ensemble, with the chroot. Brokers may name different members."""
+        """Return the address of each member of this broker's ZooKeeper ensemble, paired with the chroot.
+
+        The result includes members that the broker does not name, because brokers may name different members.
+        """
         if self._zookeeper is None:
             return set()
         addresses = {self.container.network.address_of(host) for host, _ in self._zookeeper.servers}

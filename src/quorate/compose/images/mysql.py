@@ -1,4 +1,7 @@
-"""The images of MySQL and MariaDB: the official ones and Bitnami's. The server is the installed one."""
+"""The images of MySQL and MariaDB: the official ones and Bitnami's.
+
+Quorate runs the server that is installed on this machine.
+"""
 
 import functools
 import os
@@ -36,7 +39,7 @@ _SAFE_NAME: Final = re.compile(
     r"|enforce_gtid_consistency|expire_logs_days|(general|slow_query|back)_log|event_scheduler|external_locking)"
 )
 _SAFE_VALUE: Final = re.compile(r"([\w,=+:-]|(?<=,) (?=\w))*|\d+\.\d+")
-"""Matches only values that cannot be a path outside the data directory, or a further option in a shell script."""
+"""Matches the safe values, which can neither name a path outside the data directory nor add an option in a script."""
 _SET_NAMES: Final = re.compile(r"(?i)set (names \w+( collate \w+)?|collation_connection ?= ?\w+);?")
 _ZONE: Final = re.compile(r"(?!SYSTEM)[A-Z][\w/+-]*")
 _USE: Final = re.compile(r"(?im)^\s*use\s+`?(?!mysql\b)([\w-]+)")
@@ -135,9 +138,12 @@ class MySql(Server):
 
     def _database(self, home: Home) -> mysql.InitialData:
         container, name = self.container, self._variable("DATABASE")
-        if not name.isprintable():  # The server splits the statements that create the database at line ends.
+        # Refuse line breaks in the name, because the server splits the statements that create the database at line
+        # ends.
+        if not name.isprintable():
             raise ConfigError(f"MYSQL_DATABASE is {name!r}, expected a name without control characters")
-        scripts = list(init_scripts(container, "", self._shell_script, "surrogateescape"))  # A dump may have BLOBs.
+        # Preserve bytes that are not UTF-8, because a dump may contain BLOBs.
+        scripts = list(init_scripts(container, "", self._shell_script, "surrogateescape"))
         if path := self._settings.get("init_file"):
             scripts.insert(0, Script(container.files.read_text(path), "", path))
         if scripts:
@@ -181,7 +187,7 @@ class MySql(Server):
 
 @functools.cache
 def _known_settings(program: str) -> set[str]:
-    """Return the names of a server's options. The image may be of another version, which has others."""
+    """Return the names of the installed server's options, which may differ from those of the image's version."""
     with tempfile.TemporaryDirectory(prefix="quorate-") as scratch:
         command = [program, "--no-defaults", f"--datadir={scratch}", "--help", "--verbose"]
         usage = subprocess.run(command, capture_output=True, text=True, errors="replace").stdout

@@ -1,4 +1,7 @@
-"""PostgreSQL's images: the official one and Bitnami's. The server is the installed one, on one port of 127.0.0.1."""
+"""PostgreSQL's images: the official one and Bitnami's.
+
+Quorate runs the server that is installed on this machine, on one port of 127.0.0.1.
+"""
 
 import json
 import re
@@ -44,7 +47,7 @@ class Postgres(Server):
         allows_empty = is_on(container.environment.get("ALLOW_EMPTY_PASSWORD", "")) and not self._password
         self._trusts = self._variable("HOST_AUTH_METHOD") == "trust" or allows_empty
         if not self._password and not self._trusts:
-            if not re.search(r":(9|1[012])\.\d", container.image):  # These images still start without either.
+            if not re.search(r":(9|1[012])\.\d", container.image):  # These old images start without either setting.
                 raise ConfigError("expected POSTGRES_PASSWORD, or POSTGRES_HOST_AUTH_METHOD=trust, as the image does")
             self._trusts = True
         if self._variable("INITDB_ARGS"):
@@ -108,7 +111,7 @@ class Postgres(Server):
         )
 
     def _promotion(self, home: Home) -> dict[str, str]:
-        """Return an SQL file that promotes the existing user to a superuser, if ``Permission.PROGRAMS`` is new."""
+        """Return an SQL file that makes the existing user a superuser, if ``Permission.PROGRAMS`` is newly granted."""
         creation = Path(home.folder, CREATION)
         if not creation.exists() or not Path(home.folder, DATA).exists():
             return {}

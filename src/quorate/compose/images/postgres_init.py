@@ -2,14 +2,14 @@ r"""Rewrites PostgreSQL's init files, so that they can neither run programs nor 
 
 An init file could do that in two ways:
 
-* Through the server, as a superuser. So the files run as an ordinary user, who is not promoted afterwards, because
-  the files may have left triggers behind. Before version 16, the right to create roles leads to all other rights. So
-  plain statements about roles are taken out, and ``ADMIN`` runs them before any other. No role may replicate,
-  because a replication slot names a library.
-* Through a psql meta-command. So psql gets each statement in hexadecimal, for ``\gexec``. If this module splits a file
-  in another way than psql would, the result is a syntax error and never a meta-command.
+* Through the server, as a superuser. To prevent that, the files run as an ordinary user. That user is not promoted
+  afterwards, because the files may have left triggers behind. Before version 16, the right to create roles leads to all
+  other rights, so plain statements about roles are taken out of the files, and ``ADMIN`` runs them first. No role may
+  replicate, because a replication slot names a library.
+* Through a psql meta-command. To prevent that, psql gets each statement in hexadecimal, and runs it with ``\gexec``. If
+  this module splits a file differently from psql, the result is a syntax error and never a meta-command.
 
-Each statement stays on its line, so that an error has the line of the user's file.
+Each statement stays on its line, so that an error reports the line number in the user's file.
 """
 
 import re

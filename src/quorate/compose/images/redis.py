@@ -70,7 +70,7 @@ class Redis(Server):
         self._lines: list[_Directive] = []
         self._data_dir = ""
         self._successor: Redis | None = None
-        """If the compose file makes this server a master: the server that has since replaced it, if any."""
+        """The server that has replaced this one as master, if any. Set only for a master in the compose file."""
         self._epoch = 0
         if "bitnami" in container.image and not re.fullmatch(self.SIGNATURE, start.program):
             for words in bitnami_redis.directives(container, is_sentinel):
@@ -298,7 +298,8 @@ class Redis(Server):
         address, port = self.container.network.address, self._port or self._tls_port
         own |= {"port": "0", "unixsocket": _SOCKET}
         own |= {"replica-announce-ip": address, "replica-announce-port": self._address()[1]}
-        own["repl-diskless-sync-delay"] = "0"  # The start waits for the replicas' first sync.
+        # Sync without a delay, because the cluster's start waits for the replicas' first sync.
+        own["repl-diskless-sync-delay"] = "0"
         tls = []
         if self._tls_port:
             own["tls-port"] = "0"
@@ -317,7 +318,8 @@ class Redis(Server):
         if not self._port:
             found |= {"certificate": self._get("tls-cert-file"), "key": self._get("tls-key-file")}
             found["ca"] = self._get("tls-ca-cert-file") or found["certificate"]
-            found["unverified"] = "yes"  # A project's certificate need not name the member's loopback address.
+            # Skip verification, because a project's certificate need not name the member's loopback address.
+            found["unverified"] = "yes"
         return {name: value for name, value in found.items() if value}
 
 

@@ -28,7 +28,7 @@ _SETTINGS: Final = {
     "log_segment_size": "log.segment.bytes",
     "rack": "broker.rack",
 }
-"""Kafka's setting for each of Redpanda's properties that has one."""
+"""Maps Redpanda's properties to the equivalent Kafka settings, where those exist."""
 _DEFAULTS: Final = {"group_initial_rebalance_delay": "0", "group_topic_partitions": "3"}
 _SECURITY: Final = re.compile(r"enable_sasl|kafka_enable_authorization|kafka_api.*(tls|authentication).*")
 _NODE_FILE, _CLUSTER_FILE = "/etc/redpanda/redpanda.yaml", "/etc/redpanda/.bootstrap.yaml"

@@ -50,13 +50,13 @@ class ZooKeeper(Server):
 
     @property
     def ensemble(self) -> set[str]:
-        """The addresses of the members of its ensemble."""
+        """The addresses of all members of this server's ensemble."""
         network = self.container.network
         return {network.address} | {network.address_of(each.quorum.host) for each in self._config.ensemble.servers}
 
     @property
     def is_open(self) -> bool:
-        """Whether clients need no login."""
+        """Whether clients can connect without a login."""
         return not self._config.clients_authenticate
 
     def contacts(self) -> set[str]:
@@ -73,7 +73,8 @@ class ZooKeeper(Server):
                 settings[key] = home.copy(value.removeprefix("=").removeprefix("file:"))
         settings |= dict.fromkeys(parser.FOLDER_KEYS, home.folder)
         if "*" not in settings.get(_WORDS, ""):
-            settings[_WORDS] = f"{settings.get(_WORDS, 'srvr')},srvr,mntr,cons"  # `quorate status` needs these.
+            # Allow the four-letter commands that `quorate status` needs.
+            settings[_WORDS] = f"{settings.get(_WORDS, 'srvr')},srvr,mntr,cons"
         if not home.stage.safeguards:
             settings.setdefault("quorate.safeguards", "false")
         addresses = {
@@ -84,7 +85,8 @@ class ZooKeeper(Server):
         if config.admin_enabled and config.admin_address[1] in self.container.network.published.values():
             addresses["admin"] = config.admin_address
         else:
-            settings["admin.enableServer"] = "false"  # It would keep applications from listening on *:8080.
+            # Disable the AdminServer, which would otherwise take port 8080 from the application.
+            settings["admin.enableServer"] = "false"
         ports = {name: address[1] for name, address in addresses.items() if address}
         if config.myself and not config.standalone:
             ports |= {"quorum": config.myself.quorum.port, "election": config.myself.election.port}
@@ -102,10 +104,11 @@ def _variables(container: Container) -> dict[str, str]:
     if "bitnami" in container.image and is_on(variables.get("ZOO_ENABLE_AUTH", "")):
         _add_bitnami_users(container, variables)
     if re.search(r"(wurstmeister|debezium)/", container.image):
-        # These images read none of the other images' variables.
+        # Keep only the Java options, because these images ignore the variables of the other ZooKeeper images.
         variables = {name: value for name, value in variables.items() if name in JAVA_OPTIONS}
     if re.search(r"wurstmeister/|zookeeper:3\.4", container.image):
-        variables = {"ZOO_4LW_COMMANDS_WHITELIST": "*", **variables}  # ZooKeeper 3.4 allows them by default.
+        # Allow all four-letter commands, as ZooKeeper 3.4 does by default.
+        variables = {"ZOO_4LW_COMMANDS_WHITELIST": "*", **variables}
     return {"ZOO_CONF_DIR": "/conf", **variables}
 
 

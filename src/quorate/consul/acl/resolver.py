@@ -116,7 +116,8 @@ class AclResolver:
         self.default_allow = default_allow
         self.anonymous = Authorizer("anonymous", "", Rules([], default_allow)) if enabled else ALLOW_ALL
         self.management = Authorizer(MANAGEMENT, management) if enabled and management else None
-        # Clients do not know the key of Python's string hash, so the time of a lookup reveals nothing about a secret.
+        # A dict lookup is safe from timing attacks here: clients do not know the key of Python's string hash, so the
+        # duration reveals nothing about a secret.
         self._known = {management: self.management} if self.management else {}
         self.find_managed: Callable[[str], Authorizer | None] | None = None
         """Finds a token that was created over HTTP. ``TokenStore`` sets this function."""
@@ -170,7 +171,10 @@ def unauthorized() -> Response:
 
 
 def token_of(request: Request) -> str:
-    """Return the request's token, or an empty string. In Consul's API, a password is meant for a proxy."""
+    """Return the request's token, or an empty string.
+
+    A basic authentication password counts only outside ``/v1/``, because in Consul's API it is meant for a proxy.
+    """
     kind, _, value = request.headers.get("authorization", "").partition(" ")
     if kind.lower() == "basic" and not request.path.startswith("/v1/"):
         try:

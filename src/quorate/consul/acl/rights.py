@@ -1,4 +1,7 @@
-"""The right that an endpoint needs. Each endpoint must state one, and the router checks it before the handler runs."""
+"""The ACL permission that an endpoint needs.
+
+Each endpoint must declare one, and the router checks it before the handler runs.
+"""
 
 from enum import Enum, auto
 from typing import Final, NamedTuple
@@ -10,7 +13,7 @@ class Right(NamedTuple):
     kind: str
     name: str = ""
     write: bool | None = None
-    """None: GET needs read access, and other methods need write access."""
+    """Whether write access is needed. With None, GET needs read access and all other methods need write access."""
 
 
 class NoFixedRight(Enum):

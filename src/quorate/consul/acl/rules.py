@@ -85,7 +85,7 @@ class Rules:
 
     @cached_property
     def digest(self) -> str:
-        """A short text that is equal only for equal rules, whose tokens may share a response."""
+        """A hash of the rules. Tokens with the same digest have the same rules, so they may share a response."""
         return blake2b(repr((self.rules, self.default_allow)).encode(), digest_size=32).hexdigest()
 
     def _by_prefix(self, kind: str, name: str) -> str:

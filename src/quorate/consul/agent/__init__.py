@@ -11,11 +11,11 @@
 ``definitions``, ``reload``, ``tokens``, ``debug_config``
     the parts of the configuration that the agent applies, changes and shows;
 ``agent_link``
-    connects the agent with the next two groups;
+    connects the agent with the five modules below;
 ``server_pool``, ``failover``
     heartbeats, the choice of a server, and requests with failover;
 ``syncer``, ``token_cache``, ``cached_reads``
     anti-entropy, and the agent's copies of tokens and results.
 
-``quorate.node.consul`` makes a process of them.
+``quorate.node.consul`` assembles these parts into a process.
 """

@@ -88,7 +88,7 @@ class LocalAgent:
         self._body_limits = _body_limits(config.limits, self.link.forward)
         self.max_body = min(self.router.max_body, self._body_limits.max_body)
         self.server_larger: OversizeHandler | None = None
-        """A server's ``larger``, which checks the token before it accepts a large snapshot."""
+        """On a server, the handler for oversized bodies. It checks the token before it accepts a large snapshot."""
         self.server_stats: Callable[[], dict[str, str]] = dict
         """Returns a server's additions to ``Stats.consul`` in ``/v1/agent/self``."""
 
@@ -179,7 +179,10 @@ class LocalAgent:
 
 
 def _body_limits(limits: Limits, forward: message.Router) -> Router:
-    """Return the routes with their own size limits. As in Consul, the agent that a client calls applies them."""
+    """Return the routes that have their own body size limits.
+
+    As in Consul, the limits are enforced by the agent that receives the client's request.
+    """
     value_max, txn_max = limits.kv_max_value_size, max(limits.txn_max_req_len, limits.kv_max_value_size)
     routes = (("/v1/kv/", value_max, "kv_max_value_size"), ("/v1/txn", txn_max, "txn_max_req_len"))
     snapshot = Endpoint("PUT", lambda request, rest: forward(request), PER_RESOURCE, CLIENT_SNAPSHOT_MAX)

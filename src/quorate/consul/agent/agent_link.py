@@ -1,4 +1,7 @@
-"""Connects the parts of an agent's side, and serves the endpoints for membership."""
+"""Connects an agent to the servers, and serves the membership endpoints.
+
+``AgentLink`` combines the server pool, failover, anti-entropy and the token cache.
+"""
 
 import json
 import logging
@@ -38,7 +41,7 @@ _CREATE_SESSION: Final = "/v1/session/create"
 _START_POLL: Final = 50 * MILLISECOND
 _LEAVE_TIMEOUT: Final = 10 * SECOND
 _DRAIN_TIME: Final = 1 * SECOND
-"""The time for which an agent that has left still serves blocking queries, which then show that its sessions ended."""
+"""How long an agent still serves blocking queries after leaving, so that clients see that their sessions ended."""
 
 
 class AgentLink:
@@ -131,7 +134,7 @@ class AgentLink:
     def flush(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` once the local changes so far are in the catalog, or if no server can take them."""
         if self.pool.starting:
-            # The client may already have seen that this server has a leader.
+            # Try the local server first, because the client may already have seen that it has a leader.
             self.pool.try_now(LOCAL, lambda error: self.syncer.flush(callback))
         else:
             self.syncer.flush(callback)
@@ -148,7 +151,7 @@ class AgentLink:
     def forward(self, request: Request) -> Response | Pending:
         """Send a client's request to a server, with this node's name, and the default token if it has no token."""
         if not request.path.startswith(FORWARDED_PATHS):
-            # The servers trust an agent more than its clients.
+            # Do not forward other paths, because the servers trust an agent more than they trust its clients.
             return Response(404)
         self._had_blocking_query = self._had_blocking_query or bool(request.argument("index"))
         headers = {**request.headers, NODE_HEADER: self.member.name}
@@ -162,9 +165,9 @@ class AgentLink:
         return pending
 
     def _send_when_started(self, request: Request, pending: Pending, deadline: int) -> None:
-        """Hold a request until the deadline while the server in this process cannot serve it yet, as Consul does."""
+        """Send a request. As in Consul, hold it while the local server is starting, but only until ``deadline``."""
         may_wait = self.pool.starting and self._env.now() < deadline
-        # A session needs its node's ``serfHealth``.
+        # A request for a session waits for the agent to join, because a session needs its node's ``serfHealth``.
         if not (may_wait and request.path == _CREATE_SESSION):
             found = self._upstream(request)
             if isinstance(found, Pending):
@@ -211,7 +214,8 @@ class AgentLink:
                     log.warning("cannot leave the cluster, so this node will be shown as failed: %s", error)
                 self.stop()
                 if self._config.start_join or self._config.retry_join:
-                    # As in Consul, the next start joins the configured addresses, which may be another cluster's.
+                    # Forget the known servers. As in Consul, the next start joins the configured addresses, which may
+                    # belong to another cluster.
                     self._save({"acls": self.pool.acls})
                 self.leave_as_server(finished)
 
@@ -219,7 +223,8 @@ class AgentLink:
             if error or not self._had_blocking_query:
                 left(error)
             else:
-                # A semaphore has no lock delay, and its holder would go on for seconds after a connection error.
+                # Keep serving briefly, so that clients see that their sessions have ended. After a mere connection
+                # error, a semaphore's holder would continue for seconds, and a semaphore has no lock delay.
                 self.pool.stop_heartbeats()
                 self.syncer.stop()
                 self._env.call_at(self._env.now() + _DRAIN_TIME, partial(left, None))
@@ -300,7 +305,8 @@ class AgentLink:
     def _force_leave(self, request: Request, rest: str) -> Response | Pending:
         if rest != self.member.name:
             return self.forward(request)
-        # A live agent stays. The servers may not know this one yet.
+        # This agent is alive, so force-leave does not remove it. Respond here, because the servers may not know this
+        # agent yet.
         self.access.resolve_request(request).require("operator", write=True)
         return Response(200)
 

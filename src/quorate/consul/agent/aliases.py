@@ -32,7 +32,7 @@ class _Target(NamedTuple):
         failing = by_status.get(CRITICAL) or by_status.get(WARNING)
         if failing is None:
             return PASSING, "All checks passing." if by_status else "No checks found."
-        # The limit also ends the growth of outputs in a cycle of aliases.
+        # Truncating the output also keeps it from growing forever if aliases form a cycle.
         return failing.status, f'Aliased check "{failing.name}" failing: {failing.output}'[:OUTPUT_MAX]
 
 
@@ -83,7 +83,7 @@ class AliasChecks:
 
     def _evaluate(self) -> None:
         stale, self._stale = self._stale, {}
-        # A node's alias is among the node's checks. If it counted, it would never recover.
+        # Ignore the node's alias checks. An alias of the node would otherwise see its own failure and never recover.
         of_node = [check for check in self._state.node().checks if check.kind != ALIAS]
         for service in stale:
             instance = self._state.service(service)

@@ -30,12 +30,16 @@ _ENTRY_BYTES: Final = 1024
 class _Entry(NamedTuple):
     response: Response
     permissions: object
-    """The token's rules when the response was read. Under other rules, it may show too much."""
+    """The token's rules when the response was read. If they have changed since, the response may reveal too much."""
     confirmed_at: int
 
 
 class _AgeLimits(NamedTuple):
-    """The ages in nanoseconds below which an entry is used: without asking a server, and if no server responds."""
+    """The age limits of a cache entry, in nanoseconds.
+
+    Below ``max_age``, the entry is used without asking a server. Below ``stale_if_error``, it is used if no server
+    responds.
+    """
 
     max_age: int
     stale_if_error: int
@@ -81,7 +85,8 @@ class CachedReads:
         refreshed = _REFRESHED.fullmatch(request.path) is not None
         if refreshed:
             limits = _AgeLimits(_LAG if self._pool.healthy else _FOREVER, _FOREVER)
-        # A blocking query gets the error, because it would repeat a successful request at once.
+        # With background refresh, a blocking query bypasses the cache, even if it then fails. After a cached response,
+        # its client would repeat the request at once.
         if known is not None and (known.permissions != permissions or (refreshed and request.argument("index"))):
             known = None
         if known is not None and self._age_of(known) < limits.max_age:

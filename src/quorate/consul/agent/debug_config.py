@@ -12,7 +12,7 @@ _SECRETS: Final = ("ACLAgentMasterToken", "ACLAgentToken", "ACLMasterToken", "AC
 
 
 def debug_config(config: AgentConfig) -> dict[str, Any]:
-    """Return the settings that exist here, and those of absent features that clients read, such as Nomad."""
+    """Return the supported settings, plus those of unsupported features that clients such as Nomad read."""
     http, https, dns, tls = config.http_addresses, config.https_addresses, config.dns_addresses, config.internal_tls
     return dict.fromkeys(_SECRETS, "hidden") | {
         "ACLDefaultPolicy": config.acl.default_policy,

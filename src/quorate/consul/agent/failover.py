@@ -37,13 +37,13 @@ class _Call:
         """None while the call waits for a server."""
         self.attempts = 0
         self.deadline = 0
-        """The time limit for the response; while the call waits, the time at which its last attempt failed."""
+        """The deadline for the response. While the call waits for a server, it is the time of the last failure."""
         self.wait_until = 0
         """The end of a blocking query's wait time, or 0."""
 
 
 class Failover:
-    """Sends a client's requests. Each waits until the servers have been missing for ``hold`` ns."""
+    """Sends a client's requests. Without a server, they wait, and fail once there has been none for ``hold`` ns."""
 
     def __init__(self, env: Environment, pool: ServerPool, hold: int) -> None:
         self._env = env
@@ -60,7 +60,7 @@ class Failover:
             try:
                 call.wait_until = self._env.now() + blocking(request)[1]
             except HttpError:
-                call.wait_until = 0  # The server reports the error.
+                call.wait_until = 0  # Forward the invalid request anyway, so that the server reports the error.
         pending.cancelled = partial(self._end, call)
         self._start(call)
         return pending
@@ -97,11 +97,12 @@ class Failover:
         elif call.request.path != _LEADER or outcome.body != b'""' or call.attempts > 1 or not self._pool.healthy:
             self._end(call)
             if outcome.status == 500 and outcome.body == NO_LEADER.encode() and call.server is self._pool.current:
-                # The next heartbeat would show that this server has lost its leader.
+                # This server has lost its leader. Prefer another one now, without waiting for the next heartbeat.
                 self._pool.move()
             call.respond(outcome)
             return
-        # A call to the current server waits for the next heartbeat, which shows whether another server is better.
+        # If the call failed at the current server, retry it after the next heartbeat, which shows whether another
+        # server is better.
         call.deadline = self._env.now()
         if call.server is self._pool.current:
             self._pool.check()
@@ -119,7 +120,7 @@ class Failover:
                     self._dispatch(call)
             elif call.server is not pool.current and call.repeatable:
                 call.cancel()
-                # The same server may be the next to become current.
+                # Forget the call's server, because the same server may become current again.
                 call.cancel = call.server = None
                 self._dispatch(call)
             elif now >= call.deadline or (call.server is not pool.current and now - pool.changed_at >= call.grace):

@@ -21,7 +21,7 @@ class LocalHealth:
     def __init__(
         self, env: Environment, state: LocalState, secured: Secured, script: RunScript | None, output_max: int
     ) -> None:
-        """``output_max`` is the most bytes of output that a check keeps."""
+        """Start following ``state``. ``output_max`` limits the stored output of a check, in bytes."""
         self._output_max = output_max
         self._env = env
         self._state = state

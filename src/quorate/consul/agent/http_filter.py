@@ -27,7 +27,7 @@ def apply_http_config(config: HttpConfig, router: Router) -> Router:
         if isinstance(response, StreamingResponse):
             response.headers = headers
             return response
-        # The response may be shared with other clients.
+        # Return a copy, because the response may be shared with other clients.
         return Response(response.status, response.body, response.content_type, response.headers + headers)
 
     def route(request: Request) -> Response | Pending:

@@ -81,7 +81,10 @@ class Journal:
             self.put(key, value)
 
     def take(self, prefix: str) -> dict[str, Any]:
-        """Return the values that the keys with this prefix had at start-up, by the rest of the key, and free them."""
+        """Return the entries with this key prefix as they were at start-up, and free their memory.
+
+        The returned keys do not include the prefix.
+        """
         keys = [key for key in self._restored if key.startswith(prefix)]
         return {key.removeprefix(prefix): self._restored.pop(key) for key in keys}
 
@@ -142,7 +145,7 @@ class Journal:
             elif self._error:
                 self._error = None
                 log.info("the agent's state is saved again")
-                self.commit(lambda error: None)  # for the changes during the retry
+                self.commit(lambda error: None)  # Write the changes that arrived during the retry.
             self._busy = bool(self._waiting)
             if self._busy:
                 self._env.call_soon(self._write)
@@ -182,7 +185,8 @@ def _replay(data: bytes) -> dict[str, Any]:
         line = data[offset:end]
         body = line[9:-1]
         if line != b"%08x %b\n" % (zlib.crc32(body), body):
-            # The first line was synced before the file got its name. A lost sector reads as zeros.
+            # Tolerate only a torn last line: it is incomplete, or has zeros where a sector was lost. The first line
+            # cannot be torn, because it was synced before the file got its name.
             if offset and not data[end:].strip(b"\0") and (b"\0" in line or not line.endswith(b"\n")):
                 break
             advice = "restore the file, or remove it and register this host's services again"

@@ -30,7 +30,8 @@ def merge_reloaded(running: AgentConfig, loaded: AgentConfig) -> tuple[AgentConf
     fixed: list[str] = []
     reloadable = _RELOADABLE
     before, after = running.internal_tls, loaded.internal_tls
-    # The server's ports were opened with or without TLS, and the settings that turn verification on are fixed.
+    # A reload cannot turn TLS on or off for a server's open ports, and it cannot turn verification off. Keep the old
+    # certificate and CA where the new settings would require that.
     loses_ca = (before.verify_incoming or before.verify_outgoing) and not (after.ca_file or after.ca_path)
     if loses_ca:
         reloadable -= {"internal_tls.ca_file", "internal_tls.ca_path", "internal_tls.verify_server_hostname"}

@@ -1,8 +1,9 @@
 """Finds the servers, sends the agent's heartbeats, and chooses the server that gets its requests.
 
 Every two seconds a *round* starts with a heartbeat to the current server. If that fails, finds no leader or takes more
-than a second, all servers get one every second, and the first that accepts it becomes the current server. So one
-failed server never costs the agent its ``serfHealth``.
+than a second, the agent sends a heartbeat to all servers every second, and the first that accepts it becomes the
+current server. The failure of one server therefore never fails ``serfHealth``, the check that shows that the agent is
+alive.
 """
 
 import json
@@ -28,9 +29,12 @@ from quorate.net.http.message import Request, Response
 log = logging.getLogger(__name__)
 
 _START_DELAY: Final = 100 * MILLISECOND
-"""The interval at which a server's agent tries its own server while that starts."""
+"""The interval at which a server's agent retries the local server while the server is starting."""
 _STALL_TIMEOUT: Final = SECOND
-"""Shorter than a server's limit, because a response that waits for this agent also takes up the server's memory."""
+"""The stall timeout of the agent's ``Backlog``.
+
+It is shorter than a server's, because a response that waits for this agent also takes up the server's memory.
+"""
 _SERVERS_MAX: Final = 32
 _NOT_ACCEPTED: Final[dict[str, Any]] = {
     "cluster": "",
@@ -51,9 +55,9 @@ class Round(Enum):
     """The progress of a round of heartbeats. Each round starts at ``FIRST_SERVER``, and only advances."""
 
     FIRST_SERVER = auto()
-    """One server has got a heartbeat."""
+    """A heartbeat has been sent to one server."""
     ALL_SERVERS = auto()
-    """That server is missing, slow or has not accepted it, so all servers get heartbeats."""
+    """The first server is missing, is slow or has not accepted the heartbeat, so all servers get heartbeats."""
     OVER = auto()
     """A server has accepted a heartbeat, or no round has started yet."""
 
@@ -65,7 +69,7 @@ class Server:
         self.address = address
         self.transport = transport
         self.heartbeats = heartbeats
-        """Heartbeats keep their own connection, because either side may have run out of file descriptors."""
+        """Heartbeats keep their own connection, so they still work if either side runs out of file descriptors."""
         self.cluster = ""
         """The cluster ID in its last response."""
         self.error: str | None = None
@@ -167,7 +171,7 @@ class ServerPool:
         self._start_round()
 
     def join(self, seed: str, joined: Done) -> None:
-        """Try all IP addresses of a "host:port" now. One in another cluster than the current server is refused."""
+        """Try all IP addresses of a "host:port" now. Refuse any that is not in the current server's cluster."""
 
         def resolved(addresses: list[str]) -> None:
             def ended(error: str | None) -> None:
@@ -321,10 +325,11 @@ class ServerPool:
             joined(error)
 
     def _may_adopt(self, server: Server) -> bool:
-        """Return whether the server's cluster has replaced the agent's own, in which no server responds any more.
+        """Return whether the agent may switch to this server's cluster, because its own has stopped responding.
 
         As in Consul, an agent reconnects to the addresses of its servers, and ``retry_join`` counts only at the start.
-        One of the join addresses may have passed to a neighbor, so most of them must agree.
+        A join address may have been reassigned to another cluster, so a majority of the join addresses must lead to the
+        same cluster.
         """
         if not server.cluster:
             return False

@@ -1,4 +1,6 @@
-"""The services and checks of an agent's own node. They are the truth that anti-entropy copies to the catalog.
+"""The services and checks of an agent's own node.
+
+This state is the source of truth for the node. Anti-entropy (``syncer``) copies it to the catalog.
 
 Registrations from HTTP are kept in the journal; those from configuration files are read again at each start. The keys:
 
@@ -92,7 +94,7 @@ class LocalState:
         record_listeners: The same, with the records.
         sync: A write calls it with a callback. It must try to bring the catalog up to date, and call back whether or
             not that succeeded. The agent sets it to its link's ``flush``.
-        file_token: The token of the definitions from files that name none.
+        file_token: The default token for the definitions in configuration files.
     """
 
     def __init__(self, env: Environment, config: AgentConfig, journal: Journal) -> None:
@@ -207,7 +209,11 @@ class LocalState:
         self._acknowledge(done)
 
     def heartbeat(self, id_: str, status: str, output: str, done: Done) -> None:
-        """Set a TTL check's status and output, and restart its TTL. If neither changes, ``done`` waits for nothing."""
+        """Set a TTL check's status and output, and restart its TTL.
+
+        If neither value changes, ``done`` is called at once, except that the check's first heartbeat waits for the
+        disk.
+        """
         found = self.locate_check(id_)
         if found is None:
             done(f'CheckID "{id_}" does not have associated TTL')
@@ -224,7 +230,10 @@ class LocalState:
             done(None)
 
     def commit(self, done: Done) -> None:
-        """Wait until all earlier changes are durable, such as the removal of what a deregistration does not find."""
+        """Call ``done`` once all earlier changes are durable.
+
+        A deregistration that finds nothing needs this, because the earlier removal may not be on disk yet.
+        """
         self._journal.commit(done)
 
     def _acknowledge(self, done: Done) -> None:
@@ -275,7 +284,7 @@ class LocalState:
     # ---- start-up and reload
 
     def restore(self, services: Sequence[ServiceDefinition], checks: Sequence[CheckDefinition]) -> None:
-        """Load the journal and the files' definitions, which replace stored ones with their IDs.
+        """Load the journal and the configuration files' definitions, which replace stored ones with the same ID.
 
         Raises:
             ConfigError: See ``reload``.
@@ -291,7 +300,7 @@ class LocalState:
         for id_, entry in journal.take("check/").items():
             if id_ not in self._holders:
                 self._restore_check(check_from_fields(entry["record"]), entry)
-        # The stored checks were not known to ``reload``.
+        # Check the sizes again, because ``reload`` did not see the checks from the journal.
         self._check_sizes(services, checks)
         for id_, entry in journal.take("maintenance/").items():
             self._set_maintenance(id_, entry["reason"] if id_ in self._services else None)
@@ -383,7 +392,7 @@ class LocalState:
                 self._forget_check(check.id)
             self._journal.put(f"service/{id_}", None)
             self._journal.put(f"maintenance/{id_}", None)
-            # The listeners can still read the token, which the removal from the catalog needs.
+            # Notify the listeners before forgetting the token, which they need to remove the service from the catalog.
             self._store(id_, None)
             del self._service_origins[id_]
 
@@ -400,7 +409,10 @@ class LocalState:
         self._store(holder, record.with_check(check))
 
     def _claim(self, holder: str, check: Check, origin: _Origin) -> Check:
-        """Take the check's ID from any other holder, store it and start its TTL. Return it with a status."""
+        """Store a check, start its TTL, and return it with a status.
+
+        If the ID belongs to a check of another holder (a service or the node), that check is removed.
+        """
         before = self.locate_check(check.id)
         if not check.status:
             was = check._replace(status=CRITICAL) if before is None else before.check
@@ -456,9 +468,10 @@ class LocalState:
 
 
 def _size_error(record: Record, kept: Sequence[Check]) -> str | None:
-    """Return an error text if the servers might refuse the record, and with it each later status of its checks.
+    """Return an error text if the record may be too large for the servers.
 
-    The record also gets the ``kept`` checks, unless it has others with their IDs.
+    The servers would then also refuse every later status of its checks. The size includes the ``kept`` checks, unless
+    the record has checks with the same IDs.
     """
     checks = {check.id: check._replace(output="") for check in (*kept, *record.checks)}
     size = len(pack(for_catalog(record._replace(checks=tuple(checks.values())), "")))

@@ -1,8 +1,9 @@
 """Anti-entropy: makes the catalog's view of a node equal to the agent's local state.
 
 Changes are pushed at once. One batch is in flight at a time, and the changes that arrive meanwhile form the next. A
-full sync compares digests of all items. It runs at the start, after any failure, about once a minute, and when the
-servers' fingerprint of the node shows a change that the agent has not made, such as a restored snapshot.
+full sync compares digests of all *items*: each service with its checks, each node check, and the node's metadata. It
+runs at the start, after any failure, about once a minute, and when the servers' fingerprint of the node shows a change
+that the agent has not made, such as a restored snapshot.
 
 Source: Consul's documentation ("Anti-Entropy") and the behavior of Consul 1.8.7.
 """
@@ -36,12 +37,12 @@ _IMMEDIATE_ATTEMPTS: Final = 2
 
 class _Entry(NamedTuple):
     record: Record | None
-    """The local record that the catalog has, or None if the catalog's is unknown or differs."""
+    """The local record that was last copied to the catalog, or None if the catalog's copy is unknown or differs."""
     token: str
 
 
 _Group = dict[Item, _Entry]
-"""The items of one service ID, or those of the node, whose key is the empty string."""
+"""The items of one service ID, or those of the node. The node's group has the empty string as its key."""
 _UNKNOWN: Final = _Entry(None, "")
 
 
@@ -66,12 +67,12 @@ class Syncer:
         self._synced: dict[str, _Group] = {}
         self._dirty: dict[str, None] = {}
         self._deferred: dict[str, int] = {}
-        """The groups in which only output has changed, with the time at which it is due."""
+        """The groups in which only check output has changed, each with the time at which it must be sent."""
         self._refused: dict[Item, _Entry | None] = {}
         """The writes and removals that the servers have refused. They wait for ``_retry_at``, unless they change."""
         self._retry_at = 0
         self._epoch = ""
-        """Empty if the next full sync needs a new one."""
+        """The agent's epoch (see ``rpc.protocol``). It is empty if the next full sync must choose a new one."""
         self._full_sync_at = 0
         self._fingerprint = 0
         self._busy = False
@@ -255,7 +256,8 @@ class Syncer:
             if _group_of(item) not in self._dirty:
                 self._deferred.pop(_group_of(item), None)
             if entry is not None:
-                # If the outcome stays unknown, this item must still be removed later, with its token.
+                # Remember the item and its token now, so that it can be removed later even if the outcome of this write
+                # stays unknown.
                 self._synced.setdefault(_group_of(item), {}).setdefault(item, _Entry(None, entry.token))
         pushed = partial(self._pushed, taken, 0 if self._dirty else len(self._waiting))
         self._send(protocol.SYNC, {"fingerprint": self._fingerprint, "items": batch}, pushed)
@@ -280,7 +282,10 @@ class Syncer:
         return changes if not changes or urgent or self._output_due(key) else []
 
     def _output_due(self, key: str) -> bool:
-        """Return whether changed output must be sent now. Many checks put the time in their output."""
+        """Return whether changed check output must be sent now.
+
+        Output is sent with a delay, because many checks include the time and so change their output on every run.
+        """
         interval, now = int(self.config.check_update_interval * 1000) * MILLISECOND, self._env.now()
         if interval > 0 and key not in self._deferred:
             self._deferred[key] = now + interval // 2 + self._env.random.randrange(interval)

@@ -1,4 +1,4 @@
-"""Reads the registrations in a data directory of Consul's agent, so that they survive a swap of the program.
+"""Reads the registrations in the data directory of a Consul agent, so that they survive a switch to Quorate.
 
 Consul keeps one JSON file for each service in ``services/``, each check in ``checks/`` and each TTL check's last
 heartbeat in ``checks/state/``. They are read at the first start and never changed, so Consul can be started again.
@@ -74,7 +74,7 @@ def _check(stored: Any) -> _Entries:
         try:
             check, _ = parse_agent_check(fields)
         except HttpError as error:
-            # Without the check, its service would count as healthy.
+            # Keep the check as critical. Without it, its service would count as healthy.
             log.error("check %r of Consul's data_dir cannot run, and stays critical: %s", id_, error)
             check = Check(id_, name, CRITICAL, notes=str(error))
     yield f"check/{id_}", {"record": to_fields(check), "service": service, "token": stored["Token"]}

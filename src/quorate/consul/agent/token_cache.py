@@ -1,7 +1,7 @@
 """Resolves ACL tokens for an agent's local endpoints, by asking the servers and caching their responses.
 
 The servers decide whether ACLs apply. The agent's own ``acl.enabled`` counts only until it has reached a server for the
-first time, so an agent without an ``acl`` block is no way around the servers' rules.
+first time, so an agent without an ``acl`` block cannot be used to bypass the servers' rules.
 
 Source: Consul's documentation (``acl.down_policy``, ``acl.token_ttl``, ``acl.tokens.agent_recovery``).
 """
@@ -147,12 +147,13 @@ class TokenCache(AclResolver):
         elif before is not None:
             self._cache[secret] = before._replace(expires=0)
         if response.status == 200 and len(self._cache) > _CACHE_MAX:
-            # Deleted tokens go first, so that they cannot displace the entries that an outage will need.
+            # Evict deleted tokens first, so that they cannot displace the entries that are needed during an outage.
             unknown = (key for key, cached in self._cache.items() if cached.authorizer is None)
             del self._cache[next(unknown, next(iter(self._cache)))]
         waiting = self._fetching.pop(secret)
         while waiting:
             waiting.pop(0)()
         if before is None and response.status == DENIED[0]:
-            # Any client can invent tokens of any length, and the next request asks the servers again anyway.
+            # Do not cache an unknown token. Any client can invent tokens of any length, and the next request asks the
+            # servers again anyway.
             del self._cache[secret]

@@ -22,7 +22,7 @@ _REPLICATION: Final = ("replication", "acl_replication_token")
 
 
 class AgentTokens:
-    """Keeps the tokens from the API. They last until the next reload, or for good with ``enable_token_persistence``.
+    """Keeps the tokens from the API. They last until the next reload, or permanently with ``enable_token_persistence``.
 
     ``changed`` is called after the API has replaced a token.
     """

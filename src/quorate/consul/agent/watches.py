@@ -100,7 +100,8 @@ class _Watch:
         last, is_first = self._last, not self._has_result
         self._last, self._has_result = result, True
         if kind == "event":
-            # The servers keep events from before this agent started, which Consul's agent would not have.
+            # Treat the events in the first result as seen. The servers keep events from before this agent started,
+            # which Consul's agent would not have received.
             seen = {event["ID"] for event in (result if is_first else last)}
             data: Any = [event for event in result if event["ID"] not in seen]
             is_new = bool(data)

@@ -118,7 +118,7 @@ class CatalogBackend:
                     _index(self._labeled, label, record.key, present)
 
     def search(self, kind: str, value: str = "") -> tuple[list[Node], list[Instance]]:
-        """Return the nodes and the instances that have a label.
+        """Return the nodes and the instances that are indexed under ``kind`` and ``value``.
 
         ``kind`` is "address", "status" for a check's status other than passing, or "mesh", which has no value. The
         members' nodes are always included, so the caller must filter the nodes.
@@ -153,7 +153,7 @@ class CatalogBackend:
         return (*found, self._consul_instance(node)) if self._is_server(node) else found
 
     def _is_server(self, node: str) -> bool:
-        """Return whether the node is a live member, or that of a server's agent which has not left."""
+        """Return whether the node belongs to a live member, or to a server agent that has not left."""
         return node in self.registry.members.alive or node in self.server_agents
 
     def _consul_instance(self, member: str) -> Instance:
@@ -218,7 +218,7 @@ class CatalogBackend:
             return (), self.node_changes
         if service not in ("", CONSUL_SERVICE):
             return (service,), self.index_of(service)
-        # The servers' ports can change without the catalog.
+        # Include the servers' ports in the key, because they can change while the catalog stays the same.
         servers = repr([(one.node, one.port) for one in self.instances(CONSUL_SERVICE)])
         return (service, servers), self.catalog.changes
 

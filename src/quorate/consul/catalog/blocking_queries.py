@@ -26,7 +26,7 @@ _BATCH_SIZE: Final = 32
 _READ_OPTIONS: Final = frozenset(("index", "wait", "stale", "consistent", "cached", "dc", "token"))
 """The parameters that do not select the entries of a list."""
 _Responses = dict[tuple[object, ...], tuple[int, Response]]
-"""An index and its response, by all that the response depends on in a request."""
+"""An index and its response. The key contains every part of a request that affects the response."""
 
 
 class CatalogQuery(BlockingQuery):
@@ -78,7 +78,7 @@ def consistency_header(request: Request) -> tuple[tuple[str, str], ...]:
 class Lists:
     """Serves lists. Clients share a watch while they wait, and those with equal rights share a body.
 
-    After its response, nothing remains of a request whose client may read no row.
+    If a client may not read any row, its body is not cached, so its request leaves nothing in memory.
     """
 
     def __init__(self, backend: CatalogBackend) -> None:
@@ -150,18 +150,18 @@ class Lists:
 
 
 def _wake(queries: Sequence["_ListQuery"]) -> Iterator[None]:
-    """Let the queries read again. Within a step, equal ones look up their response only once."""
+    """Let the queries read again, in steps. Within a step, equal queries share one lookup of their response."""
     responses: _Responses = {}
     for count, query in enumerate(queries, 1):
         query.guarded(partial(query.wake, responses))
-        # Without a cached response, the query may have begun a build, which is enough for one step.
+        # End the step early if the query found no cached response, because it may have begun to build a body.
         if count % _BATCH_SIZE == 0 or not (responses and query.finished):
             responses.clear()
             yield
 
 
 def _effective_rules(rules: Rules | None, service: str) -> Rules | None:
-    """Return None if the rules hide nothing in a list, so that all such tokens share one body."""
+    """Return ``rules``, or None if they hide nothing in the list, so that all such tokens share one body."""
     if rules is None or "node" not in rules.reads_all:
         return rules
     reads_services = rules.allows("service", service, False) if service else "service" in rules.reads_all
@@ -200,7 +200,7 @@ class _ListQuery(CatalogQuery):
     def _look_up(self) -> Response | None:
         """Return the response if it is ready. Otherwise wait for a change, or for the body to be built."""
         backend, request = self._backend, self._request
-        # The service may appear, with another spelling, while the query waits.
+        # Resolve the name on each read, because the service may appear with another spelling while the query waits.
         service = backend.service_name(self.listing.service)
         index = backend.index_of(service) if service else backend.catalog.index
         if not self.is_satisfied_by(index):

@@ -178,7 +178,7 @@ def parse_service(fields: Fields) -> Instance:
         consul["EnableTagOverride"] = True
     tagged = tagged_addresses(fields)
     if is_address(address):
-        # An agent adds these.
+        # Add the default LAN and WAN addresses, as a Consul agent does.
         for network in ("lan", "wan"):
             endpoint = {"Address": address, "Port": fields.integer("Port")}
             tagged.setdefault(f"{network}_ipv{ip_address(address).version}", endpoint)
@@ -315,7 +315,7 @@ def check(fields: Fields, id_: str, name: str, bad_status: str) -> Check:
         raise HttpError(400, bad_status)
     args = fields.texts("Args") or fields.texts("ScriptArgs")
     url, authorization = split_credentials(fields.text(HTTP))
-    # Of several targets, Consul runs the first in this order.
+    # If a definition has several targets, Consul uses the first one in this order.
     targets = {
         HTTP: url,
         **{kind: _with_host(fields.text(kind)) for kind in (TCP, GRPC, H2PING)},

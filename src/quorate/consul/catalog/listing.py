@@ -1,4 +1,7 @@
-"""Builds a list of the catalog for one set of rights: first the ACLs, then the filter, and both in short steps."""
+"""Builds the body of a catalog list for one set of ACL rules.
+
+The ACLs are applied first, and then the filter. The work is split into short steps, so that other requests can run.
+"""
 
 from collections.abc import Callable, Generator, Iterable, Sequence
 from operator import itemgetter
@@ -10,7 +13,7 @@ from quorate.consul.catalog.topics import Topic
 ROWS_PER_STEP: Final = 50
 
 Row = tuple[str | None, str | None, Any]
-"""The node and the service that a client must be allowed to read, each if there is one, and the record."""
+"""A node name, a service name and a record. To see the record, a client needs read access to each name that is set."""
 
 
 class PartialBody(bytes):
@@ -50,7 +53,7 @@ class Listing(NamedTuple):
 def build(listing: Listing, authorizer: Authorizer, has_filter: bool) -> Generator[None, None, tuple[bytes, bool]]:
     """Build the body in steps. Return it, and whether the client may read any row.
 
-    A filter never sees a hidden row. Its client chooses what it costs, so each row that it sees is a step.
+    A filter never sees a hidden row. A client can send an expensive filter, so each filtered row gets its own step.
     """
     allows, restricted = authorizer.allows, authorizer.restricted
     sees_nothing = not authorizer.allows_any(listing.resource)

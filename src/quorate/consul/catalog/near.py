@@ -13,7 +13,7 @@ class Origin(NamedTuple):
     is_address: bool
 
     def is_far(self, name: str, address: str) -> bool:
-        """Return whether this is another node."""
+        """Return whether the given node differs from the origin."""
         return (address if self.is_address else name).lower() != self.value
 
 

@@ -27,9 +27,9 @@ class _Entry(NamedTuple):
 
 
 class InstanceList:
-    """An endpoint that lists a service.
+    """An endpoint that lists the instances of a service.
 
-    ``entry`` builds the JSON object of an instance from it, its node and the datacenter. ``kind`` is the object's type.
+    ``entry`` builds a JSON object from an instance, its node and the datacenter. ``kind`` is the object's type.
     """
 
     def __init__(self, lists: Lists, entry: Callable[[Instance, Node, str], JsonObject], kind: Kind) -> None:
@@ -69,7 +69,7 @@ class InstanceList:
         if found is None or found.instance is not instance or found.node != node:
             entry = self._build_entry(instance, node, self._backend.datacenter)
             found = _Entry(instance, node, encode_json(entry), is_passing(entry.get("Checks", ())))
-            # The instance may have gone since the list began, and then nothing would remove its entry.
+            # Cache only a current instance. If it was removed after the list began, nothing would remove its entry.
             if self._backend.catalog.instance(key) is instance:
                 self._entries[key] = found
         return found

@@ -1,8 +1,9 @@
-"""The parts of the catalog that blocking queries wait for.
+"""The *topics* of the catalog: the parts whose changes a blocking query can wait for.
 
 A query waits on the topics that its result depends on, so a change neither wakes nor recomputes any other query. A
 query on a service or a table wakes whenever its index moves. The other lists have the index of the whole catalog. As in
-Consul, they wake only for their own part, because each host may watch one, and each change would otherwise reach all.
+Consul, a query on such a list wakes only when its own topic changes. Every host may run such a query, so each change
+would otherwise wake all hosts.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -128,7 +129,7 @@ def _instance_topics(key: Key, before: Instance | None, after: Instance | None) 
     if plain[0] != plain[1]:
         yield from (SERVICES, node(key.node))
     old, new = ([] if one is None else checks_of(one) for one in (before, after))
-    # A check shows the tags of its service.
+    # A check's JSON includes the tags of its service, so new tags change all of the service's checks.
     retagged = before is not None and after is not None and before.tags != after.tags
     changed = [*old, *new] if retagged else _changed_checks(old, new)
     if changed:

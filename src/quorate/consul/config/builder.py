@@ -50,7 +50,7 @@ _FACILITIES: Final = ("user", "daemon", "auth", "syslog", *(f"local{number}" for
 _SECRET_KEY: Final = re.compile(r"encrypt|acl\.tokens\.\w+|acl_\w*token|zookeeper\.credentials")
 _UUID: Final = r"([0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})?"
 _KV_VALUE_MAX, _TXN_MAX = 1 << 20, 4 << 20
-"""The limits of ``kv.protocol.commands``, which a client agent does not import."""
+"""The limits of ``kv.protocol.commands``, repeated here because a client agent does not import that module."""
 _META_MAX, _META_VALUE_MAX = 64, 512
 
 

@@ -1,7 +1,8 @@
 """Every key of Consul's configuration, with its type and what Quorate does with it.
 
-A key is carried out, or causes a warning because it has no effect, or is refused because ignoring it would be unsafe.
-Any other key is an error, as in Consul. docs/reference/consul-agent.md lists the same policies.
+Each key has one of three policies: it is supported, it causes a warning because it has no effect, or it is refused
+because ignoring it would be unsafe. Any other key is an error, as in Consul. docs/reference/consul-agent.md lists the
+same policies.
 
 Source: Consul's documentation ("Agent configuration"), for version 1.8.7 and the common keys of later versions.
 """
@@ -24,10 +25,10 @@ class Key(NamedTuple):
     """The type and the policy of one key.
 
     Attributes:
-        reason: Why the key is not carried out, or empty if it is.
+        reason: Why the key is not supported, or empty if it is.
         refused: Whether the key is an error instead of a warning.
         in_effect: The value that describes what Quorate does anyway. It causes no warning and no error. If it is None,
-            the empty values (false, 0, "", []) do.
+            the empty values (false, 0, "", []) are accepted in that way.
     """
 
     kind: str

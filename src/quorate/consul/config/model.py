@@ -1,7 +1,7 @@
 """The resolved settings of an agent, with Consul's names and defaults. All durations are in seconds.
 
-Every field must have an effect. A setting without one has no field here, and is warned about or refused when it is
-loaded.
+Every field must have an effect. A setting that has no effect gets no field here, and loading it causes a warning or an
+error.
 
 Source: Consul's documentation ("Agent configuration") and the ``DebugConfig`` of Consul 1.8.7.
 """
@@ -74,7 +74,7 @@ class AclConfig(NamedTuple):
     enable_token_persistence: bool = False
     """Whether tokens that are set over HTTP are kept in ``data_dir``, and replace the configured ones."""
     config_file_service_registration_token: str = ""
-    """The token of services and checks from files that name none. If it is empty, ``default_token`` is used."""
+    """The default token for services and checks in configuration files. If it is empty, ``default_token`` is used."""
     dns_token: str = ""
     """The token of DNS queries. If it is empty, ``default_token`` is used."""
 
@@ -150,7 +150,7 @@ class ZooKeeperConfig(NamedTuple):
     credentials: str = ""
     """The login for the ensemble: ``name:password``, ``sasl:name:password``, or empty."""
     curator_path: str = ""
-    """The path under which Curator's clients find services. Empty selects the registry's default; ``off`` none."""
+    """The path under which Curator's clients find services. Empty selects the default; ``off`` disables the bridge."""
     spring: bool = False
     """Whether the bridge publishes metadata, in a form that only Spring Cloud's clients can read."""
 
@@ -185,10 +185,10 @@ class AgentConfig(NamedTuple):
     """The number of servers that form a new cluster. It is 1 with ``-bootstrap`` or ``-dev``, and 0 to only join."""
     cleanup_dead_servers: bool = True
     min_quorum: int = 0
-    """With ``cleanup_dead_servers``, the ``autopilot`` block. It applies until the API has changed the settings."""
+    """This and ``cleanup_dead_servers`` form the ``autopilot`` block. They apply until the API changes them."""
 
     bind_addr: str = "127.0.0.1"
-    """The IP address that ports for other agents listen on. It may be ``0.0.0.0`` or ``::``."""
+    """The IP address on which this agent listens for other agents. It may be ``0.0.0.0`` or ``::``."""
     advertise_addr: str = "127.0.0.1"
     """The node's IP address in the catalog, at which other agents reach it. It is never a wildcard."""
     tagged_addresses: Mapping[str, str] = _EMPTY
@@ -198,7 +198,7 @@ class AgentConfig(NamedTuple):
     server_port: int = 8300
     """The port for all traffic between servers."""
     http_addresses: tuple[Address, ...] = (("127.0.0.1", 8500),)
-    """The listen addresses. Like the next two, it is empty if the port is -1."""
+    """The listen addresses for HTTP. This field and the next two are empty if their port is -1."""
     https_addresses: tuple[Address, ...] = ()
     dns_addresses: tuple[Address, ...] = (("127.0.0.1", 8600),)
     unix_sockets: UnixSockets = UnixSockets()
@@ -228,7 +228,7 @@ class AgentConfig(NamedTuple):
     enable_script_checks: bool = False
     """Whether checks from the HTTP API may run programs."""
     check_update_interval: float = 300.0
-    """The longest delay before a change of only a check's output is sent to the catalog. 0 sends it at once."""
+    """How long the agent may delay sending a check whose output alone has changed. 0 sends it at once."""
     check_output_max_size: int = 4096
     discard_check_output: bool = False
     enable_agent_tls_for_checks: bool = False

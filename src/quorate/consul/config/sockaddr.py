@@ -1,6 +1,6 @@
 """The common go-sockaddr templates, such as ``{{ GetInterfaceIP "eth0" }}``, and the search for a private address.
 
-Source: the documentation of hashicorp/go-sockaddr, and Consul's of ``bind_addr``.
+Source: the documentation of hashicorp/go-sockaddr, and Consul's documentation of ``bind_addr``.
 """
 
 import re

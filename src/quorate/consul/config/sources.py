@@ -183,7 +183,10 @@ def _leaves(block: Value) -> Iterator[Value]:
 
 
 def from_arguments(argv: Sequence[str], settings: Settings | None = None) -> Settings:
-    """Read the flags of ``consul agent`` and the files that they name, into any ``settings``. Raises ConfigError."""
+    """Read the flags of ``consul agent`` and the files that they name. Raises ConfigError.
+
+    If ``settings`` is given, the values are merged into it.
+    """
     booleans = {"dev", *(name for name, key in flags.SETTINGS.items() if KEYS[key].kind == BOOL)}
     known = {"dev", "config-file", "config-dir", "config-format", "hcl", *flags.SETTINGS}
     parsed_flags, rest = flags.parse(argv, known, booleans)
@@ -193,7 +196,8 @@ def from_arguments(argv: Sequence[str], settings: Settings | None = None) -> Set
     settings = settings or Settings()
     settings.dev = bool(dict(parsed_flags).get("dev"))
     values = [_flag_value(name, value) for name, value in parsed_flags if name in flags.SETTINGS]
-    # The items of lists come before those of the files, and all other flags override the files.
+    # Merge flags with list values before the files, so that their items come first. Merge all other flags after the
+    # files, so that they override them.
     for value in values:
         if isinstance(value.value, list):
             settings.add(value)

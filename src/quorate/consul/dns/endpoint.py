@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from quorate.consul.dns.server import DnsServer
 
 _CACHED_BYTES_MAX = 4096
-"""Longer settings are not cached, because any client can send them."""
+"""The size limit for cached DNS settings. A limit is needed because any client can send settings."""
 
 
 class DnsEndpoint:

@@ -76,7 +76,8 @@ class DnsFrontend:
             else:
                 finish(None if result is None else result.response)
 
-        # If ``on_result`` named this function, each query would leave a reference cycle.
+        # ``on_result`` receives this function as an argument. If it referred to it by name, each query would leave a
+        # reference cycle.
         def look_up_again(resolved: list[bytes]) -> None:
             self._look_up(settings, Lookup(query, tcp, resolved), partial(on_result, None))
 
@@ -165,7 +166,7 @@ class RemoteCatalog:
 
     def _result(self, response: Response) -> LookupResult | None:
         if response.status != 200:
-            # 400 is the fault of one query.
+            # Do not warn about status 400, which only means that one query was invalid.
             if response.status != 400 and not self._failing:
                 self._failing = True
                 log.warning(

@@ -39,7 +39,7 @@ _UDP_RECORDS_MAX: Final = 8
 """The highest ``udp_answer_limit`` that has an effect."""
 _DATAGRAM_MAX: Final = 65_507
 _ADDRESS_SIZE_MIN, _SRV_SIZE_MIN = 16, 36
-"""The bytes that an instance takes at least in a response."""
+"""The minimum number of bytes that one instance takes in a response."""
 _CNAME_DEPTH_MAX: Final = 3
 _NAME_SERVERS_MAX: Final = 3
 _RESOLVED_MAX: Final = 8
@@ -63,7 +63,7 @@ class _Entry(NamedTuple):
 
 
 class DnsServer:
-    """Answers queries from a member's catalog, however old that is."""
+    """Answers queries from a member's copy of the catalog, even if that copy is stale."""
 
     def __init__(self, backend: CatalogBackend, queries: QueryEndpoints) -> None:
         self._backend = backend
@@ -133,7 +133,7 @@ class _Resolution:
                 small if limit <= UDP_SIZE_MAX else limit // (_SRV_SIZE_MIN if kind == SRV else _ADDRESS_SIZE_MIN)
             )
             entries = self._find(name, kind, 0)
-            # One more entry shows whether any are omitted.
+            # Take one extra entry, to find out whether the response omits any.
             if found := list(islice(entries or (), count_max + 1)):
                 return self._fit(response, found, count_max, limit)
             response.set_rcode(dns.rcode.NXDOMAIN if entries is None else dns.rcode.NOERROR)
@@ -242,7 +242,7 @@ class _Resolution:
             yield _Entry(_with_ttl(records, ttl))
 
     def _address_of(self, instance: Instance, name: dns.name.Name) -> str:
-        """Return the instance's address, or its node's if it has none or if it is the name in question."""
+        """Return the instance's address. If that is empty or equals the queried name, return the node's address."""
         own = instance.address and (_ip(instance.address) is not None or _name(instance.address) != name)
         return instance.address if own else self._backend.node_of(instance).address
 
@@ -313,7 +313,7 @@ class _Resolution:
         nodes, instances = backend.search("address", address)
         nodes = [node for node in nodes if node.address == address and allows("node", node.name)]
         if nodes:
-            # A node that stands for an address has no record, and comes after one that has a real name.
+            # Prefer a registered node to one that only stands for an address, and so has no record.
             return self._node_name(min(nodes, key=lambda node: (not node.created, node.name)))
         services = [one.service for one in instances if allows("service", one.service) and allows("node", one.node)]
         return _name(f"{min(services)}.{SERVICE}.{backend.datacenter}.{self._settings.domain}") if services else None
@@ -408,7 +408,7 @@ def _add(section: list[dns.rrset.RRset], records: Iterable[_Record]) -> None:
 
 
 def _wire(response: dns.message.Message) -> bytes:
-    """Encode the response. One that is too large for any transport gives filler that no limit admits."""
+    """Encode the response. If it is too large for any transport, return filler bytes that exceed every size limit."""
     try:
         return response.to_wire(max_size=MESSAGE_SIZE_MAX, want_shuffle=False)
     except dns.exception.TooBig:

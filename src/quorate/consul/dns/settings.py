@@ -26,7 +26,7 @@ from quorate.common.toml import Table
 from quorate.errors import ConfigError
 
 TTL_MAX: Final = (1 << 31) - 1
-"""In seconds (RFC 2181, section 8)."""
+"""The maximum TTL, in seconds (RFC 2181, section 8)."""
 DOMAIN: Final = re.compile(r"(?=.{1,200}$)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
 
 
@@ -73,7 +73,7 @@ class DnsSettings(NamedTuple):
 
 
 def load(table: Table) -> DnsSettings:
-    """Read the settings that ``dump`` has returned. The agent asks the recursors itself, so there are none.
+    """Read the settings that ``dump`` has returned. The agent asks the recursors itself, so they are omitted.
 
     Raises:
         ConfigError: A value is invalid, or ``dns_config`` has an unknown key.

@@ -124,7 +124,7 @@ class CatalogEndpoints:
             (_, node), *instances = found
             services: dict[str, JsonObject] = {}
             for key, service in instances:
-                # The ID of a Eureka instance is unique only within its service.
+                # Prefix a duplicate ID with its service, because Eureka's IDs are unique only within a service.
                 id_ = service["ID"]
                 services[id_ if id_ not in services else f"{key.service}:{key.id}"] = service
             return encode_json({"Node": node, "Services": shape(services)})

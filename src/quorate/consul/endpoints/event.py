@@ -1,4 +1,4 @@
-"""``/v1/event``: user events. The latest are replicated, so that all members list the same ones.
+"""``/v1/event``: user events. The latest events are replicated, so that all members list the same ones.
 
 In Consul, an agent keeps the events that it receives and whose filters it matches. Here an event's recipients are
 decided when it is fired, and stored with it. They must not change later, or ``consul watch`` would repeat events.
@@ -95,7 +95,7 @@ class EventEndpoints:
         def is_recipient(event: dict[str, Any]) -> bool:
             recipients, node = event[_RECIPIENTS], self._backend.catalog.nodes().get(caller)
             if NODE_HEADER in request.headers and (node is None or node.created > recipients["newest"]):
-                return False  # The agent joined later.
+                return False  # The agent joined after the event was fired.
             return "nodes" not in recipients or caller in recipients["nodes"]
 
         def reader() -> QueryResult:

@@ -99,7 +99,7 @@ class KvEndpoint:
         if keys_only and separator and all_seen:
             items = _skipping_folders(store, start, end, separator)
         else:
-            # For a client that may read no key, the first one decides the index and the headers.
+            # If the client may not read any key, fetch only one. That is enough to determine the index and the headers.
             limit = 0 if authorizer.allows_any("key") else 1
             items, _ = store.range(start, end, store.revision, limit)
         empty[0] = not items
@@ -118,7 +118,7 @@ class KvEndpoint:
             # As in Consul, listing all keys of an empty store gives [], and a prefix without keys gives 404.
             if not found and not (keys_only and not start):
                 return Response(404, b"", headers=headers(index, leaderless_ms))
-            # Only a list from which ACLs have removed nothing is shared.
+            # Share the body with other clients only if ACLs have removed nothing from the list.
             cache_key = start.decode(), separator.decode(), str(keys_only)
             body = self._bodies.get(cache_key, index, make) if found and len(found) == total else make()
             return Response(200, body, JSON, headers(index, leaderless_ms))
@@ -183,7 +183,7 @@ def _no_conflict(request: Request, *names: str) -> None:
 
 
 def _skipping_folders(store: MvccStore, prefix: bytes, end: bytes, separator: bytes) -> list[StoredItem]:
-    """Return the items with a prefix, but only the first few of each folder that ``_keys`` cuts to one name."""
+    """Return the items with a prefix, but only the first few of each folder, as ``_keys`` needs only its name."""
     items, following = store.range(prefix, end, store.revision, _PAGE_SIZE)
     while following:
         last = items[-1].key

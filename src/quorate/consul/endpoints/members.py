@@ -1,4 +1,4 @@
-"""The server's side of ``protocol``, and the membership endpoints of Consul's API.
+"""The server's side of ``rpc.protocol``, and the membership endpoints of Consul's API.
 
 Membership needs no ACL token, just as gossip needs none in Consul: ``encrypt`` or TLS protects the agent port, and an
 agent's secret protects its node. Everything else that an agent writes is authorized item by item.
@@ -135,7 +135,10 @@ class AgentEndpoints:
         return self._backend.write(remove, lambda: json_response({}))
 
     def _force_leave(self, request: Request, name: str) -> Pending:
-        """Handle ``PUT /v1/agent/force-leave/<node>``. A live agent stays, as it would refute this in Consul."""
+        """Handle ``PUT /v1/agent/force-leave/<node>``.
+
+        A live agent is not removed, because in Consul it would refute the claim that it has left.
+        """
         if all(member.name != name for member, _ in self._all_members()):
             raise HttpError(500, f"agent: No node found with name '{name}'")
 
@@ -271,7 +274,7 @@ def _plan(name: str, epoch: str, writes: list[_Write], transaction: Transaction)
         raise EditRejectedError(_OLD_EPOCH)
     for item, record, keep_tags in writes:
         if isinstance(record, Node) or not item[0]:
-            # A service of this batch may have taken one of the node's checks.
+            # Read the node again, because a service in this batch may have taken over one of the node's checks.
             transaction.set(node.key, _with_item(transaction.node(name) or node, item, record))
             continue
         key = Key(*item, name)
@@ -294,7 +297,7 @@ def _with_item(node: Node, item: Item, record: Record | None) -> Node:
 
 
 def _record(item: Item, text: object, node: str) -> Record:
-    """Decode an item's record. Raises HttpError unless it is the record of that item, which has been authorized."""
+    """Decode an item's record. Raises HttpError if it belongs to another item, as only ``item`` was authorized."""
     try:
         json_body.loads(data := _typed(text, str).encode())  # This rejects what other members may fail to decode.
         record = for_catalog(unpack_instance(data) if item[0] else unpack_node(data), node)
@@ -317,7 +320,7 @@ def _member(value: object) -> AgentMember:
     member = AgentMember(
         _text(found[0]), _text(found[1]), _text(found[2]), _typed(found[3], int), _typed(found[4], bool)
     )
-    # Every client decodes the member list, and Consul's rejects all of it for one invalid port.
+    # Validate the address and port, because one invalid port makes Consul's client reject the whole member list.
     if isinstance(member.port, bool) or not 0 <= member.port <= _PORT_MAX or not is_address(member.address):
         raise _malformed()
     if not member.name or host_of_node(member.name):

@@ -121,7 +121,8 @@ class SessionEndpoints:
         agentless = _is_agentless(node, transaction.node(node.name))
         if agentless:
             if session.node == caller:
-                # The caller is a server whose agent has yet to join. The session would outlive that server.
+                # The caller is a server whose agent has not joined yet. Refuse the session, because it would not end
+                # when that server fails.
                 raise HttpError(500, _MISSING_NODE)
             checks = [check for check in checks if check != SERF_HEALTH]
         for check in checks:
@@ -176,7 +177,7 @@ class SessionEndpoints:
         return respond_later(partial(self._backend.keep_alive, lease), respond)
 
     def _require_write(self, authorizer: Authorizer, number: int) -> None:
-        """Raise HttpError unless the client may write the session. As in Consul, one that has ended needs no rule."""
+        """Raise HttpError unless the client may write the session. As in Consul, an ended session is not checked."""
         lease = self._backend.service.machine.leases.get(number)
         if lease is None or authorizer.allows_prefix("session", write=True):
             return
@@ -214,7 +215,8 @@ class SessionEndpoints:
             machine = service.machine
             leases = select(machine.leases)
             if not authorizer.allows_any("session"):
-                # The first session decides the header, which only a client with a token gets.
+                # The client may not read any session. One session is enough to set the header that reports hidden
+                # entries, and only a client with a token gets that header.
                 leases = islice(filter(session_meta, leases), 1) if token_of(request) else ()
             matching = self._cache.sessions(leases, machine.leases)
             all_seen = not authorizer.restricted

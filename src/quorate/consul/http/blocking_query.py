@@ -35,8 +35,8 @@ class BlockingQuery:
     ) -> None:
         """Parse the request's parameters. Raises HttpError.
 
-        With ``backlog``, the response is built in a time slice. ``barrier`` is that of the store, if it has the
-        data. Unless the query is ``?stale``, it fails when the store has lost its leader.
+        With ``backlog``, the response is built in a time slice. Pass the store's read ``barrier`` if the data comes
+        from the store. Unless the query is ``?stale``, it fails when the store has lost its leader.
         """
         self._index, wait = blocking(request)
         """The index that the result must exceed; 0 once any result will do."""
@@ -143,10 +143,14 @@ class BlockingQuery:
             self.respond(error_response(500))
 
     def _on_timeout(self) -> None:
-        """End the wait. Without a watch, a sync is in progress and will respond; until then the data may be stale."""
+        """End the wait.
+
+        If the query is not watching, a sync with the leader is in progress. The response waits for that sync, because
+        the data may be stale until then.
+        """
         self._index = 0
         if self._watching and self._staleness != STALE and self._barrier is not None:
-            # The member may have been cut off meanwhile.
+            # Sync again, because this member may have lost contact with the leader during the wait.
             self._watching = False
             self.unwatch()
             self.refresh()

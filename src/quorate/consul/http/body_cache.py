@@ -14,7 +14,7 @@ CacheKey = tuple[str, ...]
 class BodyCache:
     """The most recently used bodies, each with the version of the data from which it was built.
 
-    A key must hold all that selects the body. That includes the rules, if ACLs have filtered it.
+    A key must contain everything that affects the body. That includes the ACL rules, if they have filtered the body.
     """
 
     def __init__(self) -> None:

@@ -1,10 +1,10 @@
-"""The limits that both the servers and the agents that forward to them enforce."""
+"""The limits that are enforced both by the servers and by the agents that forward requests to them."""
 
 from typing import Final
 
 EUREKA_PATH: Final = "/eureka/"
 EUREKA_BODY_MAX: Final = 8 << 20
-"""Eureka's peers send up to 250 instances at once."""
+"""The size limit of a Eureka request body. Eureka's peers send up to 250 instances at once."""
 CONSOLE_PATH: Final = "/ui/"
 FORWARDED_PATHS: Final = ("/v1/", EUREKA_PATH, CONSOLE_PATH)
 """The prefixes of the requests that an agent passes to a server for its clients."""

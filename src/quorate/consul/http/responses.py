@@ -13,7 +13,7 @@ from quorate.net.http.message import Pending, Request, Response, error_response
 log = logging.getLogger(__name__)
 
 DEFAULT_DATACENTER = "dc1"
-"""The configured name is the attribute ``datacenter`` of the backends and the router."""
+"""The default name. The backends and the router have the configured name in their ``datacenter`` attribute."""
 JSON = "application/json"
 VERSION = f"1.8.7+quorate{__version__}"
 """The version that clients see. The API follows Consul 1.8.7."""
@@ -43,7 +43,8 @@ def headers(index: int, leaderless_ms: int = 0) -> tuple[tuple[str, str], ...]:
 def learns_of_hidden(request: Request) -> bool:
     """Return whether a header tells this client that ACLs have hidden entries.
 
-    As in Consul, a client without a token does not learn that. With ``?filter=``, the header would reveal their fields.
+    As in Consul, a client without a token does not learn that. The header is also omitted with ``?filter=``, because it
+    would reveal the fields of the hidden entries.
     """
     return bool(token_of(request)) and not request.argument("filter")
 

@@ -36,7 +36,10 @@ class Endpoint(NamedTuple):
     setting: str = ""
     """The URL at which Consul's documentation explains ``body_max``."""
     barrier: bool | None = None
-    """Whether the handler looks at a server's copy, which must then be current. None: only the token is looked up."""
+    """Whether the handler reads a server's copy of the replicated state, which must then be current.
+
+    None means that only the lookup of the token reads that copy.
+    """
 
 
 def after_barrier(
@@ -99,8 +102,8 @@ def _indented(response: Response) -> Response:
 class Router:
     """Dispatches by path. A path that ends in a slash matches as a prefix, and the longest match wins.
 
-    A server has a ``barrier``. No request is authorized or handled on a copy that may be outdated, except a read with
-    ``?stale``, and a read of ``/v1/agent``, which an agent also serves without a leader.
+    On a server, requests wait for the read ``barrier``, so that they are not authorized or handled with outdated data.
+    The exceptions are a read with ``?stale``, and a read of ``/v1/agent``, which an agent also serves without a leader.
     """
 
     def __init__(

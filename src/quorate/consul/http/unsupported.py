@@ -29,7 +29,7 @@ def not_implemented(path: str, why: str = "") -> HttpError:
 
 
 def no_endpoint(path: str) -> HttpError:
-    """Return the error for a path that has no endpoint. It is 404 if Consul's would be."""
+    """Return the error for a path that has no endpoint. The status is 404 if Consul would return 404."""
     rest = path.removeprefix("/v1/")
     error = not_implemented(path)
     missing = rest.startswith(_INCOMPLETE_APIS) and not rest.startswith(_ENTERPRISE_APIS)

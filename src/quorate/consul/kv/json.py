@@ -72,7 +72,10 @@ def items_body(items: Iterable[StoredItem], leases: dict[int, StoredLease]) -> b
 
 
 def new_session_id(env: Environment) -> tuple[str, int]:
-    """Return a random session ID and its lease number: the last 64 bits, of which a UUID always sets the first."""
+    """Return a random session ID and its lease number.
+
+    The number is the last 64 bits of the ID. In a UUID, the first of those bits is always set.
+    """
     fresh = UUID(int=int.from_bytes(env.secret(16), "little"), version=4)
     return str(fresh), lease_of(str(fresh))
 
@@ -135,7 +138,7 @@ class SessionCache:
 
     def __init__(self) -> None:
         self._known: dict[tuple[int, int], EncodedSession | None] = {}
-        """By the lease's number and the revision of its grant. None marks a lease that is not a session."""
+        """The encoded sessions, by lease number and grant revision. None marks a lease that is not a session."""
 
     def sessions(self, selected: Iterable[StoredLease], leases: dict[int, StoredLease]) -> list[EncodedSession]:
         """Return those of the ``selected`` leases that are sessions, sorted by ID. ``leases`` are all that exist."""

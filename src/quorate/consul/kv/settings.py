@@ -1,4 +1,4 @@
-"""The settings of a server that clients of its keys and sessions notice, with Consul's names."""
+"""The server settings that affect keys and sessions, with Consul's names."""
 
 from quorate.consul.timings import SESSION_TTL_MIN
 

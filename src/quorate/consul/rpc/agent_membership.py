@@ -1,7 +1,8 @@
 """The servers' record of the agents: their nodes, their liveness, and those that have left.
 
-An agent's node has ``agent`` set, its ``AgentMember``, its secret's digest and its epoch in ``extra``, and the TTL
-check ``serfHealth``. Two tables hold the cluster's ID and the agents that left recently.
+An agent's node has the ``agent`` flag and the TTL check ``serfHealth``. Its ``extra`` field holds the ``AgentMember``,
+the digest of the agent's secret, and the agent's epoch (see ``protocol`` for the last two). Two tables hold the
+cluster's ID and the agents that left recently.
 """
 
 import logging
@@ -115,7 +116,7 @@ class AgentMembership:
         return sorted(filter(None, (member_of(self._nodes().get(name)) for name in self._servers)))
 
     def fingerprint(self, name: str) -> int:
-        """Return a number that changes whenever anything changes that the node's agent has written."""
+        """Return a number that changes whenever a record that the node's agent has written changes."""
         node = self._nodes().get(name) or Node(name)
         checks = [(one.id, one.status, one.output) for one in node.checks if AGENT in one.definition]
         return self._sums.get(name, 0) + crc32(ascii((epoch_of(node), node.meta, checks)).encode())
@@ -129,7 +130,7 @@ class AgentMembership:
         return sorted(found.values())
 
     def conflict(self, member: AgentMember, process: str, secret: str) -> str | None:
-        """Return why the agent may not have its node, or None."""
+        """Return why the agent may not register its node, or None."""
         if self._left.get(member.name, {}).get("process") == process != "":
             return f"node {member.name!r} has left the cluster"
         own = self._nodes().get(member.name)
@@ -146,7 +147,7 @@ class AgentMembership:
                 continue
             if other.name.lower() == member.name.lower():
                 return f"node name conflict: {member.name!r} is in use by the live agent at {other.address}"
-            # A renamed agent replaces its old node, and proves with its secret that this is its own.
+            # A renamed agent replaces its old node. Its secret proves that the old node belongs to it.
             if other.id == member.id and (other.address != member.address or not has_secret(node, secret)):
                 return f"Member '{member.name}' has conflicting node ID '{member.id}' with member '{other.name}'"
         return None
@@ -160,7 +161,10 @@ class AgentMembership:
     # ---- writes
 
     def heartbeat(self, member: AgentMember, process: str, secret: str, done: Done) -> None:
-        """Renew an agent's ``serfHealth``, after registering its node if necessary. ``done`` may get a ``conflict``."""
+        """Renew an agent's ``serfHealth``, after registering its node if necessary.
+
+        If the agent may not register the node, ``done`` receives the reason from ``conflict``.
+        """
 
         def is_registered(node: Node | None) -> bool:
             return node is not None and _is_intact(node, member) and has_secret(node, secret)
@@ -184,10 +188,10 @@ class AgentMembership:
                 done(UNAVAILABLE)
 
         if self._registry.service.leader and not is_registered(self._nodes().get(member.name)):
-            # A conflict depends on all nodes.
+            # Wait for a current catalog, because the check for conflicts looks at all nodes.
             self._registry.barrier.wait(commit)
         else:
-            # The agent tries another server at once if this one has no leader.
+            # Without a leader, fail at once, so that the agent tries another server.
             commit(bool(self._registry.service.leader))
 
     def _joined(self, before: Node, member: AgentMember, process: str, secret: str) -> Node:
@@ -217,7 +221,8 @@ class AgentMembership:
     def remove(self, name: str, allowed: Callable[[Node], bool], process: str | None, done: Done) -> None:
         """Remove an agent's node with its services, provided that ``allowed`` holds; ``done`` gets UNKNOWN otherwise.
 
-        The agent is then listed as left, and its ``process`` cannot join again. With None, it is forgotten.
+        The agent is then listed as left, and its ``process`` cannot join again. If ``process`` is None, the agent is
+        forgotten instead.
         """
 
         def plan(transaction: Transaction) -> None:
@@ -239,7 +244,7 @@ class AgentMembership:
         self._registry.transact(plan, done)
 
     def _reap(self) -> None:
-        """On the leader, remove the failed nodes whose ID a live agent has, or that have been failed for too long."""
+        """On the leader, remove each failed node if it has been down too long or a live agent has the same ID."""
         if self._registry.stopped:
             return
         self._env.call_at(self._env.next_period(REAP_INTERVAL), self._reap)
@@ -248,7 +253,8 @@ class AgentMembership:
         live_ids = {node.id for node in self._nodes().values() if node.id and is_alive(node)}
 
         def overdue(node: Node) -> bool:
-            # The failure was the record's last write. Only a restore can leave two nodes with one ID.
+            # ``modified_ms`` is the time of the failure, because that was the record's last write. Two nodes can share
+            # an ID only after a snapshot restore.
             expired = self._env.wall_ms() - node.modified_ms >= self.reconnect_timeout * 1000
             return node.agent and not is_alive(node) and (expired or node.id in live_ids)
 

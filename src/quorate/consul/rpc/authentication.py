@@ -58,7 +58,7 @@ class _KeyedEnvironment(DelegatingEnvironment):
 
 
 class _Gate:
-    """Runs the handshake, then passes all events to the handler from ``admit``. Otherwise it calls ``failed``."""
+    """Runs the handshake, then passes all events to the handler from ``admit``. On failure, it calls ``failed``."""
 
     def __init__(
         self,
@@ -96,7 +96,7 @@ class _Gate:
                 connection.write(response)
         except HandshakeError as error:
             self._reason = f"{connection.peer[0]}: {_MISMATCH}"
-            # An agent without a key speaks HTTP at once, and logs this response.
+            # An agent without a key sends HTTP instead of a handshake. Send it an HTTP error, which it will log.
             connection.write(error.response or (b"" if data.startswith(MAGIC) else _FORBIDDEN))
             connection.close()
             return

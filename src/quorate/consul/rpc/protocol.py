@@ -1,4 +1,4 @@
-"""The requests that only agents send to servers. Each is a POST of a JSON object, and so is its response.
+"""The requests that only agents send to servers. Each is a POST with a JSON object, and returns a JSON object.
 
 ``HEARTBEAT``
     names the agent and its cluster. It registers the node if necessary, renews ``serfHealth``, and returns the servers.
@@ -10,8 +10,9 @@
 ``LEAVE``, ``MEMBERS``, ``TOKEN``
     remove the node, list the agents, and resolve an ACL token.
 
-HEARTBEAT and INVENTORY carry the agent's *secret*, whose digest the node's record gets when the agent joins. The epoch
-is random too. So no other host can act for a live agent, although the agent port asks for no ACL token.
+HEARTBEAT and INVENTORY carry the agent's *secret*. When the agent joins, the secret's digest is stored in the node's
+record. Both the secret and the epoch are random, so no other host can act for a live agent, although the agent port
+asks for no ACL token.
 
 An agent has at most one INVENTORY or SYNC in flight, and chooses a new epoch when it starts and whenever an outcome is
 unknown. So a delayed write cannot overwrite a newer one.

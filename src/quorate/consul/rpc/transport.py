@@ -17,7 +17,11 @@ from quorate.net.http.message import Request, Response, Router
 _CONNECT_TIMEOUT: Final = 3 * SECOND
 _IDLE_MAX: Final = 64
 _IDLE_TIMEOUT: Final = 20 * SECOND
-"""Far below the servers' idle timeout, because a write is lost if a server closes the connection as it is sent."""
+"""The time after which an unused connection is closed.
+
+It is far below the servers' idle timeout, because a write is lost if a server closes the connection while the request
+is being sent.
+"""
 _HEAD_MAX: Final = 64 << 10
 _BODY_MAX: Final = 1 << 30
 _LARGE: Final = 256 << 10
@@ -44,7 +48,7 @@ class Transport(Protocol):
     """A way to reach one server."""
 
     def send(self, request: Request, callback: Callback) -> Cancel:
-        """Send a request once. ``callback`` is called later, unless the returned function is called first."""
+        """Send a request once, and call ``callback`` later. Return a function that cancels the callback."""
 
     def close_idle(self, everything: bool) -> None:
         """Close the unused connections: all of them, or those that have been unused for long."""

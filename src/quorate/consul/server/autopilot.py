@@ -25,7 +25,7 @@ from quorate.registry.state.rows import Document, Table
 log = logging.getLogger(__name__)
 
 SETTINGS: Final = Table("autopilot")
-"""It has the document "settings" once an operator has changed them."""
+"""This table has the document "settings" once an operator has changed the autopilot settings."""
 _VOTERS_MIN: Final = 3
 _CATCH_UP_TIMEOUT: Final = 1 * MINUTE
 _SHORT_CATCH_UP_TIMEOUT: Final = 1 * SECOND
@@ -54,14 +54,14 @@ class Autopilot:
         self._registry = registry
         self._agents = agents
         self._missing_since: dict[str, int] = {}
-        """The voters that this server has not reached since a time at which it was the leader."""
+        """The unreachable voters, each with the time at which this server, as the leader, first missed it."""
         self._reaping = False
         self._membership = membership
         self._host = host
         self._group = host.group
         self._changing = False
         self._joiner: Voter | None = None
-        """The server that is being added, until its time to catch up is shortened."""
+        """The server that is being added. It is reset to None when that server's catch-up timeout is shortened."""
         membership.discovery.routes[_REMOVE_PATH] = self._forwarded
 
     def leader(self) -> Contact | None:
@@ -102,7 +102,8 @@ class Autopilot:
             return
         known = {*statuses, *[contact.id for status in statuses.values() for contact in status.state.contacts]}
         for voter in membership.state.voters:
-            # Its admission has outlasted both the server and the leader that knew it. No operator can see or name it.
+            # Remove a voter whose address no server knows, because no operator can see or name it. This happens if a
+            # new server and the leader that knew it both fail before its admission completes.
             if voter.id not in known and not self._removal_error(voter.id):
                 self._start_removal(voter.id, lambda error: None)
                 return
@@ -140,7 +141,7 @@ class Autopilot:
         self._host.hand_over(voter.store_id, lambda error: done(None if error is None else str(error)))
 
     def _chosen(self) -> Voters:
-        """Return the store's member list, or nothing while a change is not chosen yet."""
+        """Return the store's member list, or nothing while a change is not committed yet."""
         entries = self._group.peer.acceptor.log
         return tuple(map(Voter.of, entries.members)) if entries.members_at <= entries.decided else ()
 
@@ -171,7 +172,10 @@ class Autopilot:
         self._host.add_member(self._joiner.store_member(), _CATCH_UP_TIMEOUT, ended)
 
     def _interrupt_admission(self) -> None:
-        """Shorten the wait for a new server if it or a voter has failed. No other change can start until that ends."""
+        """Shorten the wait for a new server to catch up, if that server or a voter has failed.
+
+        No other membership change can start until the wait ends.
+        """
         joiner = self._joiner
         if joiner is None or not self._group.leading:
             return
@@ -192,7 +196,7 @@ class Autopilot:
             self._env.call_soon(self.step)
 
     def _is_running(self, voter: Voter) -> bool:
-        # A link shows a crash sooner than the next poll does.
+        # Check the Paxos connection too, because it shows a crash sooner than the next status poll does.
         is_self = voter.id == self._membership.state.id
         return is_self or (voter.id in self._membership.statuses() and self._host.linked(voter.store_id))
 
@@ -223,7 +227,7 @@ class Autopilot:
         self._attempt(id_, deadline, done)
 
     def leave(self, done: Done) -> None:
-        """Like ``remove``, for this server. A dead voter goes first if the rest would otherwise have no quorum."""
+        """Like ``remove``, for this server. If the others would have no quorum, remove a dead voter first."""
 
         def ended(error: str | None) -> None:
             state, settings = self._membership.state, self.settings()
@@ -259,7 +263,8 @@ class Autopilot:
 
     def _remove_here(self, id_: str, respond: Callable[[int, bytes], None]) -> None:
         if self._joiner is not None and self._group.leading and self._membership.state.voter(id_) is not None:
-            # A leaving server stops even if it stays a voter, so it cannot wait for a long copy. That resumes later.
+            # Cut the current admission short; it resumes later. A leaving server stops even if it is still a voter, so
+            # its removal cannot wait for a new server to copy the data.
             self._shorten_admission(self._joiner, lambda error: self._remove_here(id_, respond))
         elif not self._may_change():
             respond(

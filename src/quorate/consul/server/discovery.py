@@ -1,8 +1,9 @@
 """Finds the other servers and polls their status.
 
 A join address is an agent port, which only tells the address of its server port. Everything else is exchanged on the
-server port, where servers are authenticated. A poll names its sender, and a status lists the servers that its sender
-reaches. So all servers find one another if their join addresses connect them in any direction.
+server port, where servers are authenticated. A poll identifies the server that sends it, and the response lists the
+servers that the responder reaches. So all servers find one another if their join addresses connect them in any
+direction.
 """
 
 import logging
@@ -246,7 +247,7 @@ class Discovery:
         if status.contact.address != address:
             raise ValueError(f"it advertises the address {status.contact.address}")
         if status.datacenter != own.datacenter:
-            # It must not delay a bootstrap, as a server that does not respond does.
+            # Forget this server. Otherwise it would count as unresponsive, and delay a bootstrap.
             self._forget(address)
             raise ValueError(f"it is in datacenter {status.datacenter!r}, expected {own.datacenter!r}")
         return status

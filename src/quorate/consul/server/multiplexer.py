@@ -1,8 +1,9 @@
 """Carries all protocols between servers on ``ports.server``, so that one place authenticates them.
 
 A connection starts with a header: ``u8 channel, u8 length, name``. The channel selects the protocol. The name says
-which listener the dialler expects, and a server that has no such listener closes the connection. Names contain the
-server's random ID, so an address that now belongs to another server, or to an emptied one, reaches no protocol.
+which listener the connecting server expects, and a server that has no such listener closes the connection. Names
+contain the server's random ID, so a connection is closed if the address has passed to another server, or if the server
+has lost its data.
 """
 
 from collections.abc import Callable

@@ -58,7 +58,7 @@ class OperatorEndpoints:
         self._started = env.now()
 
     def endpoints(self) -> dict[str, Endpoint]:
-        """Return the endpoints by path. None may change anything: they are also served while tokens are outdated."""
+        """Return the endpoints by path. They must be read-only, as they are also served while tokens are outdated."""
         return {
             STATUS_LEADER: Endpoint("GET", self._status_leader, PUBLIC),
             "/v1/status/peers": Endpoint("GET", self._status_peers, PUBLIC),
@@ -80,7 +80,7 @@ class OperatorEndpoints:
         }
 
     def also_removing(self, force_leave: Endpoint) -> Endpoint:
-        """Return the endpoint for ``FORCE_LEAVE``, which also removes the node's server unless that responds."""
+        """Wrap the ``FORCE_LEAVE`` endpoint so that it also removes the node as a voter, unless it responds."""
 
         def handle(request: Request, name: str) -> Response | Pending:
             running = self._membership.statuses()
@@ -113,7 +113,7 @@ class OperatorEndpoints:
     def _servers(self) -> list[tuple[Contact, bool, bool]]:
         """Return each voter and each joining server, with whether it leads and whether it votes."""
         leader, state = self._leader(), self._membership.state
-        # The last status of a server that was just removed still lists it as a voter.
+        # Skip the outdated status of a server that was just removed, which still lists that server as a voter.
         current = [
             one.contact
             for one in self._membership.statuses().values()

@@ -4,11 +4,12 @@ A new cluster needs a two-phase commit among all servers that know one another:
 
 1. The coordinator is the server with the lowest ID among those that have ``bootstrap_expect``. It stores a proposal
    when at least that many servers respond, and none of them has a cluster or another proposal.
-2. Each founder stores the proposal. It supports no other one until the coordinator has aborted this one.
-3. When all have stored it, the coordinator commits. The others commit when they see any server that has.
+2. Each *founder* (a server that the proposal names) stores the proposal. It supports no other proposal until the
+   coordinator has aborted this one.
+3. When all have stored it, the coordinator commits. The others commit when they see a server that has committed.
 
-So a server founds at most one cluster, whatever crashes. Servers act only on the stored state in one another's status.
-A server that sees a cluster joins it instead, and ``autopilot`` makes it a voter.
+A server therefore helps to create at most one cluster, even if servers crash. Servers act only on the stored state in
+one another's status. A server that sees a cluster joins it instead, and ``autopilot`` makes it a voter.
 """
 
 import logging
@@ -62,7 +63,7 @@ class ServerMembership:
         self.state = stored or State(env.secret(8).hex())
         """The durable state."""
         self.stays_out = False
-        """True from this server's removal until ``rejoin``. A restart ends that too."""
+        """True from this server's removal until ``rejoin`` or a restart."""
         self.discovery = Discovery(env, resolve, multiplexer, self.status, self._step)
         self._env = env
         self._disk = disk
@@ -85,7 +86,10 @@ class ServerMembership:
 
     @property
     def former_address(self) -> str:
-        """The stored address of this server if it has another one now, until it is known to be no copy."""
+        """This server's stored address if it differs from the current one, or else an empty string.
+
+        The stored address is kept until it is clear that the server has moved, and is not a copy of a running server.
+        """
         stored = self.state.contact(self.state.id)
         return "" if stored is None or stored.address == self.status().contact.address else stored.address
 
@@ -174,7 +178,11 @@ class ServerMembership:
         return self._with_voters(newest.voters, newest.log_index)._replace(served=served)
 
     def _may_be_copy(self, others: list[Status]) -> bool:
-        """Return whether this server must first look for itself at its former address. Stop if it ever runs there."""
+        """Return whether this server's data directory may be a copy of a running server's.
+
+        After a change of address, the server must first look for a *twin*, a server with the same ID, at its former
+        address. It stops if it ever finds one there.
+        """
         address = self.former_address or self.state.moved_from
         twins = [other for other in others if other.contact.id == self.state.id and other.contact.address == address]
         if not self.former_address:  # A twin that has not stored its address yet is the copy, and stops by itself.
@@ -236,7 +244,7 @@ class ServerMembership:
         return own
 
     def _enter(self, own: State, cluster: State) -> State:
-        """Return the first state in a cluster of the server ``own``."""
+        """Return the state with which a server enters ``cluster``. ``own`` is its current state."""
         founder = next((voter for voter in cluster.founders if voter.id == own.id), None)
         if founder is None:
             log.info("joining an existing cluster")

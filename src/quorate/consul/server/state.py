@@ -21,7 +21,7 @@ class Contact(NamedTuple):
     """A server's names and current addresses."""
 
     id: str
-    """Random. A server that has lost its data comes back with a new one."""
+    """A random ID. A server that has lost its data comes back with a new one."""
     name: str
     node_id: str
     address: str
@@ -31,7 +31,7 @@ class Contact(NamedTuple):
 
 
 class Voter(NamedTuple):
-    """A server with its member ID in the store. It keeps both as long as its data."""
+    """A server's ID and its member ID in the store. Neither changes as long as the server keeps its data."""
 
     id: str
     store_id: int
@@ -69,7 +69,7 @@ class State(NamedTuple):
     proposal: Proposal | None = None
     """The only proposal that this server supports, until it is committed or aborted."""
     cluster: str = ""
-    """The random ID of the cluster; empty until the server has founded or found one."""
+    """The random ID of the cluster; empty until the server has created or joined one."""
     store_id: int = 0
     founders: Voters = ()
     voters: Voters = ()
@@ -117,7 +117,7 @@ class Status(NamedTuple):
     term: int = 0
     """The highest ballot that its store member has promised."""
     recovering: tuple[int, ...] = ()
-    """While it waits for the servers in ``peers.json``: the rank of its log. The best log has the highest one."""
+    """The rank of the server's log while it waits for the servers in ``peers.json``. The best log ranks highest."""
 
 
 def encode(record: State | Status) -> bytes:
@@ -161,7 +161,7 @@ def _typed(kind: Any, value: Any) -> Any:
 
 
 def set_aside_command(folder: str) -> str:
-    """Return the command after which the server in ``folder`` starts as a new one."""
+    """Return the shell command that moves ``folder`` aside, so that its server starts as a new server."""
     return shlex.join(["mv", folder, f"{folder}.set-aside"])
 
 

@@ -190,7 +190,7 @@ class Client:
         yield last
         while True:
             try:
-                # A lower index than before is accepted, because its state has been seen.
+                # Continue from the latest index even if it went down, because this client has seen that state.
                 response = await self._read(service, healthy, max(response.index, 1))
             except UnreachableError as error:
                 log.warning("watch of service %s: %s", service, error)

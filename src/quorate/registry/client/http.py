@@ -153,7 +153,7 @@ class Transport:
         while True:
             address = self.addresses[self._current % len(self.addresses)]
             left = deadline - loop.time()
-            # A member that hangs must leave time to try another.
+            # Limit the time of one attempt, so that another member can be tried if this one hangs.
             share = seconds if wait else left if len(self.addresses) == 1 else left / 2
             try:
                 async with asyncio.timeout(share):

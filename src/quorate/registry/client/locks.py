@@ -123,7 +123,8 @@ class Lock:
         sent = asyncio.get_running_loop().time()
         definition: dict[str, object] = {"Name": self.name, "TTL": f"{self._ttl:g}s", "Behavior": self._behavior}
         if len(self._transport.addresses) > 1:
-            # The client goes on at another agent, so the session must not end with this one's ``serfHealth``.
+            # Bind the session to no checks. The client can fail over to another agent, so the session must not end when
+            # this agent's ``serfHealth`` fails.
             definition["Checks"] = []
         try:
             response = await self._request("PUT", "/v1/session/create", body=definition)
@@ -175,7 +176,7 @@ class Lock:
             )
 
     async def _renew(self, until: float) -> None:
-        """Renew the session until it has expired or may have, then set ``lost``."""
+        """Renew the session until it has expired or may have expired, then set ``lost``."""
         loop = asyncio.get_running_loop()
         pause = self._ttl / _RENEWALS_PER_TTL
         while loop.time() < until:
@@ -201,7 +202,7 @@ class Lock:
             try:
                 held, index = await self._holds(index)
             except RegistryError as error:
-                # Only failed renewals decide that an unreachable lock is lost.
+                # Keep watching. While no member is reachable, only failed renewals mark the lock as lost.
                 log.info("lock %s: %s", self.name, error)
                 await asyncio.sleep(_PAUSE / SECOND)
                 continue

@@ -4,20 +4,21 @@ Curator's znodes are::
 
     <base>/<service>/<id>     one instance, in Curator's JSON; a published one has its ``unique_id``
 
-An instance that a Curator client registers is imported into the catalog, on its address's node, while its znode
-exists. A catalog instance that is not critical is published as a znode. That znode is persistent, so a member's failure
-does not affect it, and has the field ``registry``, which keeps it from being imported again. If both sides register the
-same instance (see ``_is_twin``), the Curator client keeps the znode and the catalog shows its own record. Every member
-follows the znodes, and the leader writes in both directions.
+An instance that a Curator client registers is imported into the catalog, for as long as its znode exists. It is placed
+on the node that stands for its address. A catalog instance that is not critical is published as a znode. That znode is
+persistent, so a member's failure does not affect it. It has the field ``registry``, which keeps it from being imported
+again. If both sides register the same instance (see ``_is_twin``), the Curator client keeps the znode and the catalog
+shows its own record. Every member follows the znodes, and the leader writes in both directions.
 
 Other frameworks, such as Dubbo, keep their own payloads under the same base, and their clients fail on ours. So each
-service is published in the format of the znodes that others keep under its name. If the registry cannot write that
-format, it publishes nothing there and withdraws its own znodes.
+service is published in the format of the znodes that others keep under its name. A format that the registry cannot
+write is *foreign*. A service with foreign znodes is *withheld*: the registry publishes nothing there and deletes its
+own znodes.
 
 Curator deletes and recreates each znode when its client reconnects, so removals are delayed briefly.
 
-New znodes that follow each other closely are created in one multi. Updates and deletions are sent at once, a
-deletion together with the new znodes of its service.
+New znodes that follow each other closely are created in one multi. Updates and deletions are sent at once. Before a
+deletion, any queued new znodes of the same service are sent.
 """
 
 import json
@@ -57,7 +58,7 @@ log = logging.getLogger(__name__)
 _MARKER: Final = ("registry", "quorate")
 _REMOVAL_DELAY: Final = 1 * SECOND
 _FOREIGN_HOLD: Final = 10 * MINUTE
-"""The time for which a service stays withheld after its last foreign znode. Providers may be restarting."""
+"""How long a service stays withheld after its last foreign znode is gone, in case its providers are restarting."""
 _BATCH_INTERVAL: Final = 50 * MILLISECOND
 """The minimum time between two batches of new znodes."""
 _BATCH_BYTES: Final = 64 << 10
@@ -80,7 +81,7 @@ _URI: Final = {
 }
 _START: Final = b'{"name":'
 _END: Final = b"," + compact_json({"serviceType": "DYNAMIC", "uriSpec": _URI, _MARKER[0]: _MARKER[1]})[1:].encode()
-"""The constant end of each published znode. It saves most of the encoding, and identifies one without decoding."""
+"""The constant suffix of each published znode. It is encoded only once, and identifies our znodes without decoding."""
 
 
 class _Published(NamedTuple):
@@ -127,7 +128,7 @@ class CuratorBridge:
         self._next_batch = 0
         """The earliest time of that batch, in nanoseconds."""
         self._creating: dict[str, bytes] = {}
-        """The data of the new znodes that were sent, until they are seen or anything that affects them changes."""
+        """The data of the znodes being created. It is dropped when the znode is seen or its inputs change."""
         self._formats: dict[str, str] = {}
         """The format of each znode of another program, by path. See ``_format``."""
         self._counts: dict[str, Counter[str]] = {}
@@ -135,7 +136,7 @@ class CuratorBridge:
         self._held: dict[str, int] = {}
         """The time until which a service is withheld although its foreign znodes are gone, in nanoseconds."""
         self._reported: set[str] = set()
-        """The withheld services that the log has named."""
+        """The withheld services for which a warning has been logged."""
         catalog.listeners.append(self._changed)
         catalog.node_listeners.append(self._node_changed)
         registry.service.role_listeners.append(self._settle_all)
@@ -194,7 +195,7 @@ class CuratorBridge:
                 if path not in nodes:
                     nodes[path] = ChildData(path, b"", None)
                 elif self._is_as_published(nodes[path]):
-                    del nodes[path]  # ``_settle_all`` follows the load.
+                    del nodes[path]  # Skip the unchanged znode, because ``_settle_all`` runs after the load.
         left = iter(nodes.items())
         while batch := dict(islice(left, _STEP_ZNODES if whole else None)):
             self._apply(batch)
@@ -254,14 +255,17 @@ class CuratorBridge:
             touched[instance.key] = None
 
     def _service_format(self, service: str) -> str:
-        """Return the format that the service's znodes call for. It is foreign if one of them is."""
+        """Return the format that the service's znodes require. One foreign znode makes the format foreign."""
         formats = self._counts.get(service, ())
         if not formats:
             return _SPRING if self._spring else _PLAIN
         return min((one for one in formats if one not in _WRITABLE), default=_PLAIN if _PLAIN in formats else _SPRING)
 
     def _format_changed(self, service: str, before: str) -> bool:
-        """Return whether the service's format differs from ``before``, and hold the service if that was foreign."""
+        """Return whether the service's format differs from ``before``.
+
+        If the last foreign znode has gone, keep withholding the service for ``_FOREIGN_HOLD``.
+        """
         now = self._service_format(service)
         if now in _WRITABLE and before not in _WRITABLE:
             until = self._held[service] = self._env.now() + _FOREIGN_HOLD
@@ -281,14 +285,14 @@ class CuratorBridge:
             self._import(key)
 
     def _import(self, key: Key) -> None:
-        """Bring the catalog in line with the instance's znodes, and the znodes of its twins in line with both."""
+        """Update the catalog from the instance's znodes, and republish other APIs' records with the same ID."""
         for record in self._in_catalog(key)[1]:
             self._publish(record, True)
         if key in self._importing:
             self._importing[key] = True
         elif self._active and self._import_changes(key):
             self._importing[key] = False
-            # Another member may have just deleted the znodes and the record.
+            # Sync with ZooKeeper first, because another member may have just deleted the znodes and the record.
             self._ensemble.sync(partial(self._write_import, key))
 
     def _write_import(self, key: Key, current: bool) -> None:
@@ -332,7 +336,7 @@ class CuratorBridge:
         return record.unique_id == record.id or self._newest(key).node in map(node_name, addresses)
 
     def _in_catalog(self, key: Key) -> tuple[list[Instance], list[Instance]]:
-        """Return the imported instances with the key's service and ID, and the other APIs' records with them."""
+        """Return the instances with the key's service and ID, as two lists: imported, and from other APIs."""
         found = [one for one in self._catalog.with_id(key.id) if one.service == key.service]
         return list(filter(is_imported, found)), [one for one in found if not is_imported(one)]
 
@@ -397,7 +401,8 @@ class CuratorBridge:
     def _reconcile(self, path: str, new: dict[str, bytes] | None = None) -> None:
         """Create, update or delete the znode as needed, if this member leads.
 
-        A missing znode is added to ``new``, or else queued. The queue holds only paths, so the decision is made again.
+        A missing znode is added to ``new``, or queued if ``new`` is None. The queue holds only paths, so each path is
+        reconciled again when its batch is sent.
         """
         self._creating.pop(path, None)
         if path in self._imported or not self._active:
@@ -406,7 +411,8 @@ class CuratorBridge:
         if key is not None and self._withheld(_service(path)):
             key = None
         if key is None and published is not None and _service(path) in map(_service, self._queued):
-            # A new instance may replace this one, and clients must not be left without either.
+            # Create the queued znodes first. One of them may replace this instance, and clients must always see at
+            # least one of the two.
             self._create_queued()
         if key is None and published is None:
             return
@@ -460,7 +466,8 @@ class CuratorBridge:
                     self._create({path: data})
 
         written = {f"{self._base}/{path}": data for path, data in batch.items()}
-        # A published znode never has version 0, which is that of a replacement by a Curator client.
+        # Create each znode and then set its data, so that it never has version 0. That distinguishes it from a znode
+        # that a Curator client has created in its place.
         operations = [requests.create(whole) for whole in written]
         operations += [requests.set_data(whole, data, 0) for whole, data in written.items()]
         try:
@@ -511,7 +518,7 @@ class CuratorBridge:
             elif reply.code not in (0, Code.NODE_EXISTS):
                 return
             elif parent != nearest and path in self._desired:
-                # Otherwise the next batch would fail as a whole.
+                # Create the service's znode too, because the next batch would fail as a whole without it.
                 self._create_parents(nearest, path)
             else:
                 self._reconcile(path)

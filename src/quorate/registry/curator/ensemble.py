@@ -43,7 +43,10 @@ class Ensemble:
         self.client.session.xid = HELPER_XID
         self.cache = TreeCache(root, self.client.send, env.call_soon, listener)
         self.current = False
-        """True once the subtree has been read on the current connection. A restored ensemble may have another one."""
+        """True once the subtree has been read on the current connection.
+
+        An earlier read does not count, because the ensemble may have been restored with other data.
+        """
         self._env = env
         self._loaded = loaded
         self._parents: set[str] = set()

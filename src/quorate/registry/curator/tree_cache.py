@@ -1,9 +1,9 @@
 """Follows a subtree of the ensemble, like Curator's ``TreeCache``.
 
 Every znode below the root is read once, and again whenever a watch reports a change. Reads run in rounds. A round reads
-everything that changed before it began and delivers the results as one batch. If they may show only a part of a multi,
-it first makes another pass over what has changed meanwhile. The first round on each connection reads the whole subtree,
-because watches do not report changes that happened while disconnected.
+everything that changed before it began and delivers the results as one batch. If the results may show only a part of a
+multi (a ZooKeeper transaction), the round first makes another pass over what has changed meanwhile. The first round on
+each connection reads the whole subtree, because watches do not report changes that happened while disconnected.
 
 A server sends a watch event before its reply to any later request. ``after`` can therefore guarantee that earlier
 writes and syncs have been delivered. For the same reason, the result of this client's write can replace a read.
@@ -147,10 +147,12 @@ class TreeCache:
         return path.startswith(self._prefix) or path == self.root
 
     def track(self, request: Request, written: Mapping[str, bytes], events: int, done: Done) -> Done:
-        """Wrap the callback of a write, whose result then replaces the read unless another change may have followed.
+        """Wrap the callback of a write, so that the cache can use the write's result instead of reading the znode.
+
+        The znode is still read if another change may have followed the write.
 
         ``request`` must leave the data of ``written`` at its paths, cause ``events`` events at each, and return their
-        Stats. In a multi, these are the last values, in the same order.
+        Stats. In a multi, the Stats must be the last values, in the same order.
         """
         writes = {path: _Write() for path in written}
         self._writes.update(writes)
@@ -262,8 +264,9 @@ class TreeCache:
     def _may_be_torn(self, round: _Round) -> bool:
         """Return whether the results may show only a part of a multi.
 
-        The first pass may have begun between two events of a multi. Later ones begin at a reply, which follows them
-        all. A read in any pass may have seen a newer multi, whose event for that path has then arrived.
+        The first pass may have begun between two events of a multi. Later passes cannot, because they begin at a reply,
+        which follows all of those events. A read in any pass may also have seen a newer multi. In that case, the
+        multi's event for that path has already arrived.
         """
         if round.passes == 1:
             return bool(self._changed)
@@ -289,7 +292,7 @@ class TreeCache:
                 self._soon(lambda: self._deliver(round, steps))
                 return
         except Exception:
-            self._fail_round()  # A round that never ends would keep all later changes from the listener.
+            self._fail_round()  # End the round, or the listener would never receive any later change.
             raise
         self._round = None
         ending, self._ending = self._ending, []

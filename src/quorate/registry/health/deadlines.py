@@ -18,8 +18,8 @@ Item = TypeVar("Item", bound=Hashable)
 class Deadlines(Generic[Item]):
     """Calls ``due`` with each item when its deadline passes. Times are nanoseconds on the environment's clock.
 
-    Only time in which the process runs counts. A pause postpones all deadlines by its length, less at most one pulse.
-    ``resumed`` then receives that length.
+    Only time in which the process runs counts. A pause postpones all deadlines by its length, minus at most one
+    ``_TICK_INTERVAL``. ``resumed`` then receives that length.
     """
 
     def __init__(
@@ -30,7 +30,7 @@ class Deadlines(Generic[Item]):
         self._resumed = resumed
         self._when: dict[Item, int] = {}
         self._heap: list[tuple[int, int, Item]] = []
-        """An entry may be too early; ``_when`` has the true deadline."""
+        """The deadlines as a heap. An entry may be too early; ``_when`` has the true deadline."""
         self._number = 0
         self._timer: Timer | None = None
         self._next = 0

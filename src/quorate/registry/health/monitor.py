@@ -27,13 +27,13 @@ EXPIRED: Final = "TTL expired"
 _AGENT_FAILED: Final = "Agent not live or unreachable"
 """Consul's output for a critical ``serfHealth``."""
 _BACKOFF_LEASES: Final = 4
-"""After an outage, a Eureka lease gets the outage's length in addition, but at most this many times its duration.
+"""After an outage, a Eureka lease is extended by the outage's length, but by at most this many lease durations.
 
 Netflix's client doubles its delay after each heartbeat that times out, up to ten renewal intervals. That is at most
 five leases, if a lease has two intervals or more.
 """
 _UNKNOWN_OUTAGE: Final = 1 << 62
-"""A member cannot know how long the others had no leader before its start."""
+"""The assumed length of the outage at start-up, when a member cannot know how long the others had no leader."""
 _IN_FLIGHT_MAX: Final = 500
 
 
@@ -61,7 +61,10 @@ class HealthMonitor:
         self._timeouts: dict[Key, list[_Timeout]] = {}
         """The timeouts of each record."""
         self._extended: dict[_Timeout, int] = {}
-        """The earliest end of each lease after an outage. A delayed heartbeat may arrive while its client backs off."""
+        """The earliest end of each lease after an outage.
+
+        A heartbeat does not shorten it, because a delayed heartbeat may arrive while its client is backing off.
+        """
         self._overdue: set[_Timeout] = set()
         self._queue: OrderedDict[_Timeout, None] = OrderedDict()
         """The overdue timeouts that wait for their write, or for this member to lead."""
@@ -76,7 +79,7 @@ class HealthMonitor:
         replica.service.role_listeners.append(self._role_changed)
 
     def start(self) -> None:
-        """Start all TTLs. The copy must be current."""
+        """Start all TTLs. This member's copy of the catalog must be current."""
         self._running = True
         self._evaluate_all()
 
@@ -122,13 +125,13 @@ class HealthMonitor:
             self._timeouts[key] = new
         for timeout in new:
             was, check = (None if one is None else one.check(timeout.check) for one in (before, after))
-            # New output is no heartbeat, because it may be written minutes late.
+            # A change of output alone does not restart the TTL, because output may be written minutes late.
             same = was is not None and check is not None and was._replace(output=check.output) == check
             if timeout not in old or not (same or timeout.removal):
                 self._renew(timeout, _UNKNOWN_OUTAGE if before is after else 0)
 
     def _monitored(self, key: Key, record: Record | None) -> list[Check]:
-        """Return the record's checks that the members, and not an agent, expire."""
+        """Return the record's checks that are expired by the members instead of by an agent."""
         if record is None:
             return []
         node = self._catalog.nodes().get(key.node)
@@ -162,7 +165,8 @@ class HealthMonitor:
     def _resumed(self, outage: int, removals: bool = True) -> None:
         """Start all TTLs again if this member was paused or had no leader for long.
 
-        A pause only postpones the ``removals`` of critical instances. They may take days, and pauses recur.
+        With ``removals``, the removal deadlines of critical instances restart too. A pause only postpones those
+        deadlines, because they may be days away and repeated pauses would keep restarting them.
         """
         if outage >= OUTAGE:
             self._renew_all(outage, removals)

@@ -1,7 +1,7 @@
 """A member's decoded copy of the registry's rows, which serves reads.
 
 An index is a revision of the store, so all members have the same index for the same state, and keys and services share
-one sequence. As in Consul, a service without instances has the index at which any service last lost its last one.
+one sequence. As in Consul, a service without instances reports the most recent index at which any service became empty.
 
 The listeners are called in the middle of a change, so they must defer any read of the catalog.
 """
@@ -66,7 +66,7 @@ class Catalog:
         self.node_listeners: list[NodeListener] = []
         self.member_listeners: list[Callable[[str], None]] = []
         self.document_listeners: list[Callable[[str, str], None]] = []
-        """Receive the name of the table and the key."""
+        """Called with the table's name and the key when a document changes."""
         self._documents: dict[str, dict[str, Document]] = {}
         self._services: dict[str, Service] = {}
         self._nodes: dict[str, Node] = {}
@@ -140,7 +140,7 @@ class Catalog:
     # ---- updates from the rows
 
     def set(self, key: Key, record: Record | None, index: int) -> None:
-        """Replace or remove a record. A node without one stays while it has instances, as its name implies it."""
+        """Replace or remove a record. A node without a record stays as an ``implied_node`` while it has instances."""
         stored = self.record(key)
         if stored is not None:
             self._by_row.pop(record_row(stored), None)

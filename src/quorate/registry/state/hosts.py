@@ -16,7 +16,11 @@ from quorate.registry.state.records import Node
 
 LOCALHOST: Final = "127.0.0.1"
 _PREFIX: Final = "addr-"
-"""Cloud providers use "ip-" and "host-" for host names, which are the default names of agents' nodes."""
+"""The prefix of these nodes' names.
+
+"ip-" or "host-" could collide with an agent's node: cloud providers use them in host names, and an agent's node is
+named after its host by default.
+"""
 _IPV4: Final = re.compile(r"\d{1,3}(-\d{1,3}){3}")
 _IPV6: Final = re.compile(r"[0-9a-f]{1,4}(-[0-9a-f]{1,4}){7}")
 _CACHE_SIZE: Final = 4096
@@ -24,7 +28,7 @@ _CACHE_SIZE: Final = 4096
 
 @lru_cache(_CACHE_SIZE)
 def canonical_host(host: str) -> str:
-    """Return the one spelling of an IP address or host name. IPv4 and IPv6 localhost are the same host."""
+    """Return the canonical spelling of an IP address or host name. IPv4 and IPv6 localhost are the same host."""
     try:
         address = ip_address(host.partition("%")[0])
     except ValueError:
@@ -57,12 +61,15 @@ def host_of_node(name: str) -> str:
 
 
 def canonical_node(name: str) -> str:
-    """Return the spelling in which to store a node's name. That of a host's node is fixed, as it needs no record."""
+    """Return the spelling in which to store a node's name.
+
+    An "addr-" name is always in lower case, because its node may have no record to store another spelling.
+    """
     return name.lower() if name.lower().startswith(_PREFIX) else name
 
 
 def implied_node(name: str) -> Node:
-    """Return the node of instances whose node has no record. It is empty unless ``node_name`` gave the name."""
+    """Return the node to show for a name without a record. It is empty unless the name comes from ``node_name``."""
     host = host_of_node(name)
     return derived_node(name, host) if host else Node(name)
 

@@ -116,7 +116,7 @@ class Instance(NamedTuple):
     owner: str = ""
     """The member that runs the checks and is the first to expire them. The registry sets it."""
     created: int = 0
-    """The revision of the creation, or 0 if the record is not stored. This and the following fields are the row's."""
+    """The revision of the creation, or 0 if the record is not stored. This and the later fields come from the row."""
     modified: int = 0
     created_ms: int = 0
     """Milliseconds since the Unix epoch."""

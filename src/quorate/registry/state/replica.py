@@ -4,7 +4,7 @@ A transaction that writes is checked by the state machine. One that writes nothi
 outdated copy, so it is planned again behind a read barrier. No result comes from a copy that may be outdated.
 
 The leader sees each change first, so its own attempts would win every conflict. A member's writers of a contended row
-therefore take turns, with pauses in which those of other members succeed.
+therefore take turns, and pause between turns so that the writers on other members can succeed.
 """
 
 import json
@@ -71,10 +71,10 @@ class CatalogReplica:
         self.renewal_listeners: list[Callable[[Key, str], None]] = []
         self.reload_listeners: list[Callable[[], None]] = []
         self.turns: dict[bytes, deque[_Commit]] = {}
-        """The writers of each contended row. It is the turn of the first."""
+        """The queue of writers for each contended row. Only the first writer may submit."""
         self._shown = service.machine.tables
         self._checks: dict[bytes, tuple[bytes, Check]] = {}
-        """The parent and the check of each check's row. It is written before its record, which then shows it."""
+        """The parent and the check in each check row. A check is written before the record that includes it."""
         self._waiting: list[tuple[int, Callable[[bool], None]]] = []
         """The callbacks that wait for a revision."""
         self._polling = False
@@ -132,7 +132,8 @@ class CatalogReplica:
     def _load(self, before: dict[bytes, Row]) -> None:
         """Bring the catalog from the rows ``before`` to the current ones, with the indexes that other members have."""
         catalog, rows = self.catalog, self._shown.rows
-        # Decoding takes most of the time, and a member that fell behind still has most rows. Renewals do not count.
+        # Decode only the changed rows, because decoding takes most of the time and a member that fell behind still has
+        # most rows. A renewal does not count as a change.
         changed = [(name, row) for name, row in rows.items() if name not in before or before[name][:-1] != row[:-1]]
         changed.sort(key=lambda item: (table_of(item[0]) != CHECKS.encode(), item[1].modified))
         decoded = {name: self._decode(name, row) for name, row in changed}
@@ -149,7 +150,7 @@ class CatalogReplica:
         catalog.reached(max(map(catalog.table_index, (SERVICES, NODES, MEMBERS.name))))
 
     def _decode(self, name: bytes, row: Row | None) -> Record | Document | None:
-        """Return the record or document in a row. A check is only kept for its record."""
+        """Return the record or document in a row. For a check, store it in ``_checks`` and return None."""
         table, _ = split_row(name)
         if row is None or table == NODE_IDS:
             self._checks.pop(name, None)
@@ -162,7 +163,7 @@ class CatalogReplica:
                 return decode_record(name, row, self._checks)
             return {**json.loads(row.data), "CreateIndex": row.created, "ModifyIndex": row.modified}
         except Exception:
-            # The entry is applied on every member, so a bug must not keep the other rows from the catalog.
+            # Skip only this row. Every member applies the same entry, so a bug must not block the other rows.
             log.exception("a row of the table %s cannot be added to the catalog", table)
             return None
 
@@ -196,7 +197,8 @@ def decode_record(name: bytes, row: Row, checks: Mapping[bytes, tuple[bytes, Che
         raise InvalidRecordError(f"the row {name!r} has the record of {record.key}")
     if not ids:
         return record
-    # A restore keeps the checks of a live agent's node, even if a restored service has one of their IDs.
+    # Use only the checks whose parent is this record. A restore keeps the checks of a live agent's node, even if a
+    # restored service lists one of their IDs.
     found = filter(None, [checks.get(check_row_of(record, id_)) for id_ in ids])
     return record._replace(checks=tuple([check for parent, check in found if parent == name]))
 
@@ -213,7 +215,7 @@ class _Commit:
     _conflicts = 0
     _sent = 0
     _row = b""
-    """The row for which it takes turns, if any."""
+    """The contended row on which this transaction takes turns with others, if any."""
 
     def __init__(self, replica: CatalogReplica, plan: Plan, done: Done, repeatable: bool) -> None:
         self._replica = replica
@@ -266,8 +268,8 @@ class _Commit:
 
     def _done(self, error: str | None) -> None:
         if self._row:
-            # A follower needs about as long as this attempt took to see the change and to send its own.
-            # Half of the turns have no pause.
+            # Pause before the next turn, so that a follower can see the change and send its own. The follower needs
+            # about as much time as this attempt took. Half of the turns have no pause.
             env = self._replica.env
             longest = min(3 * (env.now() - self._sent), _PAUSE_MAX)
             env.call_at(env.now() + max(env.random.randint(-longest, longest), 0), self._pass_turn)

@@ -13,12 +13,13 @@
     <table> <key>                   a document, such as a member, a token or a prepared query
     <table>.unique <value>          the key of the document that has this name or secret; that is its parent
 
-A row's name is the unique key that its API defines, so one ID cannot have two rows. As in Consul's state store, the
-names of nodes and the IDs of its services and checks are in lower case there. The data has their spelling.
+A row's name is the unique key that its API defines, so one ID cannot have two rows. As in Consul's state store, node
+names and Consul's service and check IDs are in lower case in a row's name. The row's data has their original spelling.
 
 A record's row is written with each change of its checks, so its revision stands for the whole record.
 
-No row has a name that begins with "on" or "healthy". Deleting such a name ends what depends on a node or a check.
+No row has a name that begins with "on" or "healthy". Such names are used only as parents, so deleting one deletes the
+rows that depend on a node or a check.
 """
 
 from collections.abc import Callable
@@ -52,7 +53,7 @@ class Table(NamedTuple):
 
 
 MEMBERS: Final = Table("members")
-"""The ``Address`` of each member. It is empty for a failed one, whose row keeps the index of that change."""
+"""The ``Address`` of each member. A failed member keeps a row with an empty address, to keep the failure's index."""
 
 
 def service_table(service: str) -> str:

@@ -47,7 +47,7 @@ from quorate.registry.state.rows import (
 
 _INDEXES: Final = ("CreateIndex", "ModifyIndex")
 _Child = tuple[bytes, Check | None]
-"""The row of a record, and one of its checks, or None for its node ID."""
+"""The content of a child row: the name of its record's row, and a check. The check is None in a node ID's row."""
 
 
 class EditRejectedError(Exception):
@@ -107,7 +107,7 @@ class Transaction:
         return found if isinstance(found, Instance) else None
 
     def service(self, node: str, id_: str) -> Instance | None:
-        """Return the instance that Consul's API means by this ID. If it has registered none, that of another API."""
+        """Return the instance with this ID on the node, preferring one that was registered through Consul's API."""
         others = (self.instance(one.key) for one in self._catalog.with_id(id_) if one.node == node)
         return self.with_id(Key("", id_, node)) or next(filter(None, others), None)
 
@@ -169,7 +169,10 @@ class Transaction:
         self._records[name] = record._replace(checks=tuple(checks.values())) if checks else record
 
     def rename(self, key: Key) -> None:
-        """Give ``key`` to Consul's instance with its ID, which keeps its checks. If the key is in use, remove that."""
+        """Move the Consul instance that has the same ID to ``key``, with its checks.
+
+        If another instance already has ``key``, the Consul instance is removed instead.
+        """
         if (found := self.with_id(key)) is not None and found.key != key:
             self.set(found.key, None)
             if self.record(key) is None:
@@ -188,7 +191,7 @@ class Transaction:
         self._later.append(RowOperation(RENEW, record_row(record), data=check.encode()))
 
     def expect_no_renewal(self, record: Record, check: str) -> None:
-        """Apply the transaction only if no heartbeat of the check precedes it that this member has not seen."""
+        """Apply the transaction only if this member has seen all earlier heartbeats of the check."""
         name, label = record_row(record), check.encode()
         self._later.append(RowOperation(EXPECT_RENEWALS, name, self._rows[name].renewals.get(label, 0), label))
 
@@ -249,7 +252,10 @@ class Transaction:
         ] + writes
 
     def _record_writes(self) -> list[RowOperation]:
-        """Return the writes of records. Deletions come last, because they would take along a check that moves."""
+        """Return the operations that write the records.
+
+        Deletions come last, because deleting a record would also delete a check that is moving to another record.
+        """
         puts: list[RowOperation] = []
         deleted: list[RowOperation] = []
         old: dict[bytes, _Child] = {}
@@ -270,7 +276,7 @@ class Transaction:
                 if data != stored or was != now:
                     puts.append(RowOperation(PUT, name, 0, data, record_parents(after)))
                 if len(data) > len(stored):
-                    # A status override or a new check may need room in a record that is full.
+                    # Double the limit for a status override or a new check, which must fit even if the record is full.
                     is_status = before is not None and _statuses(before) != _statuses(after)
                     _require_size(len(name) + len(data), 2 * RECORD_MAX if is_status else RECORD_MAX)
             elif before is not None:

@@ -11,7 +11,7 @@ from quorate.consul.http.router import Endpoint
 
 
 def agent_endpoints(env: Environment, state: LocalState, output_max: int) -> dict[str, Endpoint]:
-    """Return the endpoints by path. ``output_max`` is the most bytes of a heartbeat's output that are kept."""
+    """Return the endpoints by path. ``output_max`` limits the stored output of a heartbeat, in bytes."""
     service, check = ServiceEndpoints(env, state), CheckEndpoints(state, output_max)
     version = json_response({"SHA": "", "BuildDate": ZERO_TIME, "HumanVersion": VERSION, "FIPS": ""})
     return {

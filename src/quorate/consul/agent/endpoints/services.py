@@ -203,7 +203,7 @@ class _ServiceQuery(BlockingQuery):
         known = request.argument("hash") or ""
         query = [pair for pair in request.query if pair[0] != "index"]
         if known:
-            # Only a query with an index blocks.
+            # Add an index, because ``BlockingQuery`` blocks only if the request has one.
             query.append(("index", "1"))
         super().__init__(env, request.with_query(query), partial(_find_service, state, request.authorizer, id_, known))
         self._state = state

@@ -102,7 +102,8 @@ class _Endpoints:
     def _read(self, request: Request, find: Callable[[], object], *, own: bool = False) -> Pending:
         """Serve a blocking query for the result of ``find``, which may raise HttpError. None gives status 404.
 
-        The client needs permission to read ACLs unless it reads its ``own`` token, also when its wait ends.
+        The client needs permission to read ACLs unless it reads its ``own`` token. The permission is also checked when
+        the wait ends.
         """
 
         def respond(index: int) -> Response:

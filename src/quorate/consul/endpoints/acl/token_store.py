@@ -38,13 +38,13 @@ TOKENS: Final = Table("tokens", lambda token: token["SecretID"])
 POLICIES: Final = Table("policies", lambda policy: policy["Name"])
 ROLES: Final = Table("roles", lambda role: role["Name"])
 _BOOTSTRAP: Final = Table("bootstrap")
-"""It has the document "acl" once the ACLs have been bootstrapped."""
+"""This table has the document "acl" once the ACLs have been bootstrapped."""
 GLOBAL_MANAGEMENT_ID: Final = "00000000-0000-0000-0000-000000000001"
 """The ID of the built-in policy that allows everything."""
 READ_ONLY_ID: Final = "00000000-0000-0000-0000-000000000002"
 """The ID of the built-in policy that allows reading everything."""
 ANONYMOUS_ID: Final = "00000000-0000-0000-0000-000000000002"
-"""The accessor ID of the built-in token whose permissions clients without a token have."""
+"""The accessor ID of the built-in anonymous token, which applies to clients that send no token."""
 _ANONYMOUS_SECRET: Final = "anonymous"
 _ALL_RULES: Final = "\n".join(
     [
@@ -62,7 +62,7 @@ ObjectsById = dict[str, JsonObject]
 
 
 class TokenStore:
-    """The tokens and policies. It resolves the secrets that are not static for ``access``."""
+    """The tokens and policies. ``access`` uses this store to resolve all secrets except the static one."""
 
     def __init__(self, backend: CatalogBackend, access: AclResolver) -> None:
         self._backend = backend
@@ -92,14 +92,14 @@ class TokenStore:
         self.tokens = _merged(catalog.documents(TOKENS), self.static_tokens, {ANONYMOUS_ID: anonymous})
         """All tokens, including the static one. The anonymous token always exists."""
         self._authorizers: WeakValueDictionary[str, Authorizer] = WeakValueDictionary()
-        """Those that are in use, by accessor ID. A token keeps the same object, because blocking queries hold it."""
+        """The authorizers in use, by accessor ID. A token keeps the same object, because blocking queries hold it."""
         self._recent: dict[str, Authorizer] = {}
-        """Keeps the authorizers of recent requests in use."""
+        """Strong references that keep the authorizers of recent requests in ``_authorizers``."""
         self._closing = False
         access.find_managed = self._find
         catalog.document_listeners.append(self._changed)
         self._timers: dict[str, Timer] = {}
-        """For the tokens that expire, by accessor ID."""
+        """The expiration timers of the tokens, by accessor ID."""
         self._refresh(ANONYMOUS_ID)
         for id_ in catalog.documents(TOKENS):
             self._schedule(id_)
@@ -188,7 +188,7 @@ class TokenStore:
             self._timers[id_] = env.call_at(env.now() + delay, partial(self._expire, id_))
 
     def _expire(self, id_: str) -> None:
-        """End the permissions of an expired token's blocking queries. The leader also deletes the token."""
+        """Revoke the permissions of an expired token's blocking queries. The leader also deletes the token."""
 
         def plan(transaction: Transaction) -> None:
             if (token := transaction.get(TOKENS, id_)) is not None and self._unexpired(token) is None:
@@ -196,7 +196,8 @@ class TokenStore:
 
         registry, is_expired = self._backend.registry, self.token(id_) is None
         if not registry.stopped:
-            # The wall clock may have been set back, and the deletion may fail or fall to another leader.
+            # Check again later, because the wall clock may have been set back, the deletion may fail, or the leader may
+            # change.
             self._schedule(id_, _DELETE_RETRY_DELAY if is_expired else MILLISECOND)
             self._refresh(id_)
             if is_expired and registry.service.leading:
@@ -228,7 +229,7 @@ class TokenStore:
                 try:
                     rules += _parse(policy["Rules"])
                 except ValueError as error:
-                    # The invalid policy might deny something, so it cannot just be skipped.
+                    # Deny everything. The invalid policy cannot just be skipped, because it might contain a deny rule.
                     log.error("token %s has no permissions: policy %s: %s", token["AccessorID"], policy["Name"], error)
                     return Rules([], False)
         return Rules(rules, self.default_allow)

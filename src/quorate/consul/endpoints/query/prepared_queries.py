@@ -1,4 +1,4 @@
-"""``/v1/query``: prepared queries. One that is bound to a session ends with it."""
+"""``/v1/query``: prepared queries. A query that is bound to a session is deleted when the session ends."""
 
 import re
 from collections.abc import Iterator
@@ -28,11 +28,11 @@ from quorate.registry.state.records import CRITICAL, PASSING, Instance
 from quorate.registry.state.rows import Table
 
 QUERIES: Final = Table("queries", lambda query: query["Name"].lower() or ("TEMPLATE" if _is_template(query) else ""))
-"""Names are unique, ignoring case, and so is the template without a name."""
+"""The prepared queries. Their names are unique, ignoring case, and at most one template may have no name."""
 _UNNAMED: Final = Table("queries.unnamed")
 """Each write of a query without a name rewrites this table's one row, so two such writes conflict."""
 _UNNAMED_MAX: Final = 256 << 10
-"""The total size of the queries without a name, in bytes. They need no permission, and must not fill the memory."""
+"""The limit on the total size of unnamed queries, in bytes. They need no permission, so they could fill the memory."""
 _EXECUTE, _EXPLAIN = "/execute", "/explain"
 _NOT_FOUND: Final = (404, "Query not found")
 _CANNOT_MODIFY: Final = "Cannot modify non-existent prepared query: '{}'"

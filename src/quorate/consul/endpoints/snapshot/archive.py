@@ -1,10 +1,10 @@
 """The file of ``consul snapshot save``.
 
-The container is Consul's, because its CLI verifies it: a gzip-compressed tar file with ``meta.json``, ``state.bin`` and
-``SHA256SUMS``. The content of ``state.bin`` is our own: ``MAGIC``, ``u64 revision``, and then ``u32 length, record``
-for each session, key and row. The records are those of a STAGE (``kv.protocol.commands``).
+The archive has Consul's format, because Consul's CLI verifies it. It is a gzip-compressed tar file with ``meta.json``,
+``state.bin`` and ``SHA256SUMS``. The content of ``state.bin`` is our own: ``MAGIC``, ``u64 revision``, and then
+``u32 length, record`` for each session, key and row. The records are those of a STAGE (``kv.protocol.commands``).
 
-Both directions work a record at a time, so that a member keeps serving meanwhile.
+Writing and reading both handle one record at a time, so that a member keeps serving meanwhile.
 """
 
 import json

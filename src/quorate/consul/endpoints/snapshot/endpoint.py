@@ -43,7 +43,7 @@ _STAGE_BYTES: Final = 256 << 10
 _SESSION_TTL: Final = 1 * MINUTE
 _ATTEMPTS_MAX: Final = 5
 _REVISIONS_MEANWHILE: Final = 1 << 32
-"""More revisions than a cluster issues during a restore."""
+"""An upper bound on the number of revisions that a cluster issues during a restore."""
 
 Value = TypeVar("Value")
 _Steps = Generator[bytes | None, Result | HttpError | None, Value]
@@ -151,7 +151,8 @@ class SnapshotEndpoint:
                 self._store.command(commands.CLOSE_SESSIONS, close, lambda result: None)
 
     def _replace(self, reader: archive.Reader, session: int, run: Callable[[int, bytes], _Steps[None]]) -> _Steps[None]:
-        # The cluster that saved the snapshot may have issued many fencing tokens since, and this one goes on meanwhile.
+        # Skip ahead to a revision that neither cluster has used. The cluster that saved the snapshot may have issued
+        # many fencing tokens since, and this cluster issues more during the restore.
         revision = max(reader.revision + SKIPPED, self._service.machine.store.revision + _REVISIONS_MEANWHILE)
         failed_checks: list[bytes] = []
         records = chain(self._adapted(reader.records(), failed_checks), self._kept())
@@ -164,7 +165,11 @@ class SnapshotEndpoint:
         log.info("the snapshot of revision %d is restored", reader.revision)
 
     def _adapted(self, records: Iterable[bytes], failed_checks: list[bytes]) -> Iterator[bytes]:
-        """Yield the saved records as this cluster needs them, and note the checks that its live agents lack."""
+        """Yield the saved records, adapted to this cluster.
+
+        ``failed_checks`` collects the node checks of live agents that were not critical in the snapshot, but are
+        missing or critical in this cluster.
+        """
         for record in records:
             if record.startswith(STAGED_ITEM):
                 item, _ = unpack_item(record, 1)
@@ -198,11 +203,12 @@ class SnapshotEndpoint:
 
     def _restored_node(self, row: bytes, saved: Node, data: bytes) -> bytes:
         if self._live(row) is not None:
-            # The saved node may be another host's, whose name would lock the agent out until that node expires.
+            # Keep the live agent's record. The saved node may be another host with the same name, which would lock the
+            # agent out until that node expires.
             return self._service.machine.tables.rows[row].data
         current, member = self._catalog.catalog.nodes().get(saved.name), member_of(saved)
         if member is not None and member.server and member != member_of(current):
-            # Agents must not fail over to the servers of the cluster that saved the snapshot.
+            # Restore the server as a client, so that agents do not fail over to the cluster that saved the snapshot.
             extra = {**saved.extra, AGENT: {"member": list(member._replace(server=False))}}
             return compact_json({**json.loads(data), "extra": extra}).encode()
         return data

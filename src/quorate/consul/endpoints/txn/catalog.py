@@ -135,12 +135,15 @@ class CatalogTxn:
                 run[operation.kind](operation)
             except _FailedError as error:
                 self.errors.append({"OpIndex": operation.position, "What": str(error)})
-        # Other errors would tell a client without permission what exists.
+        # If any operation was denied, report only the denials. Other errors would reveal which objects exist.
         self.errors = [error for error in self.errors if error["What"] == DENIED[1]] or self.errors
 
     def write_to(self, transaction: Transaction) -> None:
-        """Add the reads and writes. A member's node and service are derived; a read stores neither."""
-        # Each name or ID must still lead to the same record at the commit, or to none.
+        """Add the reads and writes to ``transaction``.
+
+        A member's node and service are derived from the member list, so merely reading them does not store them.
+        """
+        # Repeat each lookup in the transaction, so that it commits only if all lookups still have the same result.
         for operation in self._operations:
             transaction.node(operation.node)
             if operation.kind == "Node":
@@ -171,7 +174,7 @@ class CatalogTxn:
         for position, record, check in self._results:
             if record.modified == _CHANGED:
                 stored = self._stored(record)
-                # The operations may have restored what the catalog has.
+                # If the operations cancel out, the record was not written and keeps its old index.
                 modified = min(index or stored.modified, stored.modified) if stored is not None else index or 1
                 record = record._replace(created=record.created or modified, modified=modified)
             instance = record if isinstance(record, Instance) else None
@@ -215,7 +218,7 @@ class CatalogTxn:
         return [instance for key, instance in found.items() if instance is not None and key.node == node.name]
 
     def _service(self, node: Node | None, id_: str) -> Instance | None:
-        # Consul's own instance comes first. Only its ID ignores case.
+        # Prefer an instance that was registered through Consul's API. Only such an instance's ID ignores case.
         matches = (one for one in self._on_node(node) if one.id == id_ or (one.source == SOURCE and _same(one.id, id_)))
         found = min(matches, key=lambda one: one.source != SOURCE, default=None)
         return None if found is None else self.instances.setdefault(found.key, found)

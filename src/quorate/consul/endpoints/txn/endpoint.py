@@ -50,7 +50,7 @@ class TxnEndpoint:
         def run() -> Response | Pending:
             if not reads_only:
                 return _Write(catalog, authorizer, records).run(store, keys)
-            # The catalog is read in the same turn as the keys.
+            # The catalog and the keys are read in the same iteration of the event loop.
             return kv_txn.run(store, authorizer, keys, with_catalog) if keys else with_catalog([], [])
 
         return run() if request.barrier else after_barrier(store.service.barrier.wait, run)
