@@ -15,7 +15,7 @@ Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
 class Calls:
-    """The coroutines that an application has got from one transaction."""
+    """The coroutines that an application has received from one transaction."""
 
     def __init__(self) -> None:
         self._calls: list[tuple[Coroutine[Any, Any, Any], str, bool]] = []
@@ -58,7 +58,7 @@ def must_await(owner: str, *, ends: bool = False) -> Callable[[Method], Method]:
 
 
 def refuse_coroutine(result: object, function: object, asyncio_api: str) -> None:
-    """Raise UsageError if a function that blocking code has called returned a coroutine, which would never run."""
+    """Raise UsageError if ``function`` returned a coroutine to blocking code, where it would never run."""
     if isinstance(result, Coroutine):
         result.close()
         raise UsageError(f"{function!r} needs an event loop: use {asyncio_api}")

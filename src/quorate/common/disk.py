@@ -153,7 +153,7 @@ class Disk(Protocol):
 class LogDisk(Disk, Protocol):
     """A disk with background operations that bypass the write queue.
 
-    It suits large amounts of data of which little must be durable immediately. No submission waits for these
+    It suits large amounts of data, most of which need not be durable immediately. No submission waits for these
     operations.
     """
 

@@ -1,4 +1,4 @@
-"""The extras, and the error that names the command to install a missing package.
+"""Quorate's optional dependencies (pip extras), and the error that says how to install a missing package.
 
 The base package requires nothing. Each feature needs one *group* of packages, and an extra consists of groups. An error
 suggests only the missing group, so that pip does not replace a project's clients. Its command names the packages
@@ -42,7 +42,7 @@ No client of a service belongs here, because pip would replace the version that 
 # google-re2 is required only where it has a wheel, because its source needs a C++ compiler, Abseil and RE2.
 _RE2: Final = (
     "google-re2>=1.1; sys_platform == 'linux' and (platform_machine == 'x86_64' or platform_machine == 'aarch64')",
-    # Later releases have no wheels for macOS 14 (Darwin 23), and earlier ones none for Python 3.15.
+    # Later releases have no wheels for macOS 14 (Darwin 23), and earlier ones have none for Python 3.15.
     "google-re2>=1.1,<=1.1.20251105; sys_platform == 'darwin' and python_version < '3.15'",
     "google-re2>=1.1; sys_platform == 'darwin' and python_version >= '3.15' and 'Version 23.' not in platform_version",
 )
@@ -113,7 +113,7 @@ def install_command(group: str) -> str:
         is_for_this_system = "sys_platform" not in requirement or repr(platform.system().lower()) in requirement
         if is_for_this_system:
             packages.append(requirement.replace("'", '"'))  # The shell's quoting would garble single quotes.
-    # Without the option, pip prefers a newer source release, which needs a compiler, to an older wheel.
+    # Without --prefer-binary, pip prefers a newer source release, which needs a compiler, to an older wheel.
     with_pip = shlex.join([sys.executable, "-m", "pip", "install", "--prefer-binary", *packages])
     if find_spec("pip"):
         return with_pip
@@ -134,7 +134,7 @@ def importing(group: str, feature: str) -> Iterator[None]:
     except MissingExtraError:
         raise
     except ImportError as error:
-        # A package that is installed can fail too: psycopg without its binary finds no libpq.
+        # Show the reason, because an installed package can fail too: psycopg without its binary finds no libpq.
         reason = str(error).partition("\n")[0]
         raise _missing(group, feature, reason, error.name) from error
 

@@ -1,4 +1,4 @@
-"""The functions of librt that the hot codecs use (decision 34). Only Kafka's ``record_loops`` also imports it.
+"""The functions of librt that the hot codecs use (decision 34). Only Kafka's ``record_loops`` also imports librt.
 
 mypyc resolves these re-exports at compile time, so compiled callers still call librt's C functions directly.
 """

@@ -1,4 +1,7 @@
-"""The evidence that one member gives about itself and its cluster. ``cluster.verdict`` combines that of all."""
+"""The health report that one member gives about itself and its cluster.
+
+``cluster.verdict`` combines the reports of all members.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
@@ -7,7 +10,10 @@ CLUSTER, LOG, MODE, LEADER, TERM, MEMBERS = "cluster id", "log", "mode", "leader
 """The common keys of ``Health.view``."""
 
 KAFKA_REQUEST: Final = b"\0\x12\0\3\0\0\0\1\xff\xff\0\x0fquorate-status\x021\0"
-"""An ApiVersions v3 request. Only this client software gets a node's health, as the name of a feature."""
+"""The ApiVersions v3 request that asks a Kafka node for its health.
+
+Only a request with this client software name gets the health, which is returned as the name of a feature.
+"""
 UNSUPPORTED_REQUEST: Final = "unsupported request: "
 """In a broker's log, this precedes an explanation that ``quorate run`` and the fixtures show to the user."""
 ZOOKEEPER_ARGUMENT: Final = b" health\n"
@@ -17,7 +23,7 @@ MARKER: Final = "quorate_health="
 
 
 class Health(NamedTuple):
-    """One member's evidence. Each text is a clause in lower case, followed by a sentence with the remedy."""
+    """One member's health report. Each text is a clause in lower case, followed by a sentence with the remedy."""
 
     problem: str = ""
     """The reason why a write through this member would fail, or empty if a quorum confirms the member."""
@@ -48,7 +54,10 @@ class Health(NamedTuple):
 
     @staticmethod
     def find(response: bytes) -> "Health | None":
-        """Return the health that ``marked`` has put into a response, or None, as for the originals."""
+        """Return the health that ``marked`` has put into a response, or None if there is none.
+
+        The original servers send none.
+        """
         import json
 
         try:

@@ -26,8 +26,8 @@ class Histogram:
         self._recent: list[int] = []
         """Single values that are not in the fields above yet.
 
-        A lone write records nine values, and sorting a few hundred at once takes a third of the time of adding them one
-        by one.
+        They are buffered because even a single write request records nine values. Sorting a few hundred at once takes a
+        third of the time of adding them one by one.
         """
 
     def record(self, value: int, count: int = 1) -> None:

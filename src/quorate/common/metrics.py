@@ -73,7 +73,8 @@ def lines(families: Iterable[Family | None], *, floats: bool = False) -> Iterato
     """Encode ``families`` lazily, so that a large scrape can be split over several event loop iterations.
 
     Args:
-        families: A None stands for work that took about as long as a line, and yields an empty string.
+        families: The families to encode. A None yields an empty string; it stands for other work that took about as
+            long as encoding one line.
         floats: Whether to write all values as floats, as prometheus_client does: ``1.0``, ``1.2e+07``, ``NaN``.
     """
     for family in families:

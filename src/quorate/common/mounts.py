@@ -27,9 +27,10 @@ def is_on_volume(path: str, read: Callable[[str], bytes], exists: Callable[[str]
 def missed_volumes(
     folders: Iterable[str], usual: Iterable[str], read: Callable[[str], bytes], exists: Callable[[str], bool]
 ) -> list[str]:
-    """Return a warning for each of ``folders`` that ends with the container, if one of ``usual`` has a user's volume.
+    """Return a warning for each of ``folders`` whose data would be lost with the container.
 
-    An anonymous volume counts as temporary even inside the user's volume, part of which it hides.
+    Warnings are given only if the user has mounted a volume for one of the ``usual`` folders. An anonymous volume
+    counts as temporary even if it is inside the user's volume, because it hides that part of the user's volume.
     """
     table = _table(read, exists)
     chosen = [point for path in usual for point in _volumes(path, table)]

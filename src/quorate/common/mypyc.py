@@ -1,4 +1,4 @@
-"""The class attributes of modules that are compiled with mypyc (see ``scripts/compile.py``).
+"""The ``mypyc_attr`` decorator, for classes that are compiled with mypyc (see ``scripts/compile.py``).
 
 Methods of compiled classes cannot be patched, and most of their objects cannot be pickled. Interpreted code can
 subclass only the classes that are marked for it.

@@ -95,7 +95,8 @@ def escape(value: str) -> str:
 def unescape(value: str, source: str) -> str:
     """Return what Java reads if ``value`` is written into a properties file. Raises ConfigError.
 
-    Container images do that with their variables. A line break without a backslash stays part of the value.
+    Container images write their environment variables into such a file without escaping them. A line break without a
+    backslash stays part of the value.
     """
     joined = re.sub(r"(\\\\)|\\\r?\n[ \t\f]*", lambda match: match[1] or "", value)
     return _unescape(joined, source, None).strip()

@@ -3,7 +3,8 @@
 Python's ``re`` backtracks, so a hostile pattern could block a server for hours. RE2 also has the syntax that Consul
 (Go's ``regexp``) and Kafka (RE2/J) accept. The library is imported on first use, because most nodes never need it.
 
-Platforms without a wheel of google-re2, such as Linux with musl, are installed without it and refuse every pattern.
+On platforms without a wheel of google-re2, such as Linux with musl, Quorate is installed without the library and
+refuses every pattern.
 """
 
 from collections.abc import Callable
@@ -85,7 +86,7 @@ def _re2() -> Any:
         import re2
     except ImportError:
         return None
-    # The package pyre2 has the same module name, and falls back to Python's engine.
+    # Reject the package pyre2, which has the same module name but falls back to Python's engine.
     return re2 if hasattr(re2, "Options") else None
 
 

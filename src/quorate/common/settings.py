@@ -1,4 +1,4 @@
-"""Settings that know where they were written, and the policy for those that a server does not act on.
+"""Configuration settings with their source location, and the handling of settings that a server ignores.
 
 Kafka and ZooKeeper ignore keys that they do not know, so real files are full of them. Quorate warns about each one and
 starts; ``--strict-config`` makes each an error. A parser refuses a key itself if ignoring it would be unsafe.

@@ -20,7 +20,7 @@ UNREAD_MAX = 128 << 20
 _SLICE = 5 * MILLISECOND
 _LONG_SLICE = 4 * _SLICE
 _PAUSE = _SLICE
-"""The pause after a long slice. A write needs several event loop iterations, and gets them meanwhile."""
+"""The pause after a long slice. It lets a write complete, which takes several event loop iterations."""
 
 
 _STALL_TIMEOUT = 5 * SECOND

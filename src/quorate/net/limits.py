@@ -15,11 +15,14 @@ class AddressLimiter:
 
     def __init__(self) -> None:
         self.limit = 0
-        """The most connections of one address, or 0 for no fixed limit."""
+        """The maximum number of connections from one address, or 0 for no fixed limit."""
         self._counts: dict[str, int] = {}
 
     def enter(self, host: str, left: int) -> bool:
-        """Count a new connection and return True, unless ``host`` has too many while only ``left`` remain."""
+        """Count a new connection and return True, or return False if ``host`` already has too many.
+
+        ``left`` is the number of connections that the server can still accept.
+        """
         count = self._counts.get(host, 0)
         if count >= _SHARE * left or 0 < self.limit <= count:
             return False

@@ -27,7 +27,7 @@ Item = TypeVar("Item")
 def in_steps(
     env: Environment, items: Sequence[Item], work: Callable[[Item], None], step: int = _STEP_ITEMS, start: int = 0
 ) -> None:
-    """Call ``work`` for each item: for the first ``step`` now, and for as many in each later loop iteration."""
+    """Call ``work`` for each item, handling ``step`` items per event loop iteration. The first batch runs now."""
     stop = start + step
     if stop < len(items):
         env.call_soon(lambda: in_steps(env, items, work, step, stop))

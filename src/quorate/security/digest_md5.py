@@ -80,7 +80,7 @@ class DigestServer:
             raise PermissionError("the client's nonce is missing")
         if directives.get("authzid", user) != user:
             raise PermissionError(f"user {user!r} asks to act as {directives['authzid']!r}")
-        # An unknown user takes as long to check as a known one.
+        # Compute the digest for an unknown user too, so that the check takes as long as for a known one.
         secret = _secret(directives, self._users.get(user, ""))
         proven = hmac.compare_digest(
             _digest(secret, directives, "AUTHENTICATE").encode(), directives.get("response", "").encode()

@@ -53,7 +53,7 @@ class TlsSettings(NamedTuple):
     """The certificates, protocols and verification rules of a port and of the connections made to its peers."""
 
     keys: StoreFile | PemFiles | None
-    """The own key and certificate. A process that only connects may have none."""
+    """The process's own key and certificate. A process that only connects may have none."""
     trusted: StoreFile | None = None
     """The trust store, if there is one. ``PemFiles`` name their CAs themselves."""
     client_certificates: str = REQUIRED
@@ -91,7 +91,8 @@ def openssl_suite(name: str) -> str:
 
 
 WEAK_CERTIFICATES = "QUORATE_CONTAINER_WEAK_CERTIFICATES"
-"""The variable with which a compose file's broker, which listens only on loopback, accepts old test certificates.
+"""The environment variable that makes a broker accept old test certificates.
 
-Java accepts SHA-1 and short keys, and OpenSSL does not. The versions and ciphers of TLS stay the same.
+It is meant for a broker from a compose file, which listens only on loopback. Java accepts SHA-1 and short keys, but
+OpenSSL does not. The versions and ciphers of TLS stay the same.
 """

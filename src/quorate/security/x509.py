@@ -34,7 +34,7 @@ _PAIR = (
     rf'\s*+(?:"(?>(?:[^"\\]|{_ESCAPE})*)"\s*+|#(?>(?:[0-9a-f]{{2}})+)\s*+|(?!#)(?>(?:[^,;+"\\<>]|{_ESCAPE})*))'
 )
 _NAME = re.compile(rf"(?:{_PAIR}(?>(?:[,;+]{_PAIR})*))?", re.IGNORECASE | re.DOTALL)
-"""A distinguished name. Clients supply the text, so no repetition backtracks, which keeps matching linear."""
+"""A distinguished name. The pattern never backtracks, so matching takes linear time on any text from a client."""
 
 
 def subject(certificate: bytes) -> str:

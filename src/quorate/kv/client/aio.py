@@ -11,8 +11,8 @@ A write takes effect exactly once, even if its response is lost and the client r
 gives it a unique id. A read is linearizable unless the caller allows ``staleness``. Every call has a time limit:
 ``timeout`` seconds, or the client's default if ``timeout`` is None.
 
-A key may be locked by a prepared transaction (``quorate.transactions``). Until that is finished, a read returns the old
-value, and a write waits. It raises ``LockedError`` if that takes too long.
+A key may be locked by a prepared transaction (``quorate.transactions``). Until the transaction is finished, a read
+returns the old value, and a write waits. The write raises ``LockedError`` if it waits too long.
 """
 
 import asyncio
@@ -380,8 +380,8 @@ class Client:
         """Run a function as a serializable transaction, and retry it on conflicts.
 
         The method uses optimistic concurrency control (Kung and Robinson, 1981). Retries back off exponentially with
-        full jitter. After three failed attempts, the client requests a turn from the leader, which holds back competing
-        commits.
+        full jitter. After three failed attempts, the client requests a *turn*: a short period in which the leader holds
+        back competing commits on the same keys.
 
         Args:
             function: An async function that reads and writes through the transaction that it is given. It may run
@@ -402,7 +402,7 @@ class Client:
         turn = 0
         while True:
             metrics.attempts += 1
-            # After a conflict, the commit is known to validate the reads, so they need no quorum.
+            # In a retry, even a read-only transaction validates its reads with a commit, so the reads need no quorum.
             transaction = AsyncTransaction(self._requests, deadline, seconds, local=conflicts > 0)
             try:
                 value = await function(transaction)
@@ -448,7 +448,7 @@ class Client:
     # ---- Leases
 
     async def lease(self, ttl: float, *, timeout: float | None = None) -> Lease:
-        """Create a lease. The client renews it for as long as it is open and its event loop runs.
+        """Create a lease. It is renewed for as long as the client is open and its event loop runs.
 
         Args:
             ttl: The time to live, in seconds.
@@ -467,7 +467,7 @@ class Client:
         return lease
 
     async def revoke(self, lease: Lease, timeout: float | None = None) -> None:
-        """Revoke a lease, delete its keys, and set ``lease.lost``. The errors are those of ``lease``."""
+        """Revoke a lease, delete its keys, and set ``lease.lost``. The errors are those of ``Client.lease``."""
         deadline, seconds = self._deadline(timeout)
         self._requests.keep_alive.untrack(lease.id)
         body = commands.numbers_body([lease.id])
@@ -566,7 +566,7 @@ class Client:
 async def _events(
     channel: Channel, events: "asyncio.Queue[tuple[int, bytes]]"
 ) -> AsyncIterator[tuple[int, Event | None]]:
-    """Yield pairs of the last fully delivered revision and an event, or None for progress.
+    """Yield (last fully delivered revision, event). The event is None for a progress notification.
 
     Raises ConnectionLostError or CompactedError.
     """
@@ -588,7 +588,7 @@ def _unpack(status: int, body: bytes) -> list[tuple[int, Event | None]]:
         raise CompactedError(wire.U64.unpack(body)[0])
     revision, count = wire.EVENTS_HEAD.unpack_from(body)
     items, _ = wire.unpack_items(body, wire.EVENTS_HEAD.size, count)
-    # A revision is complete only after its last event. One that is cut off is delivered again in full.
+    # A revision is complete only after its last event. A partly delivered revision is delivered again in full.
     found: list[tuple[int, Event | None]] = [(item.modified - 1, Event(item)) for item in items]
     found.append((revision, None))
     return found

@@ -27,7 +27,7 @@ AS_COORDINATOR = ContextVar("quorate-kv-decides", default=False)
 _DECISION_OPS = frozenset((wire.WRITE, wire.GET, wire.LIST))
 GREETING = wire.MAGIC + bytes((wire.VERSION,))
 SILENT_AFTER = 500 * MILLISECOND
-"""The time without data from a member that owes a response, after which it is pinged."""
+"""The time after which a silent member is pinged, if a request is waiting for its response."""
 LOST_AFTER = 1 * SECOND
 """The time without a response to the ping, after which the connection is closed."""
 IDLE_TIMEOUT = 5 * SECOND
@@ -141,7 +141,7 @@ class Channel(asyncio.Protocol):
         return waiting
 
     def _prove(self, deadline: float) -> None:
-        """Send the coordinator's proof, if it is due.
+        """Authenticate as a coordinator (see ``kv.protocol.coordinator_auth``), if the member still needs the proof.
 
         If there is no key or the proof is rejected, the member rejects the next request with a reason. The request
         after that tries again.

@@ -1,6 +1,7 @@
-"""The store's requests for the coordinators of transactions (``quorate.transactions``).
+"""The requests that transaction coordinators (``quorate.transactions``) send to the store.
 
-A client has them in its attribute ``coordinator``. Manual recovery uses ``held`` and ``finish``.
+They are available as ``client.coordinator``. Most of them act on *intents*: writes that a transaction has prepared, but
+not yet finished. Manual recovery uses ``held`` and ``finish``.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Sequence

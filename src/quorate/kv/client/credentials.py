@@ -26,5 +26,6 @@ def proof_from(file: str, named: str, challenge: bytes) -> bytes:
     except UsageError:
         if file:
             raise
-        # This user may not read the member's key. The member will reject the requests that need it, with a reason.
+        # This user has no permission to read the member's key. The member will reject the requests that need it, with a
+        # reason.
         return b""

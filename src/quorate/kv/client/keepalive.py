@@ -89,7 +89,7 @@ class KeepAlive:
         began = loop.time()
         while True:
             shortest = min((lease.ttl for lease in self._leases.values()), default=float("inf"))
-            # A new lease may make the next round earlier, but never later.
+            # A new lease may make the next renewal earlier, but never later.
             due = began + shortest / _ROUNDS
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(due if self._leases else None):

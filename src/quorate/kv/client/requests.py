@@ -136,7 +136,11 @@ class Requests:
         turn: int = 0,
         own_intent: bytes = b"",
     ) -> Committed:
-        """Commit. ``turn`` is a granted turn or 0, and ``own_intent`` is the deciding transaction."""
+        """Submit a commit, and wait while intents lock its keys.
+
+        ``turn`` is the id of a granted turn (see ``kv.server.fair_queue``), or 0. ``own_intent`` is the id of the
+        transaction that this commit decides, if any.
+        """
         body = commit_body(conditions, writes)
         result = await self.session.write(operation, commands.COMMIT, body, deadline, seconds, turn)
         result = await self.resolve(

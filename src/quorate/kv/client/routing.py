@@ -48,7 +48,7 @@ def parse_addresses(addresses: str | Sequence[str]) -> list[tuple[str, int]]:
 def _reason(error: Exception) -> str:
     if isinstance(error, ConnectionLostError):
         return "the server closed the connection without a greeting; check that this is the store's client port"
-    # asyncio replaces the operating system's message with its own.
+    # Look the message up by its errno, because asyncio replaces the operating system's message with its own.
     number = getattr(error, "errno", None) or 0
     return os.strerror(number).lower() if number > 1 else str(error) or "no response"
 
@@ -145,7 +145,10 @@ class Router:
         return channel
 
     def _lost(self, address: tuple[str, int]) -> None:
-        """Handle a lost connection or majority. The leader may have changed, so another member is tried first."""
+        """Handle a lost connection, or a member that has lost contact with the majority.
+
+        The leader may have changed, so another member is tried first.
+        """
         self._failed[address] = asyncio.get_running_loop().time()
         if self.members.get(self._leader) == address:
             self._leader = 0

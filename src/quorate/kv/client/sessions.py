@@ -18,7 +18,10 @@ from quorate.kv.protocol.results import Result, unpack_result
 
 TTL = 1 * MINUTE
 _OPEN_TIMEOUT = 10 * SECOND
-"""The limit of one attempt. It is short, because the session's lifetime counts from the start of the attempt."""
+"""The time limit of one attempt to open a session.
+
+It is short, because the session's lifetime counts from the start of the attempt.
+"""
 
 
 class Session:
@@ -38,7 +41,7 @@ class Session:
             opening = self._opening
             if opening is None or opening.done():
                 opening = self._opening = asyncio.create_task(self._open())
-                # An error is not logged as lost if no call waits for it any more.
+                # Retrieve the exception, so that asyncio does not log it if every caller has stopped waiting.
                 opening.add_done_callback(lambda task: task.cancelled() or task.exception())
             await asyncio.wait([opening], timeout=deadline - asyncio.get_running_loop().time())
             if not opening.done():
@@ -100,7 +103,7 @@ class Session:
             _, response = await router.call(operation, wire.WRITE, data, deadline, seconds, write=True, sent=sent)
             return response
         finally:
-            # This also applies after a timeout, because the command will not be resent.
+            # Release the sequence number even after a timeout, because the command will not be resent.
             del in_flight[seq]
 
     def result(self, operation: str, response: bytes) -> Result:

@@ -3,8 +3,9 @@
 The commit succeeds only if nothing that was read has changed. All reads use one revision, that of the first read. So a
 transaction sees a consistent snapshot, and a read-only transaction needs no commit.
 
-If that revision is compacted, the transaction repeats its reads at the current one, and goes on there if they are
-unchanged. So it fails only by a conflict, however many other keys are written in the meantime.
+If that revision is compacted, the transaction repeats its reads at the current one, and continues at that revision if
+the results are unchanged. This is called *extending* the snapshot. So a transaction fails only by a conflict, however
+many other keys are written in the meantime.
 
 Source: Kung and Robinson, "On Optimistic Methods for Concurrency Control" (1981). Riegel, Felber and Fetzer,
 "A Lazy Snapshot Algorithm with Eager Validation" (2006), for the extension of a snapshot.
@@ -123,7 +124,7 @@ class AsyncTransaction:
                 return value
 
     async def _extend(self) -> bool:
-        """Move to the current revision if nothing that was read has changed, and return whether that is so."""
+        """Move to the current revision if nothing that was read has changed, and return whether it moved."""
         reads, ranges, revision = self._reads.copy(), self._ranges.copy(), 0
         for key in reads:
             item, revision = await self._get_at(key, revision)
@@ -164,11 +165,15 @@ class AsyncTransaction:
         )
 
     async def finish(self, turn: int) -> None:
-        """Validate the reads and apply the writes. ``turn`` is a granted turn or 0. Raises ConflictError."""
+        """Validate the reads and apply the writes.
+
+        ``turn`` is the id of a granted turn (see ``kv.server.fair_queue``), or 0. Raises ConflictError.
+        """
         try:
             await self._commit(turn)
         except ConflictError as error:
-            # The store cannot validate a range at a compacted revision, and reports its start as a missing key.
+            # The store cannot validate a range at a compacted revision, and reports its start as a missing key. If
+            # there is no other conflict, extend the snapshot and commit again.
             starts = {start for start, _ in self._ranges}
             if any(one.version or one.key not in starts for one in error.conflicts) or not await self._extend():
                 raise
@@ -196,5 +201,8 @@ class AsyncTransaction:
 
 
 def _summary(items: Sequence[Item]) -> tuple[int, int]:
-    """Return the number of a range's items, which a deletion lowers, and their last revision, which a put raises."""
+    """Return the number of a range's items and their highest revision.
+
+    Together they reveal any change of the range: a deletion lowers the number, and a put raises the revision.
+    """
     return len(items), max((item.modified for item in items), default=0)

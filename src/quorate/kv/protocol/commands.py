@@ -534,7 +534,10 @@ def stage_body(session: int, revision: int, records: Sequence[bytes]) -> bytes:
 
 
 def restore_body(session: int, stages: int, deleted: Sequence[bytes]) -> bytes:
-    """Encode a RESTORE of what ``stages`` STAGE commands have collected. The names ``deleted`` are then deleted."""
+    """Encode a RESTORE, which adopts the state that the STAGE commands of ``session`` have collected.
+
+    ``stages`` is the number of those commands. The row names in ``deleted`` are deleted after the restore.
+    """
     return RESTORE_HEAD.pack(session, stages) + pack_fields(deleted)
 
 

@@ -7,6 +7,9 @@ The decision log (``transactions.logs.kv``) writes them::
     quorate/txn/<space>/horizon     Unix time; a transaction with an earlier deadline can no longer be decided
     quorate/txn/<space>/r/<participant>/<name>    a participant's register; its version is that of the key
 
+A *space* is a namespace of transactions, and a *gtid* is a global transaction id (see ``transactions.gtid``).
+``transactions.protocol.decision_log`` describes the records and registers.
+
 A record is written once, on two conditions: no record exists, and the horizon is still the one that the deadline was
 compared with. So the first writer decides. A transaction that has no record and a deadline before the horizon is
 aborted. To conclude that, a reader must read the horizon first and the record *afterwards*. In the other order, the

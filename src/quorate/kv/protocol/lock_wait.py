@@ -1,7 +1,8 @@
 """The rule by which a command waits for the intents that lock its keys.
 
-Only a transaction's coordinator, or recovery, finishes an intent. Until then a read returns the value from before the
-transaction, and a write is repeated with exponential backoff.
+An *intent* is a write that a transaction has prepared, but not yet finished. Only a transaction's coordinator, or
+recovery, finishes an intent. Until then a read returns the value from before the transaction, and a write is repeated
+with exponential backoff.
 
 When transactions wait for one another, the younger one aborts, which prevents deadlocks. This is "wait-die":
 Rosenkrantz, Stearns and Lewis, "System Level Concurrency Control for Distributed Database Systems" (1978).
@@ -32,7 +33,10 @@ class LockWait:
         self._pause = PAUSE / SECOND
 
     def next_pause(self, waited: float, lockers: Sequence[Locker]) -> float | None:
-        """Return the seconds until the next attempt, or None to give up. ``waited`` is the seconds since the first."""
+        """Return the seconds until the next attempt, or None to give up.
+
+        ``waited`` is the time since the first attempt, in seconds.
+        """
         young = any(self._own_intent > locker.id for locker in lockers)
         pause = self._pause
         if waited + pause > (min(self._seconds, WAIT_DIE / SECOND) if young else self._seconds):

@@ -61,7 +61,7 @@ class KeyConflict:
 
 
 class Locker:
-    """The description of an intent that a blocked client receives.
+    """Describes an intent that holds a lock. A client receives it when that lock blocks its command.
 
     Attributes:
         id: ``<transaction>/<participant>``.

@@ -1,13 +1,17 @@
-"""Rows, in which the service registry keeps its state beside the keys, and the commands that change them.
+"""The service registry's rows, which the store holds beside its keys, and the commands that change them.
 
 A row's name is ``<table> <key>``, and the store does not interpret its data. A row may have *parents*, which are names
-too. Deleting a name deletes the rows that have it as a parent, whether or not a row has that name itself. The row
-``lease_row(id)`` and that lease end together. So one command removes a node, its services, its sessions and their
-locks. A row whose first parent is ``<table>/<part>`` counts for the index of that part, instead of its table's.
+too. Deleting a name deletes the rows that have it as a parent, whether or not a row has that name itself. Deleting the
+row ``lease_row(id)`` revokes that lease, and revoking the lease deletes the row. So one command removes a node, its
+services, its sessions and their locks.
 
-The body of CHANGE_ROWS is ``u64 time (ms), u8 kind, u32 length, body of that kind, operations``. The kind is 0, or a
-SEQUENCE or GRANT_LEASE that is applied with the operations. An operation is ``u8 kind, u64 number, u32 length of the
-name, u32 length of the data, u32 length of the parents``, and these three fields.
+A table's *index* is the revision of its last change. If a row's first parent is ``<table>/<part>``, a change of the row
+advances the index of that part instead of the table's index.
+
+The body of CHANGE_ROWS is ``u64 time (ms), u8 kind, u32 length, body of that kind, operations``. The kind is 0 for no
+inner command, or a SEQUENCE or GRANT_LEASE that is applied with the operations. An operation is
+``u8 kind, u64 number, u32 length of the name, u32 length of the data, u32 length of the parents``, and these three
+fields.
 """
 
 from collections.abc import Iterable, Mapping
@@ -20,9 +24,9 @@ EXPECT, EXPECT_RENEWALS, PUT, DELETE, RENEW, TOUCH = range(1, 7)
 """The kinds of operations. If an expectation does not hold, the command has no effect.
 
 - EXPECT: the row was last put at the revision ``number`` (0: it does not exist).
-- EXPECT_RENEWALS: since then, the label ``data`` has been renewed ``number`` times.
+- EXPECT_RENEWALS: since the row was last put, the label ``data`` has been renewed ``number`` times.
 - PUT, DELETE: replace or delete the row.
-- RENEW: count a renewal of the label ``data``. This takes no revision.
+- RENEW: count a renewal of the label ``data``, such as the id of a check. The store's revision does not advance.
 - TOUCH: advance the indexes of the tables in which the name has children. The command must also change a row.
 """
 LEASES: Final = b"leases "
@@ -58,13 +62,13 @@ class RowOperation(NamedTuple):
 
 
 def lease_of_row(name: bytes) -> int:
-    """Return the id of the lease that ends with this row, or 0, which no lease has."""
+    """Return the id of the lease that this row stands for, or 0 if there is none."""
     digits = name[len(LEASES) :]
     return int(digits) if name.startswith(LEASES) and digits.isdigit() and len(digits) <= 20 else 0
 
 
 def lease_row(lease: int) -> bytes:
-    """Return the name of the row that ends with a lease."""
+    """Return the name of the row that stands for a lease."""
     return b"%s%d" % (LEASES, lease)
 
 

@@ -61,7 +61,7 @@ def concerns_decisions(command: bytes, kind: int, keys: Sequence[bytes], ranges:
     if kind not in (COMMIT, commands.SEQUENCE) or not any(overlaps_decisions(*found) for found in ranges):
         return False
     body = command[HEAD.size :]
-    # Any client may use UNCHANGED on such a range, and DELETE_RANGE, which skips the decisions.
+    # Only reads of such a range count. Any client may use it in UNCHANGED, or in DELETE_RANGE, which skips decisions.
     return any(
         end is not None and overlaps_decisions(start, end)
         for _, _, reads in map(commands.commit_of, [body] if kind == COMMIT else commands.sequence_of(body))

@@ -33,12 +33,13 @@ Each op is listed with its request body and, after the arrow, the body of a DONE
     13 PROVE       HMAC of the challenge
                    -> empty; the sender is now a coordinator (``coordinator_auth``)
 
-The ``turn`` of a WRITE is the id of the TURN request that it ends, or 0. A client continues a LIST with the next key.
+The ``turn`` of a WRITE is the id of the TURN request that it ends, or 0 (see ``kv.server.fair_queue``). A client
+continues a LIST with the next key.
 
 Keys under ``quorate/txn/`` hold transaction decisions, and only DECISION reads or changes them. A plain WRITE or GET of
 such a key is rejected, and lists, watches and range deletions skip them. If the cluster has a key, the response to
-HELLO also has "challenge" (hex), and DECISION and the commands PREPARE, FINISH and TIDY are rejected until the client
-sends PROVE.
+HELLO also has "challenge" (hex). Until the client sends PROVE, the member then rejects DECISION and the commands in
+``commands.COORDINATORS``, such as PREPARE, FINISH and TIDY.
 
 A HELLO with another version than ``VERSION`` is rejected. A client that knows the leader may omit HELLO.
 """

@@ -20,8 +20,9 @@ class ReadBarrier:
 
     Attributes:
         passed: True once the copy has been current.
-        cut_off: The callbacks of requests that wait for a change, and must notice that none can arrive. ``close`` calls
-            them. Those with the value True are also called when the member has had no leader for ``HOLD_TIMEOUT``.
+        cut_off: The callbacks of requests that wait for a change. A call means that no change can arrive. ``close``
+            calls all of them. Those with the value True are also called when the member has had no leader for
+            ``HOLD_TIMEOUT``.
     """
 
     def __init__(self, env: Environment, read: Callable[[_Callback, int], None]) -> None:
@@ -36,7 +37,7 @@ class ReadBarrier:
         self._read(partial(self._finish, 0, callback), staleness)
 
     def refresh(self, callback: _Callback) -> None:
-        """Like ``wait``, but settle for a copy that has been current before if there is no leader now."""
+        """Like ``wait``, but if there is no leader, accept a copy that was current at some earlier time."""
         self._read(lambda fresh: self._finish(0, callback, fresh or self.passed), 0)
 
     def leader_lost(self) -> None:
@@ -59,7 +60,7 @@ class ReadBarrier:
             self.passed = True
             callback(True)
             return
-        # The wait starts when no leader is found, which a busy member may notice late.
+        # The timeout starts when the first attempt finds no leader, because a busy member may notice that late.
         now = self._env.now()
         if 0 < deadline <= now:
             callback(False)
@@ -76,7 +77,7 @@ class ReadBarrier:
         now = self._env.now()
         for deadline, callback in held:
             if fresh or deadline <= now:
-                # An exception must fail only its own request.
+                # Use a separate callback, so that an exception fails only its own request.
                 self._env.call_soon(partial(self._finish, deadline, callback, fresh))
             else:
                 self._finish(deadline, callback, False)

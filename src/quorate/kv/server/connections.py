@@ -23,7 +23,10 @@ from quorate.net.time_slicing import TimeSlicer
 log = logging.getLogger(__name__)
 
 UNREAD_MAX: Final = 64 << 20
-"""The bytes that may be queued for a client that does not read, before it is dropped. Write results still add up."""
+"""The maximum bytes queued for a client that does not read, before it is dropped.
+
+Flow control alone does not bound the queue, because the results of earlier writes are still added to it.
+"""
 FLUSH_BYTES: Final = 256 << 10
 """The buffer size at which responses are written, which reveals whether the client is reading."""
 LARGE: Final = 32 << 10
@@ -146,7 +149,7 @@ class ClientConnection:
         self._held: deque[Callable[[], None]] = deque()
         """Callbacks that build read responses. They wait for their turn in the backlog, or for the client to read."""
         self._in_turn = False
-        """True if the first of them is scheduled in the backlog."""
+        """True if the first callback in ``_held`` is scheduled in the backlog."""
         self._requests: deque[tuple[int, int, bytes]] = deque()
         """Received requests that wait until the client reads, or until other connections have had their time slice."""
         self._in_flight = 0

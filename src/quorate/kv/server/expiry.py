@@ -1,5 +1,7 @@
 """The expiry of leases, sessions and lock delays, which the leader proposes according to its own clock.
 
+A *lock delay* is the time for which no client can acquire a lock after its holder's lease has ended.
+
 A new leader does not know when the previous one last saw a renewal, so it restarts every timer. Therefore nothing
 expires early, and each leader change delays an expiry by at most one full TTL.
 """

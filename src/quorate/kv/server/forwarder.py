@@ -135,7 +135,7 @@ class _Channel(BaseHandler):
             self._sweeping = True
             self._env.call_at(self._env.now() + _SWEEP, self._sweep)
         if self._greeted and not self._unsent:
-            # The requests of one turn share a write, and so tend to share a log entry.
+            # The requests of one event loop iteration share a write, and so tend to share a log entry.
             self._env.call_soon(self._flush)
         self._unsent.append(wire.request(id_ & 0xFFFFFFFF, op, body))
 

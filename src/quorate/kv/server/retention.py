@@ -7,7 +7,7 @@ from quorate.kv.store.mvcc import MvccStore
 HISTORY_BYTES: Final = 32 << 20
 """The default limit on the memory of replaced and deleted values."""
 _CHANGES_PER_REVISION: Final = 10
-"""If revisions change more keys than this on average, fewer are kept, because each change takes about 200 bytes."""
+"""If revisions change more keys than this on average, fewer revisions are kept. Each change takes about 200 bytes."""
 
 
 def compaction_due(store: MvccStore, revisions: int) -> int:

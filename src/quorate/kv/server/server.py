@@ -56,7 +56,7 @@ class KvServer(Connections):
         super().__init__(env, backlog)
         self.describe = describe
         self.health: Callable[[], Health] = Health
-        """Returns the evidence for ``quorate status``."""
+        """Returns the member's health, for ``quorate status``."""
         self.keys = keys
         self.key_file = key_file
 

@@ -3,8 +3,8 @@
 It implements ``consensus.state_machine.StateMachine``.
 
 Writes that arrive in one batch of events are proposed as one log entry, and their responses are sent when that entry is
-applied. The reads of a batch share one read-index request to the group. Only the leader accepts writes. Any member
-serves reads and watches.
+applied. The reads of a batch share one read-index request, which asks the Paxos group how much of the log must be
+applied first. Only the leader accepts writes. Any member serves reads and watches.
 """
 
 import logging
@@ -155,7 +155,8 @@ class KvService:
     ) -> None:
         """Submit a command, respecting the fair queue.
 
-        A conditional command waits for another client's turn on its keys, or ends the owner's own turn.
+        A conditional command waits while another client has a turn on its keys (see ``fair_queue``). If ``owner`` has a
+        turn, its conditional command ends that turn.
         """
         turns = self.turns
         if not turns:
@@ -258,7 +259,7 @@ class KvService:
 
     def _commands_of(self, payload: bytes) -> list[Command]:
         while self._parsed:
-            # Earlier entries that were never applied have been overwritten in the log.
+            # Discard earlier cached entries. They were never applied, because they were overwritten in the log.
             found, read = self._parsed.popleft()
             if found is payload:
                 return read
@@ -402,7 +403,7 @@ class KvService:
             self.env.call_soon(self._run_background)
 
     def _run_background(self) -> None:
-        """Take one bounded step of freeing old items and values, of catching up watches, and of freeing a store."""
+        """Run one bounded step of each job: free old items and values, catch up watches, and free a replaced store."""
         self._background_scheduled = False
         try:
             self.machine.store.reclaim()

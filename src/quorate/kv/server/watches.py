@@ -4,8 +4,8 @@ A watch gets every change of its range after a revision, once and in order: firs
 and then each new one as it is applied. If the client reads too slowly, its watch falls behind and later catches up from
 the history. If changes that it has missed are compacted in the meantime, the client is notified and the watch ends.
 
-Watches catch up in chunks and take turns. Together they read a bounded number of changes before the owner must call
-``Watches.next_turn``, so that the event loop runs in between.
+Watches catch up in chunks, in round-robin order. Together they read a bounded number of changes in one *turn*.
+``KvService`` then starts the next turn with ``Watches.next_turn``, after the event loop has handled other events.
 """
 
 from bisect import bisect_left
@@ -19,9 +19,15 @@ from quorate.kv.store.mvcc import MvccStore
 
 CATCH_UP_ITEMS = 1000
 CATCH_UP_BYTES = 1 << 20
-"""A watch catches up in chunks of about this many changes, matching or not, or bytes. A revision is never split."""
+"""The approximate limits of one catch-up chunk, in changes and in bytes.
+
+Changes outside the watch's range count towards ``CATCH_UP_ITEMS``. A revision is never split.
+"""
 TURN_ITEMS = 10_000
-"""The number of changes that all watches together read from the history in one turn. A kilobyte counts as one more."""
+"""The number of changes that all watches together read from the history in one turn.
+
+Each kilobyte of data counts as one more change.
+"""
 
 Deliver = Callable[[int, Sequence[StoredItem]], bool]
 """Called with a revision and its changes. Returns False if the client is not reading; the watch then falls behind."""
@@ -43,8 +49,8 @@ class Watch:
     ) -> None:
         """Create a watch that has received all changes up to the revision ``after``.
 
-        ``ended`` is called with the compacted revision if the next changes are no longer available. ``ready``
-        returns False while ``deliver`` would, which saves reading the history for a client that is not reading.
+        ``ended`` is called with the compacted revision if the next changes are no longer available. ``ready`` returns
+        False whenever ``deliver`` would return False. This avoids reading the history for a client that is not reading.
         """
         self.start = start
         self.end = end
@@ -99,7 +105,7 @@ class _RangeWatches:
         """Return the watches whose ranges may contain one of the keys, each once."""
         found: list[Watch] = []
         for length, by_prefix in self._by_length.items():
-            # A large batch is not worth searching for a few prefixes.
+            # If there are few prefixes, take all of them instead of searching a large batch of keys.
             prefixes = list(by_prefix) if len(by_prefix) <= len(keys) else sorted({key[:length] for key in keys})
             for prefix in prefixes:
                 if prefix in by_prefix:

@@ -7,9 +7,10 @@ from quorate.kv.protocol.items import StoredItem
 from quorate.kv.store.state_machine import KvStateMachine
 
 SKIPPED: Final = 1 << 40
-"""More revisions, versions and lease ids than a cluster issues between a backup and its end.
+"""The amount by which a restore advances revisions, versions and lease ids.
 
-JSON numbers have 53 bits, so a store can be restored about 8,000 times.
+It exceeds the number that a cluster issues between a backup and its end. JSON numbers have 53 bits, so a store can be
+restored about 8,000 times.
 """
 
 

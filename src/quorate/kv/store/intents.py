@@ -5,10 +5,9 @@ An intent is a commit whose conditions held when it was prepared. Until it is fi
 - Shared locks: no command may change the keys and ranges that it read.
 - Exclusive locks: no command may depend on the keys that it writes, because they may or may not change.
 
-A client that runs into a lock gets the intent's id, and waits (``kv.protocol.lock_wait``).
-Locks are part of the replicated state. The
-method is two-phase locking with validation at prepare time (Bernstein, Hadzilacos and Goodman, "Concurrency Control and
-Recovery in Database Systems", 1987, chapters 4 and 7).
+A client that runs into a lock gets the intent's id, and waits (``kv.protocol.lock_wait``). Locks are part of the
+replicated state. The method is two-phase locking with validation at prepare time (Bernstein, Hadzilacos and Goodman,
+"Concurrency Control and Recovery in Database Systems", 1987, chapters 4 and 7).
 
 Outcomes are kept until a TIDY, for two reasons: participants can query them, and a prepare that arrives after the abort
 is rejected (fencing).

@@ -1,13 +1,15 @@
-"""The multi-version store of the store: every key's current item, and its items since the last compaction.
+"""Multi-version storage for the keys: every key's current item, and its items since the last compaction.
 
 An item is never modified, only replaced. The replaced item stays in the key's history until a compaction at or after
 the revision of its successor. Tombstones are kept in the same way. So a reader of an old revision needs no copy and
 blocks no writer: it skips newer items.
 
-A compaction takes effect at once, but its memory is reclaimed in steps. No result depends on how far that has got.
+A compaction takes effect at once, but its memory is reclaimed in steps. No result depends on how much has been
+reclaimed.
 
-A member bounds its memory by discarding old values, of the keys that have the most. Their items stay, so all other keys
-remain readable at every revision. No command reads an old value, so the members need not agree on this.
+A member bounds its memory by discarding old values, starting with the keys whose old values take the most space. The
+items stay without their values, and all other keys remain readable at every revision. No command reads an old value, so
+the members need not agree on this.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -131,13 +133,13 @@ class MvccStore:
         self._index = KeyIndex()
         """Every key that is in ``current`` or ``_history``."""
         self._existing = KeyIndex()
-        """The keys of ``current``, so that a read of the latest revision passes no tombstones."""
+        """The keys of ``current``, so that a read of the latest revision need not skip tombstones."""
         self._changes: list[StoredItem] = []
         """The changes that have not been reclaimed, in order."""
         self._restored: dict[int, list[StoredItem]] = {}
-        """The changes of a snapshot that is being restored, by the number of their run of revisions."""
+        """The changes of a snapshot that is being restored, grouped by ``revision // _RUN_REVISIONS``."""
         self._runs: list[int] = []
-        """A heap of those numbers."""
+        """A heap of the keys of ``_restored``."""
         self._pinned = False
         """True while a snapshot is being read."""
         self._discarding: Iterator[bool] | None = None
@@ -250,10 +252,10 @@ class MvccStore:
     def changed_after(self, start: bytes, end: bytes, revision: int) -> StoredItem | None:
         """Return the latest change or deletion in the range after ``revision``, or None.
 
-        Compacted changes are ignored. The search goes through the recent changes and through the range's keys in
-        turns, so its cost is that of the shorter list.
+        Compacted changes are ignored. The search alternates between the recent changes and the range's keys, so its
+        cost is that of the shorter list.
         """
-        # Members reclaim compacted changes at different times, but all must get the same result.
+        # Ignore compacted changes. Members reclaim them at different times, but all must get the same result.
         revision = max(revision, self.compacted)
         keys = self.keys(start, end)
         latest: StoredItem | None = None
@@ -266,7 +268,7 @@ class MvccStore:
             if key is None:
                 return latest
             last = self.current.get(key) or self._history[key][-1]
-            # Of the changes of one revision, that of the greatest key is the latest.
+            # Within one revision, the change with the greatest key counts as the latest.
             if last.modified > revision and (latest is None or last.modified >= latest.modified):
                 latest = last
         return None
@@ -291,7 +293,7 @@ class MvccStore:
             yield changes[at]
 
     def revision_before(self, count: int) -> int:
-        """Return the last revision that at least ``count`` changes follow, or -1."""
+        """Return the last revision that has at least ``count`` changes after it, or -1."""
         return self._changes[-count].modified - 1 if count <= len(self._changes) else -1
 
     # ---- Compaction
@@ -302,9 +304,10 @@ class MvccStore:
         return self._discarding is not None
 
     def discard_values(self, size: int) -> None:
-        """Take a step of freeing the bytes by which the history exceeded ``size`` at the first step.
+        """Run one step of discarding old values, to reduce the history to ``size`` bytes.
 
-        The key whose old values are the largest in total always loses its oldest one. A snapshot ends the work.
+        The amount to free is computed at the first step. The next value to go is always the oldest value of the key
+        whose old values are the largest in total. The work stops if a snapshot is being read.
         """
         if self._discarding is None:
             self._discarding = self._discard_steps(self.history_bytes - size)
@@ -390,7 +393,7 @@ class MvccStore:
             if item is None:
                 self._index.discard(key)
 
-    # ---- The end of a store that another has replaced
+    # ---- Freeing a replaced store
 
     @property
     def releasable(self) -> bool:
@@ -433,7 +436,7 @@ class MvccStore:
         try:
             blocks.reverse()
             while blocks:
-                # A block that the index has replaced is freed here, and not with all others at the end.
+                # Pop the blocks, so that replaced blocks are freed one by one, not all at the end.
                 for key in blocks.pop():
                     item = self.current.get(key)
                     if item is not None and key not in self._history:
@@ -453,6 +456,6 @@ class MvccStore:
 
 
 def _first_readable(items: list[StoredItem], compacted: int) -> int:
-    """Return the position of the first of a key's items that is needed to read ``compacted`` or a later revision."""
+    """Return the position of a key's oldest item that is needed to read ``compacted`` or a later revision."""
     at = bisect_right(items, compacted, key=_MODIFIED)
     return at - 1 if at and items[at - 1].version else at  # A leading tombstone is redundant.

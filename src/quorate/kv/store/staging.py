@@ -1,7 +1,8 @@
-"""The state that a restore builds beside the current one, over many log entries, so that one entry can adopt it.
+"""The staging area of a restore, in which the new state is built beside the current one.
 
-All of it gets the restore's revision, which is above every revision that a client has seen. So no index, version or
-fencing token goes back, and every watch starts again.
+STAGE commands build the state over many log entries, so that a single RESTORE can adopt it. All staged data gets the
+restore's revision, which is above every revision that a client has seen. So no index, version or fencing token goes
+back, and every watch starts again.
 """
 
 from collections.abc import Iterable, Sequence
@@ -14,7 +15,10 @@ from quorate.kv.store.tables import Tables
 
 
 class Staging:
-    """The records of one restore. ``bodies`` has its STAGE commands, from which a snapshot builds it again."""
+    """The records of one restore.
+
+    ``bodies`` holds its STAGE commands. Snapshots store them, so that the staged state can be rebuilt.
+    """
 
     def __init__(self, revision: int) -> None:
         self.bodies: list[bytes] = []
@@ -43,7 +47,7 @@ class Staging:
                 self.tables.restore(name, row._replace(created=min(row.created, revision), modified=revision), revision)
 
     def keep(self, store: MvccStore, leases: Sequence[StoredLease]) -> None:
-        """Add these leases of ``store`` with their keys and locks, and its decisions of transactions."""
+        """Copy these leases from ``store``, with their keys and locks. Also copy all transaction decisions."""
         for one in leases:
             copy = StoredLease(one.id, one.ttl_ms, one.behaviour, one.lock_delay_ms, one.meta, one.created)
             self.leases.setdefault(one.id, copy)

@@ -106,7 +106,10 @@ class _View:
         return found
 
     def keys(self, start: bytes, end: bytes) -> list[bytes]:
-        """Return the keys of ``range``. Without pending changes, this reads no item, which saves a cache miss each."""
+        """Return the keys of ``range``.
+
+        Without pending changes, this reads no item, which saves one CPU cache miss per key.
+        """
         if self.changed:
             return [item.key for item in self.range(start, end)]
         return list(self._store.existing_keys(start, end))
@@ -152,20 +155,21 @@ class KvStateMachine:
         self.sessions: dict[int, StoredSession] = {}
         self.leases: dict[int, StoredLease] = {}
         self.delays: dict[bytes, int] = {}
-        """The keys whose lock ended with its lease, and the milliseconds for which no client can acquire it."""
+        """The lock delays in ms, by key: how long no client can acquire a lock after its holder's lease has ended."""
         self.locks = Locks()
         """The intents of prepared transactions, and their locks."""
         self.outcomes = Outcomes()
         self.tables = Tables()
         self.staged: dict[int, Staging] = {}
-        """The restores in progress, by the session with which each is abandoned."""
+        """The restores in progress, by session id. A restore is abandoned when its session ends."""
         self.next_id = 1
         """The next id of a session or lease."""
         self.lease_revision = 0
         """The revision of the last change of the leases, for clients that watch the list of leases."""
         self.timed: Callable[[Timed, int], None] = _ignore_timer
-        """Called when a lease, session or lock delay starts, with its milliseconds (0: no expiry), or ends, with
-        ENDED.
+        """Called when a lease, session or lock delay starts or ends.
+
+        At the start, the second argument is the duration in milliseconds (0: no expiry). At the end, it is ENDED.
         """
 
     # ---- Batches
@@ -609,7 +613,7 @@ class KvStateMachine:
         now_ms, operations, kind, inner = change_rows_of(body)
         if not self.tables.hold(operations):
             return pack_error(commands.OUTDATED, store.revision)
-        # Consul's clients take the index 1 for "not ready".
+        # Use at least revision 2, because Consul's clients treat index 1 as "not ready".
         revision = max(store.revision + 1, 2)
         result = self._execute(kind, inner) if kind else pack_done(0, [0])
         if result[0] == commands.OK:

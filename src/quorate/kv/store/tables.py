@@ -20,8 +20,8 @@ class Tables:
     """The rows by name.
 
     Attributes:
-        modified: The revision of each table's last change. A table ``a/b`` is forgotten with its last row, and leaves
-            that revision under ``a``. The empty name has the revision of the last restore.
+        modified: The revision of each table's last change. When the last row of ``a/b`` is deleted, its entry is
+            removed, and the revision is recorded under ``a``. The empty name has the revision of the last restore.
         changes: The changes since the owner last emptied this list.
     """
 
@@ -92,7 +92,7 @@ class Tables:
         """Delete a name and its descendants, and return the names of the deleted rows."""
         deleted, pending = [], [name]
         for one in pending:
-            # The order of the children depends on whether the member was restored from a snapshot.
+            # Sort the children, because their order depends on whether the member was restored from a snapshot.
             pending += sorted(self._children.pop(one, ()))
             row = self.rows.pop(one, None)
             if row is None:
@@ -120,7 +120,7 @@ class Tables:
 
 
 def _part_of(name: bytes, row: Row) -> bytes:
-    """Return the table, or the part of it, for whose index the row counts."""
+    """Return the table, or the part of it, whose index advances when the row changes."""
     table = table_of(name)
     return row.parents[0] if row.parents and row.parents[0].startswith(table + b"/") else table
 

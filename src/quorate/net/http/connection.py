@@ -20,8 +20,9 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 _UNCOUNTED_BYTES = 4 << 10
-"""The input that a connection may buffer outside the server's budget, so that large requests never block a
-heartbeat.
+"""The bytes of input that a connection may buffer without counting against the server's budget.
+
+This keeps large requests from ever blocking a heartbeat.
 """
 ZERO_COPY_MIN_BYTES = 32 << 10
 """A response body of at least this size is written without being copied."""
@@ -217,7 +218,8 @@ class HttpConnection:
             return
         why = f"too many unfinished requests at this server, expected at most {budget} bytes in total"
         if self._pending is not None or self._running:
-            # The client would mistake an error for the response to its earlier request, which may still succeed.
+            # Close without a response. The client would mistake an error for the response to its earlier request, which
+            # may still succeed.
             self.drop(why)
         else:
             self._respond_and_close(error_response(503, why), sending=True)
@@ -358,7 +360,7 @@ class HttpConnection:
             self._stream(response)
             return
         self._write(response)
-        # The next request may be rejected before its method is known.
+        # Reset the HEAD flag here, because the next request may be rejected before its method is known.
         self._without_body = False
         if self._parser is None or self._parser.start_next_cycle():
             self._await_client()

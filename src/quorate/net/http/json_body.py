@@ -3,8 +3,9 @@ r"""Parsing of JSON request bodies into strings that can always be encoded again
 Python's ``json`` accepts a lone surrogate (``"\ud800"``), which cannot be written to a file or a response. Like Go's
 decoder, this module replaces lone surrogates and invalid UTF-8 with U+FFFD.
 
-Some values are stored and returned as they arrive, so everyone must be able to decode them again. Go's clients reject a
-whole response for one number that is not finite, and the depth that Python can decode depends on the caller's stack.
+Some values are stored and returned as they arrive, so both clients and servers must be able to decode them again. This
+module therefore rejects numbers that are not finite, because Go's clients reject a whole response that contains one. It
+also limits the nesting depth, because the depth that Python can decode depends on the caller's stack.
 """
 
 import json

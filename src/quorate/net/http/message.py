@@ -30,7 +30,7 @@ class Request:
         headers: The headers by lower-case name.
         certificate: The client's verified TLS certificate (DER), or empty.
         authorizer: The client's permissions. Only routers that check ACLs set this attribute.
-        barrier: The read barrier that a router has let the request pass, or None.
+        barrier: The ``kv.server.barrier.ReadBarrier`` that the request has already passed, or None.
     """
 
     __slots__ = ("_first", "authorizer", "barrier", "body", "certificate", "headers", "method", "path", "peer", "query")
@@ -168,8 +168,9 @@ class Pending:
 
 Router = Callable[[Request], Response | Pending]
 OversizeHandler = Callable[[Request, int], Response | None]
-"""Decides about an oversized body, given the request and the size so far. Returns an error response, or None to
-accept.
+"""Decides whether to accept an oversized body, given the request and the size so far.
+
+Returns an error response, or None to accept.
 """
 
 

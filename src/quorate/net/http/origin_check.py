@@ -7,8 +7,8 @@
   (Origin, Sec-Fetch-Site), and mutations from other sites are rejected. Other clients send neither header.
 
 Monitoring systems use host names that the originals' configuration files do not list, and only browsers can be misled
-by a name. So a monitoring port on the network lets clients that are clearly not browsers read under any name, until the
-operator lists the names.
+by a name. So a monitoring port that is not on loopback accepts reads under any host name, if the client is clearly not
+a browser. This exception ends when the operator lists the allowed names.
 
 Sources: RFC 6454, the Fetch standard (forbidden request headers), and the W3C's Fetch Metadata specification.
 """

@@ -28,7 +28,7 @@ class ServerState:
 
     Args:
         max_body: The maximum size of a request body in bytes.
-        on_oversize: May accept individual bodies that exceed ``max_body``. One of them at a time may exceed
+        on_oversize: May accept individual bodies that exceed ``max_body``. One such body at a time may exceed
             ``MAX_UNHANDLED_BYTES``.
         max_connections: The connection limit. No single address can use all of it.
     """

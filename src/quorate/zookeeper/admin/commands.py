@@ -72,7 +72,7 @@ class AdminCommands:
         return name in _MUTATING_COMMANDS or PRIVILEGED_METHODS.get(name) == "POST"
 
     def command_name(self, request: Request) -> str:
-        """Return the primary name of the requested command, or an empty string if the path is not a command's."""
+        """Return the primary name of the requested command, or an empty string if the path names no command."""
         name = request.path[len(self._url) + 1 :] if request.path.startswith(self._url + "/") else ""
         return _ALIASES.get(name, name)
 

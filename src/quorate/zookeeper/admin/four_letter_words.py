@@ -313,7 +313,7 @@ _HANDLERS: dict[bytes, Callable[[MemberStatus], str]] = {
     b"wchp": _wchp,
     b"wchs": _wchs,
 }
-"""The function that produces the output of each word on a serving member, unless it needs more than the view."""
+"""The handler of each word while the member is serving, except for words that need more input than the view."""
 
 _CONNECTION_LIST_HANDLERS: dict[bytes, Callable[[MemberStatus, bool], str]] = {b"cons": _cons, b"stat": _stat}
 """The words that list connections."""

@@ -1,7 +1,8 @@
 """A member's state, as the four-letter words, the admin server and the metrics read it.
 
 Values are computed on demand, so a method may take time proportional to the size of its result. While a member is not
-``serving``, callers may use only the first group of methods. The units are those of ``server.status``.
+``serving``, callers may use only the methods in the section "available while not serving". The units are those of
+``server.status``.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -23,7 +24,10 @@ from quorate.zookeeper.server.stats import ServerStats
 from quorate.zookeeper.server.status import ConnectionInfo, LearnerInfo, Phase, Role
 
 _SILENCE_MAX = 2 * SECOND
-"""A member that has been silent for this long, and for a tick, confirms nothing. Pings come every half tick."""
+"""The time after which ``health`` stops counting a silent member as reachable.
+
+If a tick is longer, the tick applies instead. Pings come every half tick.
+"""
 
 
 def _expiries(tracker: SessionTracker) -> dict[int, list[int]]:
@@ -86,7 +90,11 @@ class MemberStatus:
         return Phase.ELECTION
 
     def health(self) -> Health:
-        """Return the evidence for ``quorate status``. A role is none, because it outlasts a partition by syncLimit."""
+        """Return the member's health, for ``quorate status``.
+
+        The role alone does not prove health, because a member keeps its role for syncLimit after a network partition.
+        So this method checks for recent messages from the leader or, on the leader, from a quorum.
+        """
         member, errors = self.member, internal_errors.repeated()
         peer = member.peer
         problems = [
@@ -171,7 +179,10 @@ class MemberStatus:
     # ---- the tree
 
     def last_zxid(self) -> int:
-        """Return the last applied zxid, or counter 0 of an epoch without transactions, as an Apache leader does."""
+        """Return the last applied zxid.
+
+        If the current epoch has no transaction yet, return its zxid with counter 0, as an Apache leader does.
+        """
         member = self.member
         applied = member.server.tree.last_zxid
         return (
@@ -217,7 +228,10 @@ class MemberStatus:
         return self.member.server.tree.watches.count()
 
     def watch_summary(self) -> tuple[int, int, int]:
-        """Count the connections, paths and watches of data watches (getData, exists, persistent), as Apache does."""
+        """Return the numbers of watching connections, watched paths and watches.
+
+        As in Apache, only data watches count (getData, exists and persistent watches).
+        """
         return self.member.server.tree.watches.summary()
 
     def watches_by_session(self) -> Mapping[int, Collection[str]]:
@@ -235,7 +249,10 @@ class MemberStatus:
         return self.member.server.tree.sessions
 
     def local_session_expiries(self) -> Mapping[int, Collection[int]] | None:
-        """Return this member's local sessions by their elapsed expiry time, or None if they are not enabled."""
+        """Return this member's local sessions by expiry time, or None if local sessions are disabled.
+
+        The times are on the environment's clock.
+        """
         server = self.member.server
         return _expiries(server.local_sessions) if server.settings.local_sessions else None
 
@@ -243,7 +260,10 @@ class MemberStatus:
         return len(self.member.server.local_sessions)
 
     def session_expiries(self) -> Mapping[int, Collection[int]] | None:
-        """Return the global sessions by their elapsed expiry time, or None on a learner, which does not track it."""
+        """Return the global sessions by expiry time, or None on a learner, which does not track expiry.
+
+        The times are on the environment's clock.
+        """
         tracker = self.member.server.tracker
         return None if tracker is None else _expiries(tracker)
 
@@ -280,7 +300,7 @@ class MemberStatus:
         return () if self.member.peer is None else self.member.configuration.servers
 
     def myself(self) -> ServerSpec | None:
-        """Return this server, also while the configuration lacks it. It is None for a standalone server."""
+        """Return this server's ``server.N`` line, even if the configuration omits it, or None if it is standalone."""
         return None if self.member.peer is None else self.member.myself
 
     def membership(self) -> str:

@@ -93,7 +93,7 @@ def _leader_gauges(view: MemberStatus, voters: set[int]) -> list[tuple[str, Numb
 def monitor(view: MemberStatus) -> list[tuple[str, Number | str]]:
     """Return the lines of mntr in order, without the prefix. The member must be serving.
 
-    No value is NaN, which would break parsers.
+    No value is NaN, because NaN would break parsers.
     """
     values: list[tuple[str, Number | str]] = [("version", VERSION), ("server_state", view.role.value)]
     if view.phase is not None:

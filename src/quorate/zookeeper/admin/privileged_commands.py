@@ -1,8 +1,9 @@
 """The AdminServer's commands that need authorization: snapshot, restore and shed_connections (Commands.java).
 
 The Authorization header is ``digest user:password``, ``ip`` or ``x509``, and that identity needs every permission on
-``/``. Names, parameters and status codes are Apache's. Unlike there, every failure has a message in ``error``, a
-streamed snapshot is never fuzzy, and a restore is atomic and durable (docs/reference/zookeeper.md).
+``/``. Names, parameters and status codes are Apache's. Unlike in Apache, every failure has a message in ``error``, a
+streamed snapshot is never fuzzy (it is exact without the log), and a restore is atomic and durable
+(docs/reference/zookeeper.md).
 """
 
 from collections.abc import Callable
@@ -117,7 +118,8 @@ class PrivilegedCommands:
         acl = server.tree.nodes["/"].acl
         unchecked = server.settings.skip_acl
         if self._member.config.clients_authenticate:
-            # "Anyone" then means any authenticated client, but this port takes any password or address.
+            # Ignore the ACL's "world" entries. If clients must authenticate, "anyone" means any authenticated client,
+            # but this port accepts any password or address.
             acl = tuple([entry._replace(perms=0) if entry.scheme == "world" else entry for entry in acl or OPEN_ACL])
             unchecked = False
         granted = all(permitted(acl, permission, identities) for permission in (READ, WRITE, CREATE, DELETE, ADMIN))
@@ -203,7 +205,8 @@ class PrivilegedCommands:
     def _snapshot_response(self, streaming: bool) -> Response:
         store, tree = self._member.store, self._member.server.tree
         if streaming:
-            # The file on disk is fuzzy, and exact only with the log. So the tree is encoded again, without a pause.
+            # Encode the tree again, without a pause in which it could change. The file on disk cannot be used, because
+            # it is fuzzy: it is exact only together with the log.
             response = Response(200, b"".join(snapshot_file(tree)), "application/octet-stream")
             zxid, size = tree.last_zxid, len(response.body)
         else:
@@ -253,7 +256,8 @@ class PrivilegedCommands:
             core.next_zxid - 1,
             tree.last_zxid,
         )
-        # Each earlier restore of this snapshot has used up one advance of the numbers.
+        # Advance the zxid and the versions until the epoch is above the server's. One step may not be enough, because
+        # each earlier restore of this snapshot has already used the numbers of one step.
         tree.renew()
         while epoch_of(tree.last_zxid) <= epoch_of(core.next_zxid):
             tree.renew()
@@ -264,7 +268,7 @@ class PrivilegedCommands:
         member.schedule()
 
         def poll() -> Response | None:
-            # If the disk fails, the member stops.
+            # A disk error needs no handling here, because it stops the member.
             if not (core.leading and server.serving):
                 return None
             stats.restore_time.record(member.env.now() - started_at)

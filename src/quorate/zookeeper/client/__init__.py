@@ -1,7 +1,7 @@
 """A ZooKeeper client, for Apache's servers and Quorate's.
 
-``requests`` builds requests, ``session`` is the I/O-free core, and ``connection`` connects it to the servers.
-Its ``Client`` takes callbacks and runs in any environment. Programs use ``aio.AsyncClient``, which wraps it.
+Programs use ``aio.AsyncClient``. It wraps ``connection.Client``, which takes callbacks, runs in any environment, and
+connects a session to the servers. ``session`` is the I/O-free core, and ``requests`` builds the requests.
 """
 
 from quorate.zookeeper.client.connection import Client

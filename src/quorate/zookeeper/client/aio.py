@@ -181,7 +181,8 @@ class _QueueingClient(Client):
         def replied(reply: Reply) -> None:
             replies.append(reply)
             if len(replies) == len(batch) and not result.done():
-                # The scheme digest is rejected only after requests have been sent behind it.
+                # The client does not wait for the result of a digest login, so the rejection arrives after these
+                # requests were sent.
                 if isinstance(self.error, AuthFailedError):
                     result.set_exception(self.error)
                 else:
@@ -218,7 +219,8 @@ class _QueueingClient(Client):
     def closed(self, reason: str) -> None:
         self.failures.append(f"{self._address}: {reason}")
         super().closed(reason)
-        # A member without a quorum accepts and closes connections, which may pass. These failures do not.
+        # Count only refused connections and certificate errors as permanent. A member without a quorum accepts
+        # connections and then closes them, but that may be temporary.
         permanent = sum("refused" in failure or "certificate" in failure for failure in self.failures)
         if self._fail_fast and permanent > len(self.servers):
             self._fail(NoServerError(f"cannot reach ZooKeeper at {self.failures[-1]}"))

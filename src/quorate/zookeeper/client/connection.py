@@ -48,7 +48,7 @@ class Client(BaseHandler):
         self._timer: Timer | None = None
         """The timer of the next ping or the next connection attempt."""
         self._rounds = 0
-        """The number of rounds in which every server failed."""
+        """The number of passes through the server list in which every server failed."""
         self._stopped = False
         self._flushing = False
         """True while a flush of the queued requests is scheduled."""

@@ -43,7 +43,7 @@ _PART = Struct(">i?i")
 _END_OF_PARTS = _PART.pack(-1, True, -1)
 _EVENT = Struct(">ii")
 """The start of a WatcherEvent: type, state."""
-# Calling an enum costs several times as much as these tables.
+# A lookup in these tables is several times faster than calling the enum.
 _EVENTS = {int(kind): kind for kind in Event if Event.CREATED <= kind <= Event.CHILDREN_CHANGED}
 _STATES = {int(state): state for state in KeeperState}
 
@@ -109,7 +109,7 @@ class Reply(NamedTuple):
 
     @property
     def unknown(self) -> bool:
-        """Whether it is unknown if the request was executed."""
+        """Whether the outcome is unknown: the request may or may not have been executed."""
         return self.code == Code.CONNECTION_LOSS
 
 
@@ -224,8 +224,8 @@ def set_data(path: str, data: bytes | None, version: int = -1) -> Request:
 def reconfig(joining: str | None, leaving: str | None, members: str | None = None, version: int = -1) -> Request:
     """Change the ensemble's members, if its configuration has this version. Version -1 matches any version.
 
-    ``joining`` and ``members`` are ``server.N=…`` lines, and ``leaving`` are ids, separated by commas. ``members``
-    replaces the whole list. The reply has the new data and Stat of ``/zookeeper/config``.
+    ``joining`` and ``members`` are ``server.N=…`` lines, and ``leaving`` lists server ids. All three are
+    comma-separated. ``members`` replaces the whole list. The reply has the new data and Stat of ``/zookeeper/config``.
     """
     lists = [pack_buffer(None if text is None else text.encode()) for text in (joining, leaving, members)]
     return Request(Op.RECONFIG, CONFIG_NODE, b"".join(lists) + LONG.pack(version))
@@ -269,7 +269,7 @@ def get_data(path: str, watch: bool = False) -> Request:
 
 
 def get_nullable_data(path: str) -> Request:
-    """Like ``get_data``, but null data is None, and not empty."""
+    """Like ``get_data``, but null data is returned as None instead of empty bytes."""
     return _NullableRead(Op.GET_DATA, path, get_data(path).body)
 
 

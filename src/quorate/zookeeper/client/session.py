@@ -2,7 +2,7 @@
 
 The session outlives its connections. On each connection it first sends the last zxid that it has seen, so that no
 server shows it an older state. It then authenticates and restores its watches before any other request. It pings after
-a third of the timeout without a request, and abandons a server that is silent for two thirds.
+a third of the timeout without a request, and abandons a server that is silent for two thirds of the timeout.
 
 Replies arrive in the order of the requests. Any other data from the server raises RemoteProtocolError, and the
 connection must then be closed.
@@ -178,7 +178,7 @@ class ClientSession:
             if self._grace_tick or now - self._due < _PAUSE_THRESHOLD:
                 self.must_close = True
                 return now
-            # Data that the server sent during the pause may still be unread.
+            # This process was paused. Wait one more tick, because data from the server may still be unread.
             self._grace_tick = True
             due = now + _PAUSE_THRESHOLD
         if established:

@@ -1,11 +1,14 @@
 """Stores a member's configurations in Apache's files (QuorumPeerConfig.writeDynamicConfig and editStaticConfig).
 
+A *configuration* is the ensemble's member list. The *active* one is in effect, and the *pending* one belongs to an
+unfinished reconfig.
+
 Next to ``zoo.cfg``, each active configuration gets a file ``zoo.cfg.dynamic.<version>``, and ``dynamicConfigFile`` in
 ``zoo.cfg`` names the newest. The pending one is ``zoo.cfg.dynamic.next``. The first rewrite keeps the original as
 ``zoo.cfg.bak``.
 
 If there is no ``zoo.cfg`` that can be rewritten, the two configurations are ``quorate.dynamic`` and
-``quorate.dynamic.next`` in ``dataDir``. Apache would forget the change at its next start.
+``quorate.dynamic.next`` in ``dataDir``. In that case, Apache would forget the change at its next start.
 
 Each file is replaced atomically, and is durable before the next one is written. So a crash leaves either the old or the
 new active configuration, and never drops a pending one before the new active one is in place.
@@ -25,9 +28,15 @@ FALLBACK: Final = "quorate"
 """The name in ``dataDir`` that takes the place of ``zoo.cfg``. Only its two dynamic files exist."""
 FALLBACK_ACTIVE: Final = f"{FALLBACK}.dynamic"
 FALLBACK_GIVEN: Final = f"{FALLBACK}.given"
-"""The list in the configuration at the last start. It tells an edited list from one that is only out of date."""
+"""The file with the member list that was configured at the last start.
+
+It lets the next start distinguish an edited list from one that is only out of date.
+"""
 UNLISTED_KEY: Final = "unlistedServer"
-"""The key for this member's own line while the configuration lacks it. Apache ignores it, and cannot restart then."""
+"""The zoo.cfg key that stores this member's own ``server.N`` line while the member list omits it.
+
+Apache ignores the key, and cannot restart in that state.
+"""
 
 _MOVED: Final = ("server.", "group.", "weight.")
 _REPLACED: Final = ("dynamicConfigFile", "peerType", "version", UNLISTED_KEY)
@@ -60,11 +69,13 @@ class DynamicFiles:
         self._disk.submit([Sync("")], done)
 
     def record_given(self, configured: Configuration, done: Done) -> None:
-        """Store the list of a configuration that cannot be rewritten. Otherwise only call ``done``."""
+        """Store the configured member list if zoo.cfg cannot be rewritten. In either case, call ``done``."""
         self._disk.submit(_replace(FALLBACK_GIVEN, _sorted_lines(configured, True)) if self._path is None else [], done)
 
     def store(self, active: Configuration, pending: Configuration | None, myself: ServerSpec, done: Done) -> None:
-        """Store both configurations, and call ``done`` when they are durable. ``myself`` is this member's last line.
+        """Store both configurations, and call ``done`` when they are durable.
+
+        ``myself`` is this member's most recent ``server.N`` line.
 
         Raises:
             StorageError: zoo.cfg cannot be read.
@@ -85,7 +96,7 @@ class DynamicFiles:
             return _replace(FALLBACK_ACTIVE, _sorted_lines(active, versioned=True))
         suffix = f".dynamic.{active.version:x}"
         operations = _replace(self._name + suffix, _sorted_lines(active, versioned=False))
-        # Read it again, to keep the edits that an operator has made for the next start.
+        # Read zoo.cfg again, to keep the edits that an operator has made for the next start.
         original = self._disk.read(self._name)
         settings = {
             key: value for key, value, _ in properties.parse(properties.decode(original, self._path), self._path)
@@ -97,7 +108,7 @@ class DynamicFiles:
         for key, listed in (("clientPort", myself.client), ("secureClientPort", secure)):
             address = self._ports[key] = listed or self._ports[key]
             if listed is None and address is not None and not {key, f"zookeeper.{key}"} & kept.keys():
-                # An earlier line had the address, and the member still listens there.
+                # Add the address to zoo.cfg. It came from an earlier server.N line, and the member still listens there.
                 kept |= {key: str(address.port), f"{key}Address": address.host}
         if active.server(myself.id) is None:
             kept[UNLISTED_KEY] = str(myself)

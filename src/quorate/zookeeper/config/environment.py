@@ -2,8 +2,8 @@
 
 The variables select one of three images: the official ``zookeeper``, ``bitnami/zookeeper`` or
 ``confluentinc/cp-zookeeper``. That image's names and defaults apply. Nothing is written to disk. Errors and warnings
-name the variable. A variable that is not carried out causes a warning, or an error if it concerns security or the
-ensemble's members.
+name the variable. An unsupported variable causes a warning, or an error if it concerns security or the ensemble's
+members.
 """
 
 import os
@@ -154,7 +154,10 @@ def _bitnami(variables: _Variables) -> Iterator[Setting]:
 
 
 def _confluent(variables: _Variables) -> Iterator[Setting]:
-    """The image's names are the keys in upper case, with underscores between the words."""
+    """Yield the settings from the variables of Confluent's image.
+
+    After ``ZOOKEEPER_``, a variable's name is the zoo.cfg key in upper case, with underscores between the words.
+    """
     keys = {re.sub(r"[._-]", "", key).upper(): key for key in parser.KEYS - {"dataDir", "dataLogDir", "version"}}
     for name in variables.values:
         rest = name.removeprefix("ZOOKEEPER_")
@@ -209,7 +212,10 @@ _CONFLUENT = _Image(
 )
 _BITNAMI_CONF = "/opt/bitnami/zookeeper/conf"
 _CONFLUENT_FILE = "/etc/kafka/zookeeper.properties"
-"""Confluent's image overwrites this file from its variables. Without them, a container's own command reads it."""
+"""The configuration file that Confluent's image generates from its variables.
+
+A container without those variables can still read the file through its own command.
+"""
 
 
 def parse(
@@ -288,7 +294,7 @@ def read_settings(
 def _mounted_file(
     image: _Image, variables: _Variables, read: Callable[[str], bytes], exists: Callable[[str], bool]
 ) -> str:
-    """Return the path of zoo.cfg, or an empty string. Raises ConfigError for a file that would be missed."""
+    """Return the path of zoo.cfg, or an empty string. Raises ConfigError if a configuration file would be ignored."""
     conf = variables.get("ZOO_CONF_DIR")
     folder = variables.get("ZOOCFGDIR", conf)
     if not folder:
@@ -320,7 +326,10 @@ def parse_file(
     exists: Callable[[str], bool],
     strict: bool = False,
 ) -> MemberConfig:
-    """Like :func:`parse`, for the zoo.cfg ``file``. As with ``zkServer.sh``, only the Java options apply next to it."""
+    """Like :func:`parse`, for the zoo.cfg ``file``.
+
+    As with ``zkServer.sh``, the only variables that apply are the Java options.
+    """
     ignored = IgnoredSettings(strict)
     for script in _scripts(os.path.dirname(file), read, exists):
         ignored.add(Setting("-D", "", script), _NOT_RUN)
@@ -346,7 +355,10 @@ def _scripts(folder: str, read: Callable[[str], bytes], exists: Callable[[str], 
 
 
 def _image(values: Mapping[str, str], name: str) -> _Image:
-    """Select the image by its name. A container does not know that, so there the required variables decide."""
+    """Select the image by its name or, if the name is unknown, by the variables that each image requires.
+
+    A container does not know the name of its image.
+    """
     if name:
         return _BITNAMI if "bitnami" in name else _CONFLUENT if _CONFLUENT.name in name else _OFFICIAL
     if "ZOO_MY_ID" in values or "=" in values.get("ZOO_SERVERS", ""):
@@ -366,7 +378,8 @@ def _folders(
 ) -> tuple[str, ...]:
     """Return the default folders: those that hold data, or else those on a volume.
 
-    Compose files often mix the variables of several images, so ``image`` only has priority.
+    Compose files often mix the variables of several images, so the folders of all images are considered. Those of
+    ``image`` are preferred.
     """
     if not variables.get("ZOO_CONF_DIR"):
         return (os.path.abspath(_LOCAL_FOLDER),)

@@ -39,18 +39,18 @@ class MemberConfig(RequestSettings):
     ensemble_file: str = ""
     """The dynamic file that holds ``ensemble``, or empty if ``file`` does."""
     overridden: Configuration | None = None
-    """The list in the configuration, if a later one in ``data_dir`` has replaced it as ``ensemble``."""
+    """The configured member list, if ``ensemble`` is a newer list from ``data_dir`` instead."""
     pending: Configuration | None = None
     """The configuration of a reconfig that was not finished when the member stopped."""
     unlisted: ServerSpec | None = None
-    """This member's own line, if ``ensemble`` lacks it."""
+    """This member's own ``server.N`` line, if ``ensemble`` lacks it."""
     reconfig_enabled: bool = False
     multi_address: bool = False
     """Whether a member may have several quorum and election addresses."""
     standalone_enabled: bool = True
     quorum_listen_on_all_ips: bool = False
     election_port_bind_retries: int = 3
-    """The retries of an unavailable election port, after which a starting member exits; 0 means no limit."""
+    """The number of retries to bind the election port before a starting member exits; 0 means no limit."""
 
     client_address: Address | None = None
     secure_address: Address | None = None
@@ -122,7 +122,7 @@ class MemberConfig(RequestSettings):
     def standalone(self) -> bool:
         """Whether the member runs alone, without elections (the opposite of QuorumPeerConfig.isDistributed).
 
-        The last voter that a reconfig has left is not standalone: its ensemble may have grown again.
+        If a reconfig has left only one voter, that voter is not standalone, because its ensemble may have grown again.
         """
         count = len(self.ensemble.participants)
         alone = self.standalone_enabled and not (self.reconfig_enabled and self.ensemble.version)

@@ -7,7 +7,7 @@ is in one of three classes:
 - supported: see the table at the end of this module;
 - known to Apache but unsupported (``unsupported_keys``): a warning says what happens instead, or it is an error if
   ignoring the key would be unsafe;
-- unknown to Apache, which ignores it: a warning, or an error if it is a misspelled key of a protection.
+- unknown to Apache, which ignores it: a warning, or an error if it is a misspelled security setting.
 
 A key may have the ``zookeeper.`` prefix of its Java property. Errors and warnings name the file and the line.
 
@@ -69,7 +69,7 @@ _PROTECTIONS = (
     "sslQuorum", "enforce.auth.enabled", "sessionRequireClientSASLAuth", "quorum.auth.enableSasl",
     "quorum.auth.serverRequireSasl", "quorum.auth.learnerRequireSasl",
 )  # fmt: skip
-"""The keys without which a port is open, and the member starts nevertheless."""
+"""The security settings. If one is missing, the member still starts, but leaves a port unprotected."""
 _MISSPELLED = 0.88
 """The similarity from which an unknown key counts as a misspelling."""
 _MEMBER_KEYS = ("server.", "group.", "weight.")
@@ -85,7 +85,9 @@ _Value = TypeVar("_Value")
 def parse(
     data: bytes, file: str, read: Callable[[str], bytes], exists: Callable[[str], bool], strict: bool = False
 ) -> MemberConfig:
-    """Parse ``data``, the contents of ``file``. Raises ConfigError, with ``strict`` also for a key without effect.
+    """Parse ``data``, the contents of ``file``.
+
+    Raises ConfigError. With ``strict``, a key that has no effect is also an error.
 
     ``read`` and ``exists`` give access to the other files that it refers to (dynamicConfigFile, myid).
     """
@@ -233,7 +235,7 @@ class _Parser:
         self.ignore(instead.instead)
 
     def set_unknown(self) -> None:
-        """Warn about an unknown key, or refuse it if it is a misspelled key of a protection that it would enable."""
+        """Warn about an unknown key, or refuse it if it looks like a misspelled attempt to enable a protection."""
         meant = closest(self.at.key, KEYS, _MISSPELLED)
         if meant in _PROTECTIONS and meant not in self.seen and self.at.value.lower() not in OFF:
             raise self.at.error(f"unknown setting, and ignoring it would leave a protection off; did you mean {meant}?")
@@ -254,7 +256,7 @@ class _Parser:
             self.members.version = int(suffix, 16)
 
     def read_stored(self, *paths: str) -> list[Configuration]:
-        """Return the configurations in those of the files that exist. They have their version inside."""
+        """Return the configuration in each file that exists. These files contain their version."""
         found = []
         for path in filter(self.exists, paths):
             members = ConfigurationBuilder()
@@ -420,7 +422,8 @@ class _Parser:
         self.finish_local_sessions()
         self.finish_sessions()
         self.finish_members()
-        config.create_database |= config.standalone  # In Apache, the setting only withholds a vote.
+        # A standalone server ignores db.autocreate=false, because in Apache that only keeps a member from voting.
+        config.create_database |= config.standalone
         self.finish_client_addresses()
         self.finish_reconfig()
         self.finish_tls()
@@ -535,7 +538,7 @@ class _Parser:
             self.fail(f"server.{number} is not in {self.dynamic_file or self.file}, which lists {listed}")
 
     def finish_unlisted(self) -> None:
-        """Find the line of a member that has not been added yet, or was removed."""
+        """Find the ``server.N`` line of a member that has not been added yet, or was removed."""
         config, setting = self.config, self.seen.get(UNLISTED_KEY)
         if setting is not None:
             self.at = setting
@@ -574,7 +577,10 @@ class _Parser:
             raise ConfigError("a reconfiguration is not finished, expected reconfigEnabled=true", unfinished)
 
     def check_addresses_unedited(self, listed: Configuration, stored: Configuration, file: str) -> None:
-        """Refuse an edit that the list in ``file`` would override. A copy of the data would join its original."""
+        """Refuse edited server addresses that the member list in ``file`` would override.
+
+        Otherwise a member that starts from a copy of the data would join the ensemble that the data was copied from.
+        """
         for before in self.read_stored(os.path.join(self.config.data_dir, FALLBACK_GIVEN)):
             for server in listed.servers:
                 used = stored.server(server.id)
@@ -624,7 +630,8 @@ class _Parser:
         from_reconfig = config.ensemble.reconfigured and not self.secure_port
         key_store = any(setting.key == "ssl.keyStore.location" for setting in self.tls_settings)
         if config.secure_address is not None and from_reconfig and not key_store:
-            # Only another reconfig can correct the line, and that needs running members.
+            # Warn instead of failing, because only another reconfig can correct the server.N line, and a reconfig needs
+            # running members.
             self.note(f"the TLS port {config.secure_address} stays closed, because ssl.keyStore.location is not set")
             config.secure_address = None
         for_clients = config.secure_address is not None or config.port_unification

@@ -57,7 +57,7 @@ class Logins(NamedTuple):
 
     Attributes:
         schemes: The schemes that ACLs may use.
-        required: The schemes of which a client must have at least one identity; empty if none is required.
+        required: A client must authenticate with at least one of these schemes. If empty, no login is required.
         clients: The SASL settings for clients, or None.
         members: The SASL settings for members, or None.
         file: The JAAS file, or empty.
@@ -132,8 +132,9 @@ class _LoginParser:
         if not modules:
             self._fail(FILE, f"{self._file} has no section {section}, which {required_by} needs")
         for module in modules:
-            # Apache takes the users from any module's options, and files that Kafka shares often have Kafka's modules.
-            # It needs their classes, which Kafka's distribution of ZooKeeper has (checked with 3.8.0).
+            # Accept Kafka's login modules too, because a JAAS file that is shared with Kafka often uses them. Apache
+            # reads the users from the options of any module whose class it can load, and Kafka's distribution of
+            # ZooKeeper has these classes (checked with 3.8.0).
             if module.name != jaas.DIGEST and not module.name.endswith(_KAFKA_MODULES):
                 self._fail(
                     FILE,

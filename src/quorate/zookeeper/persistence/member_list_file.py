@@ -1,9 +1,9 @@
-"""The file in which a member keeps the member list with which it last served (decision 43).
+"""The file that records the member list that a member last served with (decision 43).
 
     "QUORLIST", u32 CRC-32 of the rest, u64 current epoch, the text of the configuration (none for a standalone server)
 
 The file is in ``version-2``, so it is copied, moved and removed together with the data. Apache ignores it. It is never
-a source of the configuration: ``server.membership`` only compares the two.
+a source of the configuration: ``server.membership`` only compares the recorded list with the configured one.
 """
 
 import logging

@@ -25,7 +25,8 @@ _MIN_SNAPSHOT_BYTES: Final = 10
 def is_valid_snapshot(disk: Disk, path: str) -> bool:
     """Return whether a snapshot looks complete.
 
-    This is Apache's check: the file ends with a seal, or has its compression's magic.
+    This is Apache's check: the file ends with a seal (see ``snapshot``), or starts with the magic bytes of its
+    compression format.
     """
     for extension in (GZIP, SNAPPY):
         if path.endswith(extension):

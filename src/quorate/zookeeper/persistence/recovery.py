@@ -91,7 +91,8 @@ class Recovery:
         self._read_epochs()
         self.empty = tree is None and not tail.entries
         """True if there is no snapshot and no transaction, so that the member starts a new history."""
-        # Apache's script writes the file into dataDir, and its server looks for it in dataLogDir.
+        # Check both directories: Apache's script writes ``initialize`` into dataDir, but its server looks in
+        # dataLogDir.
         marked = [disk for disk in (log_disk, data_disk) if disk.exists(INITIALIZE)]
         self.creation: list[Step] = []
         """The steps that create the empty database, if that must wait for a leader because db.autocreate is false."""
@@ -149,8 +150,8 @@ class Recovery:
     def _check_log_covers(self, unreadable: list[int], last: int) -> None:
         """Raise CorruptionError unless the log after the loaded snapshot covers the unreadable snapshots.
 
-        It may not: a member never logs the contents of a snapshot that it got from its leader. Its log then continues
-        in a new epoch, and looks complete from any older snapshot.
+        The log may lack their transactions, because a member never logs the contents of a snapshot that it got from its
+        leader. Its log then continues in a new epoch, and looks complete from any older snapshot.
         """
         logged = {entry.zxid for entry in self.tail}
         for zxid in unreadable:
@@ -208,7 +209,8 @@ class Recovery:
     def _read_epochs(self) -> None:
         """Set ``accepted_epoch`` and ``current_epoch``. A missing file is derived from the last zxid."""
         epoch = epoch_of(self.last_zxid)
-        # A temporary file that is not adopted now is obsolete, and must not be found next to a later history.
+        # Remove the temporary epoch files. If this start does not adopt one, it is obsolete, and a later start must not
+        # find it next to a newer history.
         unfinished = (ACCEPTED_EPOCH + ".tmp", CURRENT_EPOCH + ".tmp")
         self._repairs += [Remove(f"{FOLDER}/{name}") for name in unfinished if name in self._names]
         current = self._read_epoch(CURRENT_EPOCH)

@@ -1,8 +1,8 @@
 """Copies a member's history before it is replaced by one that may lack acknowledged transactions (decision 51).
 
 The copy has the newest snapshot and the logs after it, in ``dataDir/set-aside-<last zxid>/version-2``. Autopurge does
-not touch it, and ``quorate restore`` reads it. The originals are unchanged until the copy is durable. It gets
-its name when it is complete, and never replaces an earlier copy.
+not touch it, and ``quorate restore`` reads it. The originals are unchanged until the copy is durable. The copy gets its
+final name when it is complete, and never replaces an earlier copy.
 
 Unless an operator has asked for a restore, the copy has the file ``UNREVIEWED``, which ``quorate status`` reports.
 """
@@ -46,7 +46,8 @@ def copy_history(log_disk: Disk, data_disk: Disk, snapshot_zxid: int, folder: st
         target, offset = f"{_UNFINISHED}/{path}", 0
         yield data_disk, [Write(target, 0, [b""])]
         while piece := disk.read(path, offset, _PIECE):
-            # Preallocated zeros are left out. Zeros in a record become a hole before its end mark.
+            # Skip the pieces of a log that are all zeros, to leave out preallocated space. If such a piece is inside a
+            # record, the write of the record's end mark leaves a file hole, which reads as zeros.
             if path not in logs or piece.strip(b"\0"):
                 yield data_disk, [Write(target, offset, [piece])]
             offset += len(piece)

@@ -3,9 +3,9 @@
 The stream holds the sessions, the numbered ACLs, and the nodes, and ends with the path ``/``. Each parent precedes its
 children. (Apache writes depth-first, but no reader requires that.)
 
-The file has a header, the stream, and a seal: the Adler-32 of all preceding bytes, and ``/``. A zxid and digest with a
-seal follow, and since 3.9 the last applied zxid with a seal. Apache 3.8 also reads the newer form, because it ignores
-the extra bytes.
+The file has a header, the stream, and a seal: the Adler-32 of all preceding bytes, and ``/``. Next come a zxid, a
+digest and a second seal. Since 3.9, the last applied zxid and a third seal follow. Apache 3.8 also reads the newer
+form, because it ignores the extra bytes.
 
 Snapshots are fuzzy: transactions are applied while one is written. Replaying them from the snapshot's zxid makes the
 tree exact again (see tree/data_tree.py).
@@ -48,7 +48,10 @@ SEAL_END: Final = _END
 _OPEN_KEY: Final = -1
 """The number that stands for the open ACL without a table entry."""
 _DENY_ALL_ACL: Final[Acl] = intern_acl((AclEntry(0, "world", "anyone"),))
-"""The ACL that denies everything. A node has it if the snapshot lacks its own ACL, until replay sets that."""
+"""The ACL that denies everything.
+
+It stands in for a node's ACL that is missing from the snapshot, until replay sets the real one.
+"""
 
 FUZZY: Final = (
     "the snapshot does not match its own digest, because the tree changed while it was written: writes from that time "
@@ -144,7 +147,8 @@ def _file(tree: DataTree, stream: Iterator[bytes]) -> Iterator[bytes]:
         check = adler32(piece, check)
         yield piece
     tail = _SEAL.pack(check, 1, b"/")
-    # The digest is that of the final state: replay up to this zxid has left the fuzzy range.
+    # Record the digest of the tree as it is at the end of the write. Replay up to this zxid makes the fuzzy snapshot
+    # exact, so the tree then has this digest.
     tail += _DIGEST.pack(tree.last_zxid, DIGEST_VERSION, tree.digest)
     tail += _SEAL.pack(adler32(tail, check), 1, b"/")
     tail += LONG.pack(tree.last_zxid)
@@ -477,9 +481,10 @@ def load_snapshot_file(data: bytes | Iterable[bytes], name: str) -> DataTree:
 
 
 def load_unnamed_snapshot(data: bytes, shown: str) -> DataTree:
-    """Load a snapshot file, such as a download from the admin server, whose contents must give zxid and compression.
+    """Load a snapshot file that has no name, such as a download from the admin server.
 
-    ``shown`` names it in messages. Raises CorruptionError.
+    The zxid and the compression are derived from the contents. ``shown`` names the file in messages. Raises
+    CorruptionError.
     """
     compression = next((extension for extension in (GZIP, SNAPPY) if has_magic(data, extension)), PLAIN)
     pieces = (data[at : at + CHUNK_BYTES] for at in range(0, len(data), CHUNK_BYTES))

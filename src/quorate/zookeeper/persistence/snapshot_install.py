@@ -11,8 +11,8 @@ recovered state, followed by its log. So the new history is written next to the 
 4. The old log is truncated after the snapshot's zxid, and the new log gets its final name.
 5. Newer snapshots are removed, and the snapshot gets its final name.
 
-After a crash, recovery completes an installation that has reached step 3, and removes the files of any other. Apache's
-servers and tools ignore all these names.
+After a crash, recovery completes an installation that has reached step 3, and removes the files of one that has not.
+Apache's servers and tools ignore all these names.
 """
 
 import re

@@ -12,8 +12,8 @@ Guarantees:
   was never reported as durable (see ``txn_log``).
 - A snapshot file with its final name is complete. It gets that name only when the log that it covers is durable.
 - The superblock, if there is one, claims only what is durable. Recovery reports a history that ends earlier.
-- A start that misses a part of the history does not record that until a leader repairs it. So the member is complete
-  again if it returns with the right volumes.
+- If a part of the history is missing at startup, the loss is not recorded until a leader repairs it. So a restart with
+  the right volumes makes the member complete again.
 - Before a truncation or an installed snapshot may drop acknowledged transactions, ``set_aside`` copies them.
 - After the first error, every later call fails with that error. The member must stop and recover.
 """
@@ -54,8 +54,10 @@ SNAP_SIZE: Final = 4 << 30
 """ZooKeeper's default for ``snapSizeLimitInKb``, in bytes."""
 _REPLAYED_BYTES: Final = 192 << 20
 _REPLAYED_TREES: Final = 4
-"""A restart reads the log since the last snapshot into memory. So the default limit is ``_REPLAYED_BYTES``, or this
-many times the size of the tree if that is more, up to ``SNAP_SIZE``. Snapshots then stay a small part of all writes.
+"""The default limit of log bytes between snapshots, as a multiple of the size of the tree.
+
+The limit is at least ``_REPLAYED_BYTES`` and at most ``SNAP_SIZE``. A limit is needed because a restart reads the log
+since the last snapshot into memory. It grows with the tree so that snapshots stay a small part of all writes.
 """
 
 
@@ -107,10 +109,12 @@ class StoreSettings:
 class Recovered:
     """The recovered state.
 
-    ``tail`` holds the transactions logged after ``snapshot_zxid``. They are not applied, and may not be committed.
-    ``incomplete`` is true if the disk has lost history or epochs that were durable (see ``superblock``).
-    ``lost`` is the last zxid that this start misses, or 0. ``unpaired`` is true if a separate dataLogDir lacks it.
-    ``committed`` is the last zxid in ``tail`` that is known to be committed (see ``Store.record_committed``), or 0.
+    Attributes:
+        tail: The transactions logged after ``snapshot_zxid``. They are not applied, and may not be committed.
+        incomplete: True if the disk has lost history or epochs that were durable (see ``superblock``).
+        lost: The last zxid that was durable but is missing, or 0.
+        unpaired: True if ``lost`` is missing from a separate dataLogDir.
+        committed: The last zxid in ``tail`` that is known to be committed (see ``Store.record_committed``), or 0.
     """
 
     __slots__ = (
@@ -176,7 +180,10 @@ class Store:
         self._error: StorageError | None = None
         self._writer: SnapshotWriter | None = None
         self._postponed: list[Step] | None = None
-        """The steps of recovery that wait for a leader's repair, together with the superblock."""
+        """The recovery steps that are postponed until a leader repairs the history.
+
+        The superblock is written then too.
+        """
         self.snapshot_zxid = -1
         """The zxid of the newest durable snapshot."""
         self.snapshots_taken = 0
@@ -190,8 +197,8 @@ class Store:
     def recover(self, check: Callable[[Recovery, Recovered], None] | None = None) -> Recovered:
         """Read the stored state, and queue the repairs ahead of all later writes.
 
-        ``check`` sees that state before any file is changed. It and this method raise CorruptionError, UsageError or
-        StorageError; the member must then not start.
+        ``check`` sees that state before any file is changed. Both ``check`` and this method may raise CorruptionError,
+        UsageError or StorageError; the member must then not start.
         """
         settings = self._settings
         self._set_aside_folders = set_aside.folders(self._data_disk)
@@ -269,8 +276,9 @@ class Store:
     def cover_log(self, tree: DataTree, serves_alone: bool, deadline: int, done: Done) -> None:
         """After ``stop``, write a snapshot of ``tree``, so that the next start does not need a separate dataLogDir.
 
-        The snapshot is cancelled at ``deadline``. Only a server that ``serves_alone`` has replayed its log, and knows
-        that what it has logged since, but not applied, was never acknowledged.
+        The snapshot is cancelled at ``deadline``. ``serves_alone`` is true for a standalone server that was serving.
+        Only such a server may leave out transactions that are logged but not applied: it has replayed its log, so it
+        knows that they were never acknowledged.
         """
         zxid = tree.last_zxid
         marking: list[Step] = [(self._data_disk, [Write(volumes.COVERED, 0, [b""]), Sync(FOLDER)])]
@@ -285,7 +293,7 @@ class Store:
             done(None)
             return
         self._env.call_at(deadline, self._cancel_snapshot)
-        # A cancelled snapshot may have the same name, so it must have ended on both disks.
+        # Wait for both disks first, because a cancelled snapshot may still be using the same file name.
         begin = _continuation(partial(self.take_snapshot, tree, written), done)
         self._data_disk.submit([], _continuation(partial(self._run, self._txn_log.flush, begin, False), done))
 
@@ -336,7 +344,7 @@ class Store:
     def truncate(self, zxid: int, done: Done) -> None:
         """Remove all transactions after ``zxid``.
 
-        Fails with StorageError if the log lacks it or a snapshot is newer.
+        Fails with StorageError if the log lacks ``zxid`` or a snapshot is newer.
         """
 
         def start(finished: Done) -> None:
@@ -374,7 +382,8 @@ class Store:
             return
         last = self._txn_log.last_zxid
         known = [at for at in (self._superblock.acknowledged, self.snapshot_zxid) if at > zxid and at & LAST_COUNTER]
-        # Only a standalone server writes in epoch 0. It commits all that it logs, and no zxid shows who has a copy.
+        # Only a standalone server writes in epoch 0. It commits everything that it logs, and its zxids do not show
+        # whether another member has the same transactions.
         standalone = last > 0 and not epoch_of(last) and (entries is not None or last > zxid)
         if standalone or (known and set(known) - {entry.zxid for entry in entries or ()}):
             self._set_aside(False, finished)
@@ -382,7 +391,7 @@ class Store:
             finished(None)
 
     def unreviewed(self) -> list[str]:
-        """Return the names of the folders with a history that was set aside, and that no operator has looked at."""
+        """Return the names of the ``set_aside`` folders that no operator has reviewed yet."""
         return [name for name in self._set_aside_folders if self._data_disk.exists(f"{name}/{set_aside.MARKER}")]
 
     def damaged_snapshots(self) -> list[str]:
@@ -433,7 +442,7 @@ class Store:
     def install(self, tree: DataTree, zxid: int, entries: list[ZabEntry], done: Done, restores: bool = False) -> None:
         """Atomically replace the history with ``tree`` and the ``entries`` after it.
 
-        ``tree`` is the leader's state as of ``zxid``, or a backup that the call ``restores``. See snapshot_install.py.
+        ``tree`` is the leader's state as of ``zxid``, or a backup if ``restores`` is true. See snapshot_install.py.
         """
         self._begin_repair()
         keep = partial(self._set_aside, True) if restores else partial(self._keep_unless_contained, zxid, entries)
@@ -442,7 +451,11 @@ class Store:
         self._run(partial(self._install, tree, zxid, entries), done)
 
     def _install(self, tree: DataTree, zxid: int, entries: list[ZabEntry], finished: Done) -> None:
-        """Run the job of ``install``. The nested functions must not use ``tree``: compiled, they form a cycle."""
+        """Run the job of ``install``.
+
+        The nested functions must not use ``tree``. When compiled, they form a reference cycle, which would keep the
+        tree in memory.
+        """
         last = entries[-1].zxid if entries else zxid
         compression = self._settings.compression
         installation = Installation(zxid, entries[0].zxid if entries else 0, compression)
@@ -547,7 +560,7 @@ class Store:
             if error is not None or writer.cancelled:
                 ended(error)
             else:
-                # It can no longer be cancelled: later operations queue behind it on the data disk.
+                # From here on, the snapshot cannot be cancelled: later operations queue behind it on the data disk.
                 self._data_disk.submit([Rename(temporary, final), Sync(FOLDER)], visible)
 
         def visible(error: StorageError | None) -> None:
@@ -563,8 +576,8 @@ class Store:
                 self._writer = None
 
             def removed(failure: StorageError | None) -> None:
-                # A failed write disables the data disk. Without snapshots, the log would grow until its own disk is
-                # full.
+                # A failed write disables the data disk, so fail the whole store. Without snapshots, the log would grow
+                # until its own disk is full.
                 self._error = self._error or failure
                 done(error)
 

@@ -1,7 +1,8 @@
-"""The body of ``consensus.superblock`` for ZooKeeper: the history that a member must have at its next start.
+"""ZooKeeper's superblock: a small file that records which history a member must find at its next start.
 
 Apache's formats cannot reveal three kinds of loss: the end of the log, the end of an epoch in the middle of the log
-(the next file starts a later epoch), and a change in an epoch file, which has no checksum. The body is:
+(the next file starts a later epoch), and a change in an epoch file, which has no checksum. The superblock reveals them.
+``consensus.superblock`` defines the file, and this module defines its body:
 
     u64 accepted epoch, u64 current epoch, u8 incomplete, u64 zxid of the newest snapshot received from a leader,
     then u64 for each of the newest epochs: its last logged zxid,
@@ -30,7 +31,7 @@ _EPOCHS: Final = 56
 """The number of epochs whose last zxids fit in the file."""
 _COMMITTED: Final = 1 << 63
 EVERYTHING: Final = (1 << 63) - 1
-"""The lost zxid of a member that cannot know what it has lost."""
+"""The value of ``lost`` for a member that cannot know what it has lost."""
 
 
 def _zxids(body: bytes) -> tuple[list[int], int]:
@@ -68,7 +69,10 @@ class HistorySuperblock:
         self.incomplete = False
         self.committed = 0
         self.lost = 0
-        """The last zxid that was durable, if this start misses it. It is 0 if ``version-2`` was emptied on purpose."""
+        """The last zxid that was durable, if it is missing at startup.
+
+        It is 0 if ``version-2`` was emptied on purpose.
+        """
         self._unsure = 0
         """The last recovered zxid, if the file does not show which part of the log is committed."""
         self._file = file
@@ -87,7 +91,8 @@ class HistorySuperblock:
         if body:
             self.accepted_epoch, self._current_epoch, self.incomplete, self._installed = _HEADER.unpack_from(body)
             self._ends, committed = _zxids(body)
-            # The log may end before that transaction. A tail of an older epoch may then have been discarded.
+            # The log may end before the committed zxid. Trust only entries of the same epoch, because a later leader
+            # may have discarded the tail of an older epoch.
             known = [entry.zxid for entry in found.tail if committed & ~LAST_COUNTER <= entry.zxid <= committed]
             self.committed = max(known, default=0)
         outdated = found.current_epoch > self._current_epoch
@@ -97,7 +102,7 @@ class HistorySuperblock:
         self._check_gaps(found, log_folder)
         self._check_end(found, log_folder)
         if body and log_missing:
-            # The file follows the log with a delay, so it may not name what is missing.
+            # Assume a loss. The superblock is written after the log with a delay, so it may not list the missing zxids.
             self.incomplete, self.lost = True, max(self.lost, found.last_zxid + 1)
         if found.creation:
             self.incomplete, self.lost = True, EVERYTHING
@@ -143,8 +148,9 @@ class HistorySuperblock:
 
     @property
     def acknowledged(self) -> int:
-        """The last zxid that is known to be committed, or of which the file cannot tell."""
-        # A transaction proves that its epoch was established, which has committed all earlier ones.
+        """The last zxid that is known to be committed, or that may be committed because the file cannot tell."""
+        # Include the end of the previous epoch. A transaction proves that its epoch was established, and establishing
+        # an epoch commits the history before it.
         return max(self.committed, self._unsure, *self._ends[-2:-1])
 
     # ---- delayed updates; ``done`` receives the result of the delayed write

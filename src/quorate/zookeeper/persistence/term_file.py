@@ -2,6 +2,8 @@
 
     "QUORTERM", u32 CRC-32 of the terms followed by the end, u64 end, terms (see ``consensus.terms``)
 
+A *term* is the part of the log that one leader wrote. ``server.history_guard`` compares the terms of the members.
+
 The file is in ``version-2``, so it is copied, moved and removed together with the data. Apache ignores it. New terms
 replace it atomically. The end, a committed zxid, is overwritten in place, with a delay and without an fsync.
 """

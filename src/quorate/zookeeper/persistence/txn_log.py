@@ -15,13 +15,13 @@ Crash recovery
     - One of its sectors reads as zeros from the start of the record on, and all data after it is within UNSYNCED_LIMIT,
       so that all of it may have been unsynced.
 
-    Any other bad record is corruption: the data after it was acknowledged, and truncation would lose it silently. A
-    last record that is complete up to its end mark and has no lost sector, but is invalid, is corruption too, because a
-    crash cannot cause that.
+    Any other bad record is corruption: the data after it was acknowledged, and truncation would lose it silently. An
+    invalid last record is also corruption if it is complete up to its end mark and has no lost sector, because a crash
+    cannot cause that.
 
 A bad record at the end of an older file is either the torn tail of an earlier run, or bit rot. The next file decides.
-It must continue with the next zxid or, if the bad record is incomplete, with a new epoch, because a member that lost
-its unacknowledged tail may rejoin under a new leader.
+It must continue with the next zxid. If the bad record is incomplete, the next file may also start a new epoch, because
+a member that lost its unacknowledged tail may rejoin under a new leader.
 
 Duplicates
     Apache 3.8 logs transactions again if its synchronization ends before it has applied them. The copies may be in the
@@ -89,7 +89,10 @@ def log_files(disk: Disk) -> list[tuple[int, str]]:
 
 
 def files_from(files: list[tuple[int, str]], zxid: int) -> list[tuple[int, str]]:
-    """Return the files that may hold a transaction at or after ``zxid``: the last to start by then, and later ones."""
+    """Return the files that may hold a transaction at or after ``zxid``.
+
+    These are the last file that starts at or before ``zxid``, and all later files.
+    """
     start = 0
     for index, (first, _) in enumerate(files):
         if first <= zxid:

@@ -1,9 +1,11 @@
 """The file that shows that a separate ``dataLogDir`` belongs to its ``dataDir``.
 
-Both have it in ``version-2``, with the same text: a random id of the pair, and one of the log, which is new for each
-empty ``dataLogDir``. Apache ignores it. The superblock then shows whether the two are of the same time. From a clean
-stop until the next start, an empty file in ``dataDir`` shows that a snapshot covers the log. Many containers keep only
-``dataDir``.
+Both directories have the file in ``version-2``, with the same two random ids. The first identifies the pair of
+directories. The second identifies the log, and is generated again for each empty ``dataLogDir``. Apache ignores the
+file. If the ids match, the superblock shows whether both directories are from the same point in time.
+
+Many containers keep only ``dataDir``. So a clean stop leaves the empty file ``COVERED`` there, which shows that a
+snapshot covers the whole log. The next start removes that file.
 """
 
 from typing import Final
@@ -34,9 +36,12 @@ class Pairing:
             text = b"%b %b\n" % (data_id[:_ID_CHARS] or new, new)
         covered = data_disk.exists(COVERED)
         self.other_log = self.known and text != data_id
-        """Whether ``dataLogDir`` is empty, or was used before the last one. It must not continue the snapshot."""
+        """Whether ``dataLogDir`` is empty, or is not the one that was used last.
+
+        Such a log must not be treated as the continuation of the snapshot.
+        """
         self.log_missing = self.other_log and not covered
-        """Whether the last ``dataLogDir`` is needed instead."""
+        """Whether the most recently used ``dataLogDir`` is absent although no snapshot covers its log."""
         write = Write(_TEMPORARY, 0, [text])
         self.steps: list[Step] = [
             (disk, [Remove(_TEMPORARY), write, Sync(_TEMPORARY), Rename(_TEMPORARY, PATH), Sync(FOLDER)])

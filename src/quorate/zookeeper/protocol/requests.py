@@ -39,7 +39,10 @@ class RequestError(Exception):
 
 
 class MultiOp:
-    """One operation of a multi: any kind of create, delete, setData or check. Other operations' fields are unused."""
+    """One operation of a multi: any kind of create, delete, setData or check.
+
+    Fields that do not apply to ``op`` are unused.
+    """
 
     __slots__ = ("acl", "data", "flags", "op", "path", "returns_stat", "ttl", "version")
 

@@ -104,7 +104,7 @@ _REVALIDATING: Final = 3
 _ESTABLISHED: Final = 4
 _CLOSING: Final = 5
 _CLOSED: Final = 6
-"""The states that involve authentication or a local session.
+"""The states of a connection. Three of them involve authentication or a local session.
 
 In _UNAUTHENTICATED, the session is established, but the client must log in before any other request. In _REVALIDATING,
 a client that resumed its session has logged in, and the leader is validating the session. In _CLOSING, the close
@@ -275,7 +275,7 @@ class ClientConnection:
         self.read_only_aware: bool | None = None
         """The readOnly byte of the client's handshake, or None if it had none.
 
-        The response has the byte only if it did.
+        The response has the byte only if the request had it.
         """
         self.acceptor: DigestServer | None = None
         """The server side of the client's SASL login."""
@@ -433,7 +433,8 @@ class ClientConnection:
             log.debug("refusing the session of %s:%d: it needs a quorum, and this member is read-only", *self.address)
             self.close()
             return
-        # An Apache leader reports counter 0 of its epoch until the first transaction, which local sessions never cause.
+        # Accept epoch_zxid too. An Apache leader reports counter 0 of its epoch until the first transaction, and
+        # opening a local session causes no transaction.
         if request.last_zxid > max(server.tree.last_zxid, server.epoch_zxid):
             log.info(
                 "refusing the session of %s:%d: it has seen zxid %#x, but this member is at %#x; it must try another "
@@ -600,8 +601,8 @@ class ClientConnection:
                 if self._paused or self._yield_if_due():
                     break
             elif op in LISTS and may_take_long(tree, op, body):
-                # Thousands of these could become due at once after a write, so read this one again when the write is
-                # done.
+                # Leave this expensive read in the buffer until the pending write is done. If such reads were queued,
+                # thousands could become due at once.
                 offset -= 4 + size
                 count -= 1
                 server.throttle(self)
@@ -671,7 +672,10 @@ class ClientConnection:
             self.close()
 
     def _without_leader(self, xid: int, op: int, now: int) -> None:
-        """Queue the close of a local session, or a write that read-only mode rejects, like a read."""
+        """Queue a write that does not go to the leader, as if it were a read.
+
+        It is either the close of a local session, or a write that read-only mode rejects.
+        """
         if op == _CLOSE_SESSION:
             self.server.local_sessions.remove(self.session)
             self._state = _CLOSING
@@ -690,7 +694,7 @@ class ClientConnection:
         if not pending:
             return
         waiting = pending[0]
-        # The createSession of an upgrade has cxid 0, which a client may use too.
+        # Ignore the createSession that makes a local session global. It has cxid 0, which a client may use too.
         if waiting.cxid != txn.cxid or not waiting.write or type(txn.record) is CreateSession:
             return
         pending.pop(0)
@@ -787,7 +791,10 @@ class ClientConnection:
         self.respond(xid, self.server.tree.last_zxid, code, body)
 
     def respond(self, xid: int, zxid: int, code: int, body: bytes) -> None:
-        """Queue a reply with the given zxid. As in Apache, it is a dummy if the request is not a tree operation."""
+        """Queue a reply with the given zxid.
+
+        As in Apache, the zxid is a dummy if the request is not a tree operation.
+        """
         size = 16 + len(body)
         sizes = self.server.stats.client_response_size
         sizes.last = size

@@ -1,17 +1,20 @@
-"""Keeps two histories of an ensemble apart (decision 45).
+"""Detects members whose logs have diverged, and prevents their histories from being merged (decision 45).
 
-An index is a zxid, and each epoch is a term. A term begins right after the last zxid that its leader had inherited, so
-it also covers the zxids of older epochs that the leader discarded.
+Zxids alone cannot reveal this, because members that lose their disks can use an epoch again. So a history is a list of
+*terms* with random ids. A term is the part of the log that one leader wrote (see ``consensus.terms``). In ZooKeeper,
+each epoch is a term, and the log index is the zxid. A term begins right after the last zxid that its leader had
+inherited, so it also covers the zxids of older epochs that the leader discarded.
 
-The histories travel as *trailers* of votes and of LEADERINFO. Apache reads only the fields before them
-(FastLeaderElection.WorkerReceiver, Learner.registerWithLeader). A member that follows a leader without a trailer
-forgets its terms, and an unknown history conflicts with no other.
+Members send their histories as *trailers*: extra bytes at the end of votes and of LEADERINFO. Apache reads only the
+fields before a trailer (FastLeaderElection.WorkerReceiver, Learner.registerWithLeader). If a leader sends no trailer,
+its learners forget their terms. Their history is then unknown, and an unknown history conflicts with no other.
 
-A standalone server's history is a single term without voters, and all of it is committed. If it meets an
-ensemble that began without it, only the operator knows whether a server has grown or an ensemble has got a used member.
-So neither side stops: they ignore each other, and report it.
+A standalone server's history is a single term without voters, and all of it is committed. Such a server may meet an
+ensemble that began without it. Only the operator knows whether the server is being expanded into an ensemble, or the
+ensemble has gained a member with old data. So neither side stops: they ignore each other, and report the conflict.
 
-A vote shows only the terms of established epochs. Another leader may still commit what any other one has discarded.
+A vote shows only the terms of established epochs. If a leader has not established its epoch, a later leader may still
+commit the transactions that the first one discarded.
 """
 
 import logging
@@ -68,7 +71,7 @@ class HistoryGuard:
         self._terms: Terms = ()
         self._end = 0
         self._established = False
-        """Whether the epoch of the last term is known to be established. Those of the others always are."""
+        """Whether the epoch of the last term is known to be established. All earlier terms are established."""
         self._offered: TermHistory | None = None
         """The history of the prospective leader, which may be this member, until it is adopted."""
         self._peers: dict[int, TermHistory | None] = {}
@@ -81,7 +84,7 @@ class HistoryGuard:
         """The description of each other member that had another history when it was last connected."""
 
     def recover(self, snapshot: int, last: int, current_epoch: int, written: Done) -> None:
-        """Read the file, given the snapshot's zxid, the last durable one, and the epoch.
+        """Read the file, given the snapshot's zxid, the last durable zxid, and the current epoch.
 
         ``written`` gets the result of each write.
         """
@@ -142,7 +145,8 @@ class HistoryGuard:
     def check_leader(self, sid: int) -> str | None:
         """Return the reason to stop instead of accepting DIFF, TRUNC or SNAP, or None.
 
-        Only by then has a quorum confirmed that the leader must have every committed transaction.
+        The check waits for these packets because only then has a quorum confirmed that the leader must have every
+        committed transaction.
         """
         theirs = self._offered or TermHistory()
         fork = fork_of(self.history, theirs._replace(end=self._end))
@@ -157,7 +161,10 @@ class HistoryGuard:
             self._file.store(self._terms, self._end, self._written)
 
     def serving(self, epoch: int, zxid: int) -> bool:
-        """Record that ``epoch`` is established and ``zxid`` is committed. Return whether the former is new."""
+        """Record that ``epoch`` is established and ``zxid`` is committed.
+
+        Return True if the epoch was not known to be established before.
+        """
         if not self._terms or self._terms[-1].epoch != epoch:
             return False
         before = self._end
@@ -217,7 +224,10 @@ class HistoryGuard:
         return reason
 
     def _record_voter(self, sid: int, end: int) -> None:
-        """Record that the current term includes all that a member knows to be committed, which ends at ``end``."""
+        """Add member ``sid`` to the voters of the current term.
+
+        This records that the term includes that member's committed history, which ends at ``end``.
+        """
         term = self._terms[-1] if self._terms and self._established else None
         if term is not None and sid not in term.voters and epoch_of(end) <= term.epoch:
             self._terms = (*self._terms[:-1], term._replace(voters=(*term.voters, sid)))

@@ -40,9 +40,9 @@ def _is_ephemeral(flags: int) -> bool:
 class ClosedSessions:
     """The global sessions that were closed most recently under this leader.
 
-    A leader takes an unknown session for a local session of a learner. But a learner that has not yet applied the close
-    of a global session still forwards its writes, and those must fail: the session's locks have new owners. Sessions of
-    earlier leaders need no record, because a learner applies their history before it serves.
+    A leader assumes that an unknown session is a local session of a learner. But a learner that has not yet applied the
+    close of a global session still forwards its writes, and those must fail: the session's locks have new owners.
+    Sessions of earlier leaders need no record, because a learner applies their history before it serves.
     """
 
     __slots__ = ("_order", "_sessions")

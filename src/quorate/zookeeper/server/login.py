@@ -120,7 +120,10 @@ def _by_sasl(client: LoginClient, xid: int, body: bytes) -> None:
 
 
 def _bounded(client: LoginClient, proven: tuple[Id, ...]) -> bool:
-    """Return whether these identities still fit. Every request that goes to the leader carries all of them."""
+    """Return whether the client stays within IDENTITY_BYTES_MAX if ``proven`` is added.
+
+    The limit exists because every request that goes to the leader carries all of the client's identities.
+    """
     return client.identity_bytes + _size(proven) <= IDENTITY_BYTES_MAX
 
 

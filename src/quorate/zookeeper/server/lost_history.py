@@ -33,7 +33,7 @@ def awaited(config: MemberConfig, recovered: Recovered) -> int:
 
 
 def describe(config: MemberConfig, lost: int) -> str:
-    """Return why a member abstains, and the remedy. ``lost`` is that of ``Recovered``."""
+    """Return why a member abstains, and the remedy. ``lost`` is ``Recovered.lost``."""
     if lost == EVERYTHING:
         state, condition = f"{config.data_dir} has no database, and db.autocreate is false", ""
     else:
@@ -45,7 +45,7 @@ def describe(config: MemberConfig, lost: int) -> str:
 
 
 def check_repairable(config: MemberConfig, recovered: Recovered) -> None:
-    """Raise UsageError if a server that no leader can repair would serve with a part of its data."""
+    """Raise UsageError if the server lacks a part of its data and has no leader that could repair it."""
     if not config.standalone and config.ensemble.voters != (config.my_id,):
         return
     has_learners = len(config.ensemble.servers) > 1 or config.reconfig_enabled  # a removed member still follows

@@ -92,7 +92,10 @@ from quorate.zookeeper.tree.data_tree import DataTree
 log = getLogger(__name__)
 
 _APPLY_BYTES = 256 << 10
-"""The bytes of transactions that a learner applies in one drain before it serves, so that it keeps answering pings."""
+"""The maximum bytes of transactions that a learner applies in one drain while it is not serving yet.
+
+The limit lets the learner keep answering pings.
+"""
 
 PACKET_MAX = 64 << 20
 """The maximum data bytes in a quorum packet. A closeSession that lists many ephemerals can exceed any request."""
@@ -139,7 +142,7 @@ class ZooKeeperMember(Driver):
             role_changed: Called when the member starts or stops serving.
             ports: The environments of the ports, or None if no port has TLS.
             dynamic_files: The files for changes of the configuration. An ensemble with reconfigEnabled requires them.
-            histories: The guard against other histories. Without one, the member trusts zxids as Apache does.
+            histories: The guard against diverged logs. Without one, the member trusts zxids as Apache does.
             member_list: The record of the last member list. Without one, the member trusts its configuration.
             resolve: Looks up the names in this member's own ``server.N`` line.
         """
@@ -177,7 +180,7 @@ class ZooKeeperMember(Driver):
         self._guard = None if config.reconfig_enabled else MembershipGuard(config)
         self._resolve = resolve
         self._withdrawn_until = 0
-        """The time until which this member is no candidate while it lacks a quorum port."""
+        """Until this time, the member is not a candidate in elections unless it has a quorum port."""
         self.unavailable: UsageError | None = None
         """The error of the election port, if the member has stopped because of it."""
         self._dynamic_files = dynamic_files
@@ -245,7 +248,7 @@ class ZooKeeperMember(Driver):
         return None if self._histories is None else next(iter(self._histories.undecided.values()), None)
 
     def _check_recovered(self, found: Recovery, recovered: Recovered) -> None:
-        """Raise MembershipError unless the member list fits the data, or UsageError if no leader can repair it."""
+        """Raise MembershipError if the member list does not fit the data, or UsageError for an unrepairable loss."""
         config = self.config
         lost_history.check_repairable(config, recovered)
         if not config.standalone:
@@ -255,7 +258,8 @@ class ZooKeeperMember(Driver):
             served = file.read()
             check_not_smaller(config, served, found)
             if served is None and not found.had_epochs and replicated_lists(found):
-                # These are copied files. Their lists must not count later either, when the epoch files exist.
+                # The snapshot and log were copied here. Record an empty member list, so that later starts also ignore
+                # the lists in those files, although the epoch files will exist by then.
                 found.steps.insert(0, file.step(ServedList(Configuration(), found.current_epoch)))
 
     def _zab_settings(self) -> ZabSettings:
@@ -290,7 +294,8 @@ class ZooKeeperMember(Driver):
     def start(self) -> None:
         """Listen and start the core. Raises UsageError if a client port is unavailable.
 
-        As in Apache, the member starts without the ports for other members, whose name may not resolve yet.
+        As in Apache, the member starts even if it cannot bind its quorum and election ports, because their host name
+        may not resolve yet.
         """
         for listeners, addresses in self._client_ports():
             listeners.start(addresses)
@@ -298,7 +303,8 @@ class ZooKeeperMember(Driver):
             self.election_links.listeners.limit_retries(self.config.election_port_bind_retries, self._give_up)
         self._listen()
         if self.peer is not None and self._histories is not None:
-            # Two members that have lost their disks must not overrule a third one just because they connected first.
+            # Wait a while for all members. Two members that have lost their disks must not overrule a third one just
+            # because they connected first.
             self.peer.election.awaits_all_until = self.env.now() + STARTUP_WAIT
         self.core.start(self.env.now())
         self._connect_members()
@@ -317,7 +323,10 @@ class ZooKeeperMember(Driver):
         self.quorum_links.close()
 
     def cover_log(self, deadline: int, done: Done) -> None:
-        """Call ``Store.cover_log`` after ``stop``. The member must not have failed, which may damage the tree."""
+        """Call ``Store.cover_log`` after ``stop``.
+
+        Do not call this after the member has failed, because a failure may damage the tree.
+        """
         if self._deferred:  # The tree may belong to a history that the store has replaced.
             done(None)
         else:
@@ -356,8 +365,9 @@ class ZooKeeperMember(Driver):
     def _next_slice(self, new: list[ServiceEvent]) -> list[ServiceEvent]:
         """Return the events to handle now, and defer the others.
 
-        Only a learner that does not serve yet may defer events: a leader sends its tree to others, so it must be
-        current. Once a slice includes any event but an entry, it includes all, so that no stale role outlasts a drain.
+        Only a learner that does not serve yet may defer events: a leader sends its tree to others, so its tree must be
+        current. As soon as the result includes an event other than a log entry, all remaining events are included too,
+        so that the member's role is up to date after each drain.
         """
         deferred = self._deferred
         minimum = len(new) if deferred else 0  # The backlog must shrink, however fast new entries are committed.
@@ -509,7 +519,7 @@ class ZooKeeperMember(Driver):
         if write.pending is None:
             log.info("the active configuration has %s", write.active)
         listed = write.active.server(before.id) or before
-        # A line without client addresses keeps this member's. Apache 3.10 would close the port.
+        # If the server.N line has no client address, keep the current one. Apache 3.10 would close the port.
         self.client_address = listed.client or self.client_address
         if listed.secure is not None and self._ports.secured is None:
             log.error(
@@ -531,7 +541,7 @@ class ZooKeeperMember(Driver):
             self._compare_histories(self._histories)  # a new voter joins the term
 
     def _record_members(self, active: Configuration) -> None:
-        """Record the list in the background, once the configuration files and the epoch are durable."""
+        """Record the member list in the background, once the configuration files and the epoch are durable."""
         file = self._member_list
         if file is not None and self.peer is not None:
             served = ServedList(active, self.peer.epoch)
@@ -550,7 +560,10 @@ class ZooKeeperMember(Driver):
         return [description for sid, description in found.items() if sid in self.configuration.voters]
 
     def _compare_histories(self, histories: HistoryGuard, only: int = -1) -> None:
-        """Compare our history with those of the peers, or ``only`` one. Show it to any that is newly in conflict."""
+        """Compare our history with those of the peers, or ``only`` one.
+
+        Send our history to each peer that is newly found to conflict with it.
+        """
         known = set(histories.conflicts)
         reason = histories.compare(self.configuration, self.role.serving, only)
         self._show_history(sorted(histories.conflicts.keys() - known))
@@ -558,7 +571,10 @@ class ZooKeeperMember(Driver):
             self.failed(reason)
 
     def _show_history(self, sids: Iterable[int]) -> None:
-        """Send our vote at once, because there is no further drain if this member stops."""
+        """Send our vote, which carries our history, to these members.
+
+        It is sent at once, because there is no further drain if this member stops.
+        """
         assert self.peer is not None
         election, config = self.peer.election, self.configuration.text
         for sid in sids:
@@ -568,7 +584,9 @@ class ZooKeeperMember(Driver):
         """Handle a leader's packet before the core does. Return False if the member stops instead."""
         if isinstance(packet, LeaderInfo):
             histories.offer(packet.trailer)
-            if not packet.trailer:  # The terms will be forgotten, but the store must know what to set aside.
+            # This leader sends no terms, so ours will be forgotten. Record the committed zxid in the store, which needs
+            # it to decide whether to set the history aside.
+            if not packet.trailer:
                 self.store.record_committed(histories.history.end)
         elif isinstance(packet, NewLeader):
             histories.adopt()
@@ -644,7 +662,8 @@ class ZooKeeperMember(Driver):
             server.stats.looking_count += 1
             self._unavailable_since = now
             if self.role.state == State.LEADING and not self.quorum_links.listeners.listening:
-                # It would win every further election too, and the ensemble would stay without a leader.
+                # Withdraw from elections for a while. Otherwise this member would win each one, and the ensemble would
+                # stay without a working leader.
                 log.warning("this member cannot lead without its quorum port, so it lets the others elect a leader")
                 self._withdrawn_until = now + self.config.init_limit_ticks * self.config.tick_time * MILLISECOND
         elif self.peer is not None:
@@ -668,7 +687,8 @@ class ZooKeeperMember(Driver):
         elif self._identity is not None:
             self._identity.serving_alone(server.tree.last_zxid)
         if role.state == State.LEADING:
-            # As in Apache. Backups and migrations use the newest snapshot after a start, without a log.
+            # Take a snapshot, as Apache does. Backups and migrations use the newest snapshot after a start, without the
+            # log.
             self.store.make_snapshot_due()
             server.lead(self.core, self.peer is None or self.config.leader_serves, Reconfigurer(self.config, self.peer))
             self._containers_at = self.env.now() + self.config.container_check_interval * MILLISECOND

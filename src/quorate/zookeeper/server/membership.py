@@ -1,21 +1,24 @@
 """Checks that this member's configuration agrees with its data directory and, without reconfigEnabled, with its peers.
 
-Without reconfigEnabled, a member takes its list from zoo.cfg and cannot change it while it runs. A leader with that
-setting can. A member that kept voting with the old list could form a second quorum, so it stops instead. The rules:
+Without reconfigEnabled, a member takes its member list from zoo.cfg and cannot change it while it runs. A leader with
+reconfigEnabled can still change the ensemble's list. A member that kept voting with the old list could form a second
+quorum, so it stops instead. The rules:
 
 1. A member never logs or acknowledges a reconfig transaction, unless the version of its own list already includes it.
-   So a reconfig commits only on a quorum of members that carry it out, and every later quorum of the old list has one.
+   So a reconfig commits only on a quorum of members that carry it out, and every later quorum of the old list includes
+   one of them.
 2. A member stops when a peer or its own data directory shows a later reconfig with other voters.
 3. Lists that operators edit by hand differ during a rolling restart. A member follows a leader with other voters only
    if every quorum of one list overlaps every quorum of the other.
 
-With or without reconfigEnabled, a list that has lost lines could elect a second leader without ever meeting a peer. So:
+With or without reconfigEnabled, a list that has lost lines could elect a second leader without ever meeting a peer. The
+last rule prevents that:
 
-4. A member does not start if its list is smaller than the one of its data, and no reconfig has made it so. Without
-   reconfigEnabled, a list may shrink as in rule 3, but not so far that the member needs no other one.
+4. A member does not start if its list is smaller than the list in its data directory, unless a reconfig has reduced it.
+   Without reconfigEnabled, a list may shrink as in rule 3, but not so far that the member alone is a quorum.
 
-Only ids, roles and weights are compared. Addresses are spelled differently from host to host (0.0.0.0, names, forwarded
-ports).
+Only ids, roles and weights are compared, because addresses are spelled differently from host to host (0.0.0.0, names,
+forwarded ports).
 
 Sources: Leader.lead and FastLeaderElection for when Apache sends which version.
 """
@@ -38,7 +41,7 @@ from quorate.zookeeper.tree.data_tree import DataTree
 log = logging.getLogger(__name__)
 
 _COMPARED_MAX = 12
-"""The number of shared voters up to which the quorums of lists with groups are compared."""
+"""If a list has groups, ``quorums_overlap`` compares the quorums only up to this number of shared voters."""
 
 
 class MembershipError(UsageError):
@@ -90,7 +93,7 @@ def used_lists(served: ServedList | None, found: Recovery) -> list[Configuration
     lists = replicated_lists(found) if found.had_epochs else []
     if served is None:
         return lists
-    # An Apache server may have made an ensemble of a single server since, without updating the record.
+    # Apache does not update ``served``, and may have expanded a single server into an ensemble since it was written.
     outdated = len(served.configuration.voters) <= 1 and served.epoch < found.current_epoch
     return [*lists, served.configuration, *(replicated_lists(found, served.epoch + 1) if outdated else [])]
 
@@ -117,9 +120,9 @@ def check_not_smaller(config: MemberConfig, served: ServedList | None, found: Re
 
 
 def larger_list(config: MemberConfig, lists: Sequence[Configuration], current: bool) -> Configuration | None:
-    """Return the one of ``used_lists`` that rule 4 keeps the member from leaving, if any.
+    """Return the entry of ``lists`` against which the configured list violates rule 4, or None.
 
-    ``current`` says that the member has had no other list since the last one.
+    ``lists`` comes from ``used_lists``. ``current`` is true if the member has used no other list since the last entry.
     """
     if not lists or not lists[-1].servers:
         return None
@@ -202,7 +205,10 @@ class MembershipGuard:
         )
 
     def admit_learner(self, sid: int, version: int) -> None:
-        """Raise RemoteProtocolError for a learner with a later reconfig whose voters no vote has shown yet."""
+        """Raise RemoteProtocolError if a learner has a later reconfig that is not known to have our voters.
+
+        ``check_vote`` learns the voters of a reconfig from the votes of other members.
+        """
         if _is_later_reconfig(version, self._verified):
             raise RemoteProtocolError(
                 f"learner {sid} has a member list of version={version:x}, expected at most {self._verified:x}"

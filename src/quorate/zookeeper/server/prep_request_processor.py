@@ -471,7 +471,7 @@ class PrepRequestProcessor:
             else:
                 paths.discard(path)
         ordered = sorted(paths)
-        # A session may own very many nodes. They share one record, because that of a deleted node never changes.
+        # A session may own very many nodes. They share one ChangeRecord, because a deleted node's record never changes.
         deleted = ChangeRecord(None, OPEN_ACL, 0, zxid, 0)
         deleted.alive = False
         changes, nodes = self._changes, self._tree.nodes

@@ -21,17 +21,20 @@ log = getLogger(__name__)
 
 
 def _fuzzy_end(tree: DataTree) -> int:
-    """Return the last zxid that has left a trace in a tree that was loaded from a snapshot."""
+    """Return the last zxid whose changes may be present in a tree that was loaded from a fuzzy snapshot."""
     if tree.snapshot_digest is not None and tree.snapshot_digest[0] > tree.last_zxid:
         return tree.snapshot_digest[0]
-    # The file may have no digest, or be a copy of a leader's stream. The config node's mzxid is a version.
+    # Scan the nodes, because the file may have no digest, or be a copy of a leader's stream. Skip the config node,
+    # whose mzxid is the version of the member list.
     return max(max(node.mzxid, node.pzxid) for path, node in tree.nodes.items() if path != CONFIG_NODE)
 
 
 class ReadOnlyMode:
-    """Starts and ends read-only mode. As in Apache, it starts after a tick without a quorum, or at least 2 s.
+    """Starts and ends read-only mode.
 
-    The end of an election does not end it, because the leader may still lack the quorum of a pending reconfig.
+    As in Apache, the mode starts when the member has had no quorum for a tick or for 2 s, whichever is longer.
+
+    The end of an election does not end the mode, because the leader may still lack the quorum of a pending reconfig.
     """
 
     def __init__(self, tick_ms: int, recovered: Recovered) -> None:

@@ -5,8 +5,8 @@ body of the reply, or None for NO_NODE, which is too frequent for an exception. 
 as in Apache, a malformed body gives MARSHALLING_ERROR. Bytes after a record are ignored.
 
 Lists of names and paths are sorted, so equal trees give equal replies on every member and in every run. Apache returns
-them in hash order, on which clients cannot rely. Without safeguards, they have that order too, so that a test
-fails if its client does not sort them.
+them in hash order, on which clients cannot rely. If ``RequestSettings.safeguards`` is off, Quorate uses hash order too,
+so that a test fails if its client does not sort them.
 """
 
 import struct
@@ -37,7 +37,7 @@ _TRIMMED = "".join(map(chr, range(0x21)))
 PERSISTENT_MODE: Final = 0
 RECURSIVE_MODE: Final = 1
 _CACHED_CHILDREN_MIN: Final = 8
-"""Shorter lists of children are encoded for each request, which costs little, so that they take no memory."""
+"""The minimum length of a cached list of children. Shorter lists are cheap to encode, and not worth the memory."""
 _CHILDREN_CAPACITY: Final = 8
 """The initial capacity of the set in Apache's ``DataNode``."""
 _END_OF_RESULTS = _RESULT.pack(-1, True, -1)

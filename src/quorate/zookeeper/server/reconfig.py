@@ -72,7 +72,7 @@ class Reconfigurer:
                 _number(key.partition(".")[2])
             builder.add(key, value)
         built = builder.build()
-        # Apache reports these through an exception that it does not expect.
+        # These cases give MARSHALLING_ERROR because Apache reports them through an exception that it does not expect.
         if not built.participants and (built.servers or not self._config.standalone_enabled):
             _refuse(Code.MARSHALLING_ERROR, "newMembers has no participant")
         if self._config.standalone_enabled and len(built.participants) == 1 and len(built.servers) > 1:

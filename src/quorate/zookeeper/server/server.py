@@ -110,7 +110,7 @@ class Server(ConnectionServer):
             outstanding_limit: globalOutstandingLimit: the number of outstanding requests above which clients are
                 throttled.
             run_command: Runs a four-letter word. It takes the word, its argument, and whether it came on the TLS port.
-            schedule: Schedules a drain of the member.
+            schedule: Schedules a drain, in which the member processes the pending batch (see ``member``).
         """
         self.env = env
         self.now = env.now
@@ -126,8 +126,9 @@ class Server(ConnectionServer):
         """The start time of the current batch, for latencies."""
         self._in_batch = False
         self._turn_ms = 0
-        """The wall-clock time of all proposals until the next drain. It is 0 until the first one schedules that
-        drain.
+        """The wall-clock time of all proposals until the next drain.
+
+        It is 0 until the first proposal, which schedules that drain.
         """
         self.applied_ms = 0
         """The creation time of the last applied transaction, by the leader's wall clock."""
@@ -136,7 +137,10 @@ class Server(ConnectionServer):
         """True while this member serves reads without a quorum. ``serving`` is then false."""
         self.accepts_clients = False
         self.epoch_zxid = 0
-        """Counter 0 of the last epoch in which this member served. The tree includes that epoch's initial history."""
+        """The zxid with counter 0 of the last epoch in which this member served.
+
+        The tree includes that epoch's initial history.
+        """
         self.tracker: SessionTracker | None = None
         """All global sessions and their deadlines, on the leader. It is None on a learner."""
         self.local_sessions = SessionTracker(tick_ms)
@@ -559,8 +563,9 @@ class Server(ConnectionServer):
         if connection is not None:
             connection.established(valid)
         elif valid and session not in self.by_session:
-            # The client has left, and may long since be at another member, whose requests the leader would now reject.
-            # A forwarded ping reports this: members never forward a client's ping, and Apache's leaders ignore it.
+            # The client has left, and may already be connected to another member, whose requests the leader would now
+            # reject. Report this to the leader by forwarding a ping. A ping can serve as this signal because members
+            # never forward a client's ping, and Apache's leaders ignore it.
             self._route(ServerRequest(session, 0, _PING, b"", (), LOCAL))
 
     # ---- commits

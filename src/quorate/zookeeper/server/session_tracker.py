@@ -33,8 +33,8 @@ MAX_TOUCHES = 1_000_000
 class Session:
     """A tracked session. ``expires`` is in ticks.
 
-    ``owner`` is the origin (0 or a link) through which it is connected, or NO_OWNER until the first request or
-    reconnect. ``previous_owner`` is the previous owner.
+    ``owner`` is the *origin* through which the client is connected: 0 for the leader itself, or the link to a learner.
+    It is NO_OWNER until the first request or reconnect. ``previous_owner`` is kept for ``restore_owner``.
     """
 
     __slots__ = ("closing", "expires", "id", "owner", "previous_owner", "timeout")

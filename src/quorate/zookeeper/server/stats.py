@@ -165,7 +165,10 @@ ALIASES = {
     "write_batch_time_in_commit_processor": "commit_process_time",
     "write_commitproc_time_ms": "updatelatency",
 }
-"""Apache's summaries that equal another one here, because everything that is queued goes into the next batch."""
+"""Maps Apache's summaries to the histograms that have the same values in Quorate.
+
+The values are the same because everything that is queued goes into the next batch.
+"""
 
 UNUSED_SUMMARIES = (
     "connection_token_deficit",
@@ -464,4 +467,7 @@ OPERATIONS: dict[int, str] = {
     Op.WHO_AM_I: "HOMI",
     Op.GET_EPHEMERALS: "GETE",
 }
-"""The names that cons prints for a connection's last operation. It prints "NA" for others, and before the first."""
+"""The names that cons prints for a connection's last operation.
+
+It prints "NA" for other operations, and before the first request.
+"""

@@ -1,4 +1,4 @@
-"""The values in which ``admin.member_status`` reports a member's state.
+"""The types with which ``admin.member_status`` reports a member's state.
 
 Times are in milliseconds: ``elapsed`` times on the environment's clock, and ``wall`` times since the Unix epoch.
 """
@@ -9,7 +9,8 @@ from typing import NamedTuple
 from quorate import __version__, builds
 from quorate.zookeeper.server.stats import ConnectionStats
 
-# Clients parse this: kazoo reads the digits, and go-zookeeper the whole line, in the date format of 3.4 to 3.6.
+# Clients parse this string. kazoo reads the digits. go-zookeeper reads the whole line, and expects the date format of
+# 3.4 to 3.6.
 VERSION = f"3.10.0-quorate-{__version__}-{builds.running()}, built on 11/23/2026 00:00 UTC"
 """The reported version: the ZooKeeper release that we are compatible with, followed by our own version and build."""
 

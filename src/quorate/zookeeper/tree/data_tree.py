@@ -227,7 +227,8 @@ class DataTree:
         else:
             result = self._apply(record, txn.session, zxid, txn.time, reply)
         if zxid > self.last_zxid:
-            # Update it last, or a snapshot that starts between the parts of a multi would claim to contain all of them.
+            # Update last_zxid at the end, or a snapshot that starts between the parts of a multi would claim to contain
+            # all of them.
             self.last_zxid = zxid
         if not zxid % DIGEST_LOG_INTERVAL:
             self.digest_log.append((zxid, self.digest))
@@ -257,8 +258,8 @@ class DataTree:
         for part in parts:
             result = self._apply(part, session, zxid, time, reply)
             if reply and isinstance(part, Create) and result.stat is None and not result.code:
-                # The client may have used create2, which the transaction does not show. Later parts may change the
-                # Stat.
+                # Save the Stat before later parts change it. The client needs it if it used create2, which the
+                # transaction does not show.
                 result.stat = self.nodes[part.path].stat()
             results.append(result)
         return TxnResult(parts=results)
@@ -348,7 +349,7 @@ class DataTree:
         """Replay a create whose node already exists.
 
         Apache raises the parent's cversion and pzxid only for the oldest kind of create. A member that did not restart
-        has raised them for every kind, so this does too.
+        has raised them for every kind, so this method does the same.
         """
         self._change_acl(self.nodes[record.path], record.acl)
         cversion = parent.cversion + 1 if record.parent_cversion == -1 else record.parent_cversion
@@ -440,23 +441,24 @@ class DataTree:
     def renew(self) -> None:
         """Prepare a restored tree for a new ensemble, so that no number that clients have seen is reused (decision 22).
 
-        All sessions end, and their ephemerals are deleted. Zxids continue in a much later epoch, and versions far above
-        any that the old ensemble can have reached.
+        All sessions end, and their ephemerals are deleted. Zxids continue in a much later epoch, and versions continue
+        far above any that the old ensemble can have reached.
         """
-        # Keep the counter. Members that were given different backups must not take their trees for equal.
+        # Keep the zxid's counter, so that members with different backups do not assume that their trees are equal.
         zxid = self.last_zxid + (_EPOCHS_SKIPPED << 32)
         for session in {**self.sessions, **dict.fromkeys(self.ephemerals)}:
             self._close_session(CloseSession(None), session, zxid)
         for path, node in self.nodes.items():
             if path != "/zookeeper" and not path.startswith("/zookeeper/"):
                 node.version = _skipped(node.version)
-                # An empty container would be removed as soon as its cversion is above 0.
+                # Keep cversion 0 for a container that never had a child, or it would be removed as empty.
                 if node.cversion or path not in self.containers:
                     node.cversion = min(node.cversion + VERSIONS_SKIPPED, 0x7FFFFFFF)
                 node.aversion = _skipped(node.aversion)
                 self._changed(path, node)
         if CONFIG_NODE in self.nodes:
-            # The new ensemble has its own members, and a list from a reconfig would prevent them from starting.
+            # Clear the member list. The new ensemble has its own members, and a list from a reconfig would prevent them
+            # from starting.
             self.nodes[CONFIG_NODE].data = b""
             self.nodes[CONFIG_NODE].packed_stat = None
         self.last_zxid = zxid
