@@ -9,8 +9,9 @@ Each subpackage imports only those before it: ``protocol`` (RESP and other text 
 
 These modules of ``monitor`` turn a failure into a new master:
 
-1. ``links`` holds the connections. ``heartbeat`` sends PING, INFO and hellos on them. ``hello_handler`` discovers
-   sentinels and newer configurations. ``info_handler`` discovers replicas, reboots and replicas with a wrong master.
+1. ``links`` holds the connections. ``heartbeat`` sends PING, INFO and hellos on them. A *hello* is the message in
+   which a sentinel announces itself and its master. ``hello_handler`` discovers sentinels and newer configurations.
+   ``info_handler`` discovers replicas, reboots and replicas with a wrong master.
 2. ``failure_detector`` puts an instance in SDOWN when a PING has had no reply for down-after-milliseconds. From here
    on, the master's ``state_machine.MasterStateMachine`` drives steps 3 to 5.
 3. ``objective_down`` queries the other sentinels with SENTINEL IS-MASTER-DOWN-BY-ADDR, and puts the master in ODOWN
@@ -23,8 +24,8 @@ These modules of ``monitor`` turn a failure into a new master:
 6. The new configuration carries the epoch of the election. Hellos spread it, the highest epoch wins everywhere, and
    ``topology`` switches the master (``+switch-master``).
 
-``monitor.instances`` has the records that these modules work on, and ``monitor.services`` the objects that they share.
-``monitor.monitor.Monitor`` is the entry point.
+``monitor.instances`` has the records that these modules work on, and ``monitor.services`` has the objects that they
+share. ``monitor.monitor.Monitor`` is the entry point.
 
 Behaviour, texts and their order follow Redis 7.0 (sentinel.c). Where Quorate acts sooner, the module explains why that
 is compatible.

@@ -1,7 +1,8 @@
 """The fixed timings of Sentinel. Those that ``SENTINEL DEBUG`` changes are in ``config.debug_parameters``.
 
-The comment after a value names its source in Redis Sentinel, or gives the reason for our own choice. Those are needed
-because Redis Sentinel acts only on its 100 ms timer, and Quorate acts on each reply (decision 17).
+The comment after a value names its source in Redis Sentinel, or gives the reason for our own choice. Quorate needs
+timings of its own because it acts on each reply, whereas Redis Sentinel acts only on its 100 ms timer (decision 17 in
+docs/internals/decisions).
 """
 
 from typing import Final
@@ -23,13 +24,13 @@ HELLO_RETRY_DELAY: Final = 200 * MILLISECOND  # A tenth of publish-period.
 """The delay before the next hello after one was lost or rejected, for example by a server that is loading its data."""
 LINK_TIMEOUT_MIN: Final = 1 * SECOND  # Far above a round trip, so that a short stall closes no link.
 LINK_TIMEOUT_MAX: Final = 5 * SECOND  # Far below DOWN_AFTER, so that a new connection is tried before SDOWN.
-"""The range of the time for a connection or a reply, which is otherwise down-after-milliseconds."""
+"""The timeout for a connection or a reply is down-after-milliseconds, limited to this range."""
 QUERY_INTERVAL_MIN: Final = 10 * MILLISECOND  # Short, because sentinels reach SDOWN at almost the same time.
 """The delay before the second round of is-master-down-by-addr queries. It doubles with each round."""
 QUERY_INTERVAL_EAGER: Final = 100 * MILLISECOND  # One tick of Redis Sentinel's timer.
-"""The longest interval while a failover may start at any moment."""
+"""The longest interval between those queries while a failover may start at any moment."""
 EAGER_FOR: Final = 10 * SECOND  # Ten ask-periods. An outage that lasts longer should cause no extra load.
-"""The time after SDOWN for which that interval applies."""
+"""The time after SDOWN for which ``QUERY_INTERVAL_EAGER`` applies."""
 TILT_CHECK_INTERVAL: Final = 100 * MILLISECOND  # One tick of Redis Sentinel's timer.
 REPORT_INTERVAL: Final = 1 * MINUTE  # Keeps a lasting problem from filling the log.
 """The time before the same problem is reported again."""
@@ -41,15 +42,15 @@ CANDIDATE_JITTER: Final = 5 * MILLISECOND  # Far below CANDIDATE_SLOT, so that t
 VOTE_TIMEOUT: Final = 1 * SECOND  # Far above a vote, and a tenth of Redis Sentinel's election-timeout.
 """The time for which a candidate waits for votes. If it expires, the election is lost."""
 FORCED_VOTE_TIMEOUT: Final = 500 * MILLISECOND  # Below VOTE_TIMEOUT, because an operator is waiting.
-"""The same time for SENTINEL FAILOVER, which may then continue without a majority, as in Redis Sentinel."""
+"""The vote timeout of SENTINEL FAILOVER, which may then continue without a majority, as in Redis Sentinel."""
 VOTE_RETRY_MIN: Final = 20 * MILLISECOND  # Below CANDIDATE_SLOT, so that a retry can follow at once.
 VOTE_RETRY_MAX: Final = 300 * MILLISECOND  # Several slots, so that two retries rarely collide.
 """The range of the delay before the next attempt after a lost election."""
 VOTE_GRACE: Final = 1 * SECOND  # As long as VOTE_TIMEOUT, for which the candidate may still collect votes.
 """The time for which a vote stays binding if its candidate is unreachable or reports no failover.
 
-No server shows whether such a candidate still leads. The wait only makes a needless second failover rare. That there
-is one leader per epoch follows from the saved votes, and the higher epoch wins.
+No server shows whether such a candidate still leads. The wait only makes a needless second failover rare. Safety does
+not depend on it: the saved votes allow only one leader per epoch, and the higher epoch wins.
 """
 REQUEST_LIFETIME: Final = 15 * SECOND  # Exceeds Redis Sentinel's election-timeout (10 s).
 """The time after SENTINEL FAILOVER in which a lost election is repeated."""
@@ -76,48 +77,56 @@ SWITCH_WINDOW: Final = 1 * SECOND  # The default ping-period, within which a run
 """A server that connects later than this after a switch did not take part in it.
 
 This only decides how soon a server is repaired: the early repair still needs hellos in which a majority confirms the
-master. For this long after its own promotion, the leader of a forced failover does without those hellos, because the
-old master may be accepting writes that will be lost. It then relies on being the latest leader.
+master. The leader of a forced failover is an exception. For this long after the promotion, it repairs the old master
+without those hellos, because the old master may be accepting writes that will be lost. The sentinel then relies on
+being the latest leader.
 """
-FENCE_DURATION_MAX: Final = 3 * SECOND  # Exceeds the REPLY_TIMEOUT of that leader's next step.
-"""The time within which a leader that has detached a server has finished or aborted."""
+FENCE_DURATION_MAX: Final = 3 * SECOND  # Exceeds the REPLY_TIMEOUT of the failover leader's next step.
+"""After a leader has detached a server, it finishes or aborts its failover within this time."""
 CONVERT_RETRY_FIRST: Final = 100 * MILLISECOND  # One tick of Redis Sentinel's timer.
 """The delay before a rejected demotion is repeated. It doubles each time, up to the info-period."""
 
 # Switchover
 PAUSE_MAX: Final = 5 * SECOND  # Far below DOWN_AFTER, so that a paused master is not considered down.
-"""The longest wait of writes for a lagging replica. Half of down-after-milliseconds applies if that is shorter."""
+"""The longest time for which writes are paused while a replica catches up.
+
+Half of down-after-milliseconds applies if that is shorter.
+"""
 CATCH_UP_POLL: Final = 2 * MILLISECOND  # Very short, because writes are paused until the replica has caught up.
 REPLY_TIMEOUT: Final = 2 * SECOND  # Far above a round trip, and below PAUSE_MAX.
 """The longest wait for one reply. It is also the shortest wait for a lagging replica before a failover is forced."""
 RECONNECT_TIMEOUT: Final = 200 * MILLISECOND  # Three attempts, starting from RECONNECT_DELAY_MIN.
 """The longest wait for a connection that closed during the handover."""
 REPEAT_WINDOW: Final = 2 * SECOND  # The two INFO periods in which Redis Sentinel follows its failover.
-"""The time after a switch in which a request may repeat the last one. Redis Sentinel is still busy with that one."""
+"""The time after a switch in which a failover request may be a duplicate of the previous request.
+
+Redis Sentinel would still be busy with the previous request during this time.
+"""
 HELLO_PROPAGATION: Final = 5 * MILLISECOND  # Several round trips within one data center.
-"""The delay before the old master's clients are closed. It has the purpose of ``RELEASE_DELAY``."""
+"""The delay before the old master's clients are closed. It lets hellos spread, as ``RELEASE_DELAY`` does."""
 
 # Strict mode, which Redis Sentinel lacks
 ELECTION_TIMEOUT_MIN: Final = 100 * MILLISECOND  # Exceeds the duration of a vote, as CANDIDATE_SLOT does.
 ELECTION_TIMEOUT_MAX: Final = 2 * SECOND  # Far below ABANDON_AFTER.
-"""The range of the Paxos election timeout, which is otherwise two fifths of down-after-milliseconds."""
+"""The Paxos election timeout is two fifths of down-after-milliseconds, limited to this range."""
 GROUP_POLL_PERIOD: Final = 500 * MILLISECOND  # Half of FOUNDING_TURN, so that a new group is seen within a turn.
 ABANDON_AFTER: Final = 10 * SECOND  # Five of the longest election timeouts.
 """The time without a leader after which a sentinel leaves its group for one that works."""
 FOUNDING_TURN: Final = 1 * SECOND  # Two of the polls in which sentinels report their groups.
-"""The time for which a sentinel waits for each one with a lower id to found the group.
+"""Before a sentinel creates the Paxos group, it waits this long for each sentinel with a lower id to do so.
 
-The wait ends as soon as a sentinel reports a group, and only avoids rival founders. A group agrees on nothing until it
-has the required voters, and of two groups that are still forming, one gives way.
+The wait ends as soon as a sentinel reports a group. Its only purpose is to keep two sentinels from creating rival
+groups. A group agrees on nothing until it has the required voters. If two groups are still forming, one of them gives
+way.
 """
 POLL_FAST: Final = 5 * MILLISECOND  # Very short, because writes are waiting.
 """The INFO period during a failover, and for ``POLL_FAST_FOR`` after a server has closed its connection."""
 POLL_FAST_FOR: Final = 50 * MILLISECOND  # Ten fast polls.
 POLL_MIN: Final = 25 * MILLISECOND  # Like PING_PERIOD_MIN.
 POLL_MAX: Final = 1 * SECOND  # Like INFO_PERIOD_FAST.
-"""The range of the INFO period at other times, which is a quarter of down-after-milliseconds."""
+"""At other times, the INFO period is a quarter of down-after-milliseconds, limited to this range."""
 FENCE_TIMEOUT: Final = 1 * SECOND  # Far above the round trip that a fence takes.
-"""The time in which all replicas of the set must be fenced. If it expires, the failover is aborted."""
+"""The time in which all replicas of the in-sync set must be fenced. If it expires, the failover is aborted."""
 PASSWORD_TIMEOUT: Final = 100 * MILLISECOND  # Several round trips. A silent replica costs this much.
 """The time in which the remaining replicas can get a new password before the master closes all links."""
 COMMIT_TIMEOUT: Final = 5 * SECOND  # Exceeds two of the longest election timeouts.
@@ -131,20 +140,23 @@ address from a slow sentinel has to try again. Waiting for each sentinel's confi
 paused while one sentinel is unreachable.
 """
 RESIGN_AFTER: Final = 5 * SECOND  # As long as LINK_TIMEOUT_MAX, so that one more connection is tried.
-"""A leader that has lacked a server that it needs for this long beyond down-after-milliseconds lets another one try."""
-OVERRULE_AFTER: Final = 1200 * MILLISECOND  # Exceeds two group polls, so that the others' notes cover the replicas.
-"""The time for which the other sentinels must have lost a master that the leader reaches."""
+"""A leader resigns if a server that it needs has been silent for down-after-milliseconds plus this time."""
+OVERRULE_AFTER: Final = 1200 * MILLISECOND  # Exceeds two group polls, in which followers also report on the replicas.
+"""If a quorum sees the master as down for this long, the leader may replace it even though it can still reach it."""
 RECONNECT_TIME: Final = 4 * SECOND  # Several ping-periods, which bound the pause between two attempts.
-"""The time in which sentinels that reach a replica again can also reconnect to the master, if a partition has ended."""
+"""The time that sentinels get to reconnect to the master after they can reach a replica again.
+
+If a partition has ended, they reach the master within this time too.
+"""
 SURVEY_TIMEOUT: Final = 1 * SECOND  # Far above the round trip in which a running server replies.
 """The longest time for which a new leader looks for other groups before it claims a server that has no epoch.
 
-The wait ends as soon as every server has replied. Safety does not depend on it, because a claim makes no server a
-master: ``Leader._set_up`` decides that from the servers' replies. A claim that comes too early can only lock another
-group out of that server.
+A leader must *claim* a server before it may reconfigure that server (``monitor.strict.session``). The wait ends as soon
+as every server has replied. Safety does not depend on it, because a claim makes no server a master: ``Leader._set_up``
+decides that from the servers' replies. A claim that comes too early can only lock another group out of that server.
 """
 STALL_MIN: Final = 1 * SECOND  # The interval at which a Redis replica acknowledges its offset by itself.
-"""The shortest time without progress after which a replica has stalled. It is otherwise down-after-milliseconds.
+"""A replica has stalled if it makes no progress for down-after-milliseconds, or for this time if that is longer.
 
 A wrong suspicion loses no write, because a replica leaves the in-sync set only by a commit.
 """

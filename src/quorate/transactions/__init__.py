@@ -18,7 +18,7 @@ participant's part of a global transaction.
 ``sqlalchemy``, ``django``, ``fastapi``
     The framework integrations.
 ``protocol.commit``, ``protocol.recovery``
-    The protocol, written as flows (``protocol.flow``) that the ``executors`` run.
+    The protocol. It is written as *flows* (``protocol.flow``): generators that leave their I/O to the ``executors``.
 ``protocol.decision_log``, ``logs``
     The interface of the decision log, and its implementations.
 ``admin``

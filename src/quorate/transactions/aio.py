@@ -210,7 +210,8 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
             The ids of the transactions that were closed.
 
         Raises:
-            UsageError: A transaction is unknown, still prepared, or has nothing to acknowledge. None is closed then.
+            UsageError: A transaction is unknown, still prepared, or has nothing to acknowledge. In that case, no
+                transaction is closed.
             QuorateError: The log or a participant is unavailable.
         """
         operator = Operator(self.engine.participants, self.engine.log, self.engine.space, self.engine.by)
@@ -219,7 +220,8 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
     async def doctor(self) -> Diagnosis:
         """Check the replication, timeouts, pooler and privileges of each participant, as ``quorate txn doctor`` does.
 
-        It works without ``start``. An unreachable or misconfigured server is a finding, and raises no exception.
+        You need not call ``start`` first. An unreachable or misconfigured server is reported as a finding, and raises
+        no exception.
         """
         return await self.executor.run(diagnose(self.engine.participants, self.engine.log, self.engine.timeout))
 
@@ -246,8 +248,9 @@ async def _shielded(task: "asyncio.Task[Any]") -> None:
 class Transaction(BaseTransaction):
     """A distributed transaction, created by ``Coordinator.transaction``.
 
-    Leaving the ``async with`` block commits it. Leaving the block with an exception rolls it back. If a call of one of
-    its coroutines was not awaited, it is rolled back instead of committed, and ``UsageError`` names the call.
+    Leaving the ``async with`` block commits it. Leaving the block with an exception rolls it back. If you call one of
+    the transaction's coroutines and forget to await it, the transaction is rolled back, and a ``UsageError`` names that
+    call.
 
     Args:
         coordinator: The coordinator that created it.
@@ -264,8 +267,9 @@ class Transaction(BaseTransaction):
         self._enlisted: EnlistedResources | None = None
         self._znodes: AsyncZnodes | None = None
         self._prepare_cancelled = False
-        """True if the caller of ``prepare`` was cancelled. Nothing else would end the transaction before its
-        deadline.
+        """True if the caller of ``prepare`` was cancelled.
+
+        The transaction is then rolled back after the prepare, because nothing else would end it before its deadline.
         """
 
     async def __aenter__(self) -> "Transaction":
@@ -292,10 +296,11 @@ class Transaction(BaseTransaction):
         """Start a branch of this transaction in a participant. Await the result.
 
         Args:
-            what: A participant or its name, for which the coordinator provides a connection; or an idle connection of
-                the caller, which is handed back unchanged at the end; or a SQLAlchemy engine, connection or session
-                (see ``quorate.transactions.sqlalchemy``).
-            resource: The participant, or its name, that a connection belongs to, if the coordinator cannot identify it.
+            what: One of three things. (1) A participant or its name. The coordinator then provides a connection. (2) An
+                idle connection of your own, which you get back unchanged at the end. (3) A SQLAlchemy engine,
+                connection or session (see ``quorate.transactions.sqlalchemy``).
+            resource: The participant that the connection belongs to, or its name. It is needed only if the coordinator
+                cannot identify the participant itself.
             isolation: The isolation level, such as "serializable". The default is the connection's level.
             read_only: If true, the database rejects writes and the branch costs no disk flush. Its locks are kept until
                 the other branches have ended.

@@ -137,8 +137,6 @@ def load(file: str | Path) -> Config:
         ConfigError: The file is unreadable or invalid. The message names the file and the key.
     """
     name = str(file)
-    # Imported here, because the engine pulls in the drivers' sessions.
-
     top = toml.read(name)
     general = top.table("transactions")
     config = Config(
@@ -249,7 +247,10 @@ def _xa(product: str, name: str, table: Table) -> Callable[[], Any]:
 
 
 def _password(table: Table, key: str) -> dict[str, str]:
-    """Return the argument ``key``, if the table has it or names a file whose first line it is."""
+    """Return ``{key: password}``, or an empty dict if no password is configured.
+
+    The password is the value of ``key``, or the first line of the file that ``<key>_file`` names.
+    """
     if not table.has(f"{key}_file"):
         return {key: table.text(key)} if table.has(key) else {}
     if table.has(key):

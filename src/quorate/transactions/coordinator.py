@@ -66,8 +66,8 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
             decisions: The decision log: a ``Postgres``, ``MariaDB`` or ``MySQL`` participant, the "host:port" of
                 members of the key-value store, the address of a ZooKeeper ensemble
                 (``zookeeper://host:port,host:port/chroot``), the ``Path`` of a file, or a ``DecisionLog``.
-            participants: Every participant that a transaction may enlist, besides one that holds the decision log.
-                Recovery sweeps all of them.
+            participants: Every participant that a transaction may enlist. You need not repeat the participant that
+                holds the decision log. Recovery sweeps all of them.
             key: The path of the coordinators' key, if the decisions are in a store on another machine.
             space: The namespace of transaction ids. All coordinators that share these databases and this decision
                 log must use the same one.
@@ -76,7 +76,7 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
                 returns as soon as the decision is durable.
             sweep_every: The seconds between recovery sweeps, counted across all coordinators with the same
                 participants. None disables this coordinator's own sweeps.
-            keep: The seconds after its deadline for which the record of a finished transaction is kept.
+            keep: How long the record of a finished transaction is kept, in seconds after the transaction's deadline.
             watch: Called with "before" or "after" and the name of each step of the protocol.
                 ``quorate.testing.crash_coordinator`` uses it.
 
@@ -139,21 +139,23 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
 
         Args:
             engine: An ``AsyncEngine`` for the asyncio coordinator, or an ``Engine`` for the blocking one.
-            participant: The participant, or its name, that is this engine's database. None infers it from the URL.
+            participant: The participant for this engine's database, or its name. With None, it is inferred from the
+                URL.
             timeout: The time limit of the engine's transactions in seconds, or None for the coordinator's.
 
         Returns:
             ``engine``.
 
         Raises:
-            UsageError: The engine does not match the coordinator or a participant, or is bound to another one.
+            UsageError: The engine does not match the coordinator or a participant, or is already bound to a different
+                one.
         """
         from quorate.transactions.sqlalchemy import bind
 
         return bind(self, engine, participant, timeout=timeout)
 
     def enlist(self, session: Any, participant: Participant | str) -> Any:
-        """Enlist Kafka in the current transaction of a SQLAlchemy session, which begins if there is none.
+        """Enlist Kafka in the current transaction of a SQLAlchemy session. Begin a transaction if there is none.
 
         The events commit with the session's rows. Call it again for each transaction of the session.
 

@@ -37,8 +37,8 @@ _RECOVERY_SETUP = (
 )
 """Makes recovery independent of the defaults of the server and the application.
 
-PyMySQL does not notice if ``init_connect`` turns autocommit off. At this isolation level, a query reads only committed
-rows and locks none.
+Autocommit is set explicitly, because PyMySQL does not notice if ``init_connect`` turns it off. At REPEATABLE READ, a
+query reads only committed rows and locks none.
 """
 
 
@@ -70,8 +70,9 @@ class Postgres(PostgresParticipant):
         Args:
             name: The participant's name: 1 to 40 characters of a-z, 0-9, _ and -, the same in every process.
             conninfo: A libpq connection string or URL, or a SQLAlchemy URL. libpq's environment variables and service
-                file fill in the rest. Of several hosts, the writable one is used. The user must be that of the enlisted
-                connections, or a superuser, because PostgreSQL lets no other user end a prepared transaction.
+                file fill in the rest. If there are several hosts, the writable one is used. The user must be that of
+                the enlisted connections, or a superuser, because PostgreSQL lets no other user end a prepared
+                transaction.
             direct: The server's own address in the same form, if ``conninfo`` leads to a pooler such as PgBouncer. The
                 second phase and recovery use it, so that they never wait for one of the pooler's connections.
             max_open: The maximum number of connections for transactions. Further transactions wait in order.
@@ -96,7 +97,7 @@ class Postgres(PostgresParticipant):
             raise UsageError(f"{name}: autocommit cannot be set, because the coordinator controls it")
         self.max_open = _at_least_one(name, max_open)
         self._options = options
-        # Only libpq knows the contents of a service file.
+        # With a service file, the database's name stays unknown, because only libpq reads that file.
         database = "" if "service" in settings else settings.get("dbname") or settings.get("user", "")
         super().__init__(name, Pool(name, lambda: connect(recovery, CONNECT_TIMEOUT / SECOND)), database)
         self.has_direct_address = bool(direct)
@@ -240,7 +241,7 @@ class MySQL(XaDatabase, MySQLParticipant):
         """Check for the package ``cryptography``. Raises MissingExtraError.
 
         Without TLS, the drivers need it only for a user's first login after the server's restart. That is when recovery
-        must work, so its absence is reported now.
+        must work, so a missing package is reported when the coordinator is created.
         """
         with importing("mysql", f"the participant {self.name!r}"):
             import cryptography  # noqa: F401

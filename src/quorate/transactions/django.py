@@ -7,10 +7,11 @@ Example::
         tx.enlist(connections["stock"])
         Order.objects.create(item="apples")     # commits atomically with all other participants
 
-To Django, the transaction is an outermost ``atomic`` block. A real one is entered when the connection is enlisted, and
-left when the transaction has ended. So Django behaves as it does inside such a block: ``atomic`` creates savepoints,
-``select_for_update`` works, and ``transaction.commit`` is rejected. The block itself sends nothing to the server,
-because the coordinator owns the branch. A rollback to a savepoint also drops the Kafka events that were sent since.
+To Django, the transaction is an outermost ``atomic`` block. Quorate enters a real ``atomic`` block when the connection
+is enlisted, and leaves it when the transaction has ended. So Django behaves as it does inside such a block: ``atomic``
+creates savepoints, ``select_for_update`` works, and ``transaction.commit`` is rejected. The block itself sends nothing
+to the server, because the coordinator owns the branch. A rollback to a savepoint also drops the Kafka events that were
+sent after the savepoint.
 
 ``participant`` creates the participant for a database in the settings.
 """
@@ -91,8 +92,7 @@ class AtomicBlock:
     Args:
         tx: The transaction in which the connection is enlisted.
         wrapper: Django's connection.
-        resource: The participant, or its name, that the connection belongs to. With None, the coordinator identifies
-            it.
+        resource: The connection's participant, or its name. With None, the coordinator identifies the participant.
     """
 
     def __init__(self, tx: BlockingTransactionApi, wrapper: Any, resource: Any) -> None:
@@ -106,7 +106,8 @@ class AtomicBlock:
             self._session = tx.take(wrapper.connection, resource)
         except BaseException as error:
             if isinstance(error, ConfigurationError) or not isinstance(error, UsageError):
-                # Django has not seen the error, and would keep a connection that is broken or leads to a replica.
+                # Close the connection, which may be broken or lead to a replica. Django has not seen the error, so it
+                # would keep using the connection.
                 with suppress(Exception):
                     wrapper.close()
             self.leave(False)
@@ -136,7 +137,8 @@ class AtomicBlock:
         own = vars(self.wrapper)
         own["_commit"] = own["_rollback"] = lambda: None
         if self.wrapper.vendor == "mysql":
-            # psycopg keeps autocommit on the client side, where Django's server-side cursors read it.
+            # Do this only for MySQL. psycopg keeps autocommit on the client side, and Django's server-side cursors read
+            # it there.
             own["_set_autocommit"] = lambda autocommit: None
         try:
             yield
@@ -178,10 +180,9 @@ def enlist(tx: BlockingTransactionApi, blocks: list[AtomicBlock], what: Any, res
 
     Args:
         tx: The transaction.
-        blocks: The transaction's atomic blocks, to which the connection's is appended.
+        blocks: The transaction's atomic blocks. The connection's block is appended to this list.
         what: Django's connection, such as ``connections["default"]``.
-        resource: The participant, or its name, that the connection belongs to. With None, the coordinator identifies
-            it.
+        resource: The connection's participant, or its name. With None, the coordinator identifies the participant.
     """
     if not isinstance(what, BaseDatabaseWrapper | ConnectionProxy):
         raise UsageError(

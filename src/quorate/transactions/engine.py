@@ -1,4 +1,9 @@
-"""The coordinator's logic, independent of how it waits: ids, participants, recovery and a transaction's life cycle."""
+"""The logic that the asyncio and the blocking coordinator share.
+
+``Engine`` creates transaction ids, keeps the participants and runs recovery. ``TransactionState`` takes one transaction
+through its life cycle. Methods that must wait are flows (``protocol.flow``), which each coordinator runs with its own
+executor.
+"""
 
 import inspect
 import logging
@@ -101,7 +106,7 @@ class Engine:
         self._identified: weakref.WeakKeyDictionary[Any, Participant] = weakref.WeakKeyDictionary()
         """The participant of each connection that has been identified."""
         self.sweeps: dict[object, set[str]] = {}
-        """For each running sweep, the transactions that this process has ended since it began."""
+        """For each running sweep, the transactions that this process has ended since the sweep began."""
         self._set_identity()
         self._losses: LossCheck | None = None
         if isinstance(decisions, DatabaseLog):
@@ -172,7 +177,8 @@ class Engine:
             raise _unregistered_error(what)
         session = session_for(what)
         if not self.asynchronous:
-            # The reverse works, because the coordinator's own statements never block the event loop.
+            # Only the blocking coordinator needs this check. The asyncio one accepts a blocking connection, because its
+            # own statements never block the event loop.
             self.check_kind("connection", is_asynchronous(session))
         kind = session.kind
         if resource is not None:
@@ -340,14 +346,20 @@ class Engine:
         return report
 
     def _restore_lost_commits(self) -> Flow[dict[str, str]]:
-        """Look for commits that the log's database has lost. Return the errors of the participants that prevent it."""
+        """Look for commits that the log's database has lost.
+
+        Return the error of each participant that could not be checked.
+        """
         if self._losses is None:
             return {}
         yield from self._losses.own_commits()
         return (yield from self._losses.witnesses(self.participants, self.by))
 
     def _clock(self) -> Flow[float]:
-        """Return a time that all responding databases have about reached, or 0 if none of them responds."""
+        """Return the time of the slowest database clock, plus ``GRACE``.
+
+        Return 0 if no database responds, or this host's time if no participant is a database.
+        """
         began, databases = time.time(), self.databases
         if not databases:
             return began
@@ -399,7 +411,11 @@ def _log_lost_enrollment(error: EnrollmentLostError) -> None:
 
 
 def _recovery_level(text: str, sweep_began: float) -> int:
-    """Return the log level for a recovered branch. Before its deadline, a sweep may just overtake a healthy process."""
+    """Return the log level for a recovered branch.
+
+    Before the deadline the level is only INFO, because the sweep may simply have been faster than a healthy
+    coordinator.
+    """
     gtid = gtids.parse(text)
     return logging.INFO if gtid is not None and sweep_began < gtid.deadline else logging.WARNING
 
@@ -436,13 +452,16 @@ class TransactionState:
         self._lent: list[EnlistedBranch] = []
         """The branches on the caller's own connections, which the caller gets back when the commit returns."""
         self.write_set: WriteSet | ZnodeWriteSet | None = None
-        """The part of the write set that commits with the decision, once that is known."""
+        """The reads and writes of ``tx.kv`` or ``tx.znodes``, which commit with the decision, or None."""
         self._hooks: list[Callable[[], Any]] = []
         """The hooks of ``on_commit``."""
         self.cause: BaseException | None = None
         """The exception that ended the application's block, if there was one."""
         self.abandoned = False
-        """True if the application's thread may still use the connections after a rollback, which then closes them."""
+        """True if the application's thread may still use the connections after a rollback.
+
+        In that case, the rollback closes the connections.
+        """
         self._trace = trace_of(gtid.text)
 
     def on_commit(self, hook: Callable[[], Any]) -> None:
@@ -508,7 +527,7 @@ class TransactionState:
         try:
             found = yield from with_timeout(self.left(), self.engine.identify(session))
         except StepTimeoutError as error:
-            # Otherwise the next statement would get the pending response.
+            # Close the connection, or its next statement would get the pending response.
             session.disconnect()
             raise AbortedError(self.gtid.text, f"the connection to {session.kind}: {error}") from error
         return self._taking_part(found, session)
@@ -583,13 +602,13 @@ class TransactionState:
     def _begin_on(self, enlisted: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[None]:
         try:
             database = database_of(enlisted)
-            # A transaction cannot use tables that are newer than its snapshot.
+            # Create the log's tables first, because a transaction cannot use tables that are newer than its snapshot.
             yield from self.engine.check_log_in(database)
             yield from database.begin_on(enlisted.branch, session, self.left(), modes)
             enlisted.reads = database.reads(enlisted.branch)
         except BaseException:
             if session.state() == BROKEN:
-                # Otherwise the next statement would get the pending response.
+                # Close the connection, or its next statement would get the pending response.
                 session.disconnect()
             raise
 
@@ -646,7 +665,7 @@ class TransactionState:
             flow = prepare(self.gtid, self.branches, self.engine.log, self.engine.by, self.engine.enrollments)
             self.voted_yes = yield from self._observed(flow)
         except BaseException as error:
-            # Only a commit decision could commit it, and only this process would write one.
+            # The transaction is certainly aborted, because only this process would write a commit decision for it.
             outcome = "heuristic" if isinstance(error, HeuristicOutcomeError) else "aborted"
             self._ended(ABORTED, outcome, started, error, logging.INFO)
             self.let_go()
@@ -768,7 +787,8 @@ class TransactionState:
         """Roll back. Raises HeuristicOutcomeError, and after ``prepare`` also InDoubtError or UsageError."""
         was_prepared = self._leave_open(ABORTED) == PREPARED
         self._ended(ABORTED, "aborted", None, self.cause, logging.DEBUG)
-        # Its traceback would keep the application's sessions alive, and so their connections out of the pool.
+        # Drop the exception. Its traceback would keep the application's sessions alive, so their connections would not
+        # return to the pool.
         self.cause = None
         if self.abandoned:
             for session in filter(None, self.sessions()):

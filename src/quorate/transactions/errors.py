@@ -81,7 +81,10 @@ class ParticipantError(QuorateError):
 
 
 class VotedNoError(ParticipantError):
-    """The participant refuses to commit. The coordinator still rolls the branch back, and does not rely on this."""
+    """The participant refuses to commit.
+
+    The coordinator does not assume that the participant has rolled the branch back, so it still requests a rollback.
+    """
 
 
 class BranchEndedError(ParticipantError):

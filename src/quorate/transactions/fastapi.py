@@ -38,9 +38,9 @@ with importing("fastapi", "quorate.transactions.fastapi"):
 log = logging.getLogger("quorate.transactions")
 
 _admission: RunVar[CapacityLimiter] = RunVar("quorate.admission")
-"""The limit on the event loop's requests that have a blocking transaction."""
+"""Limits how many requests of one event loop may have a blocking transaction at a time."""
 _ADMITTED = "quorate.admitted"
-"""The key in a request's ASGI scope that shows that it counts towards that limit."""
+"""The ASGI scope key that marks a request as already counted towards that limit."""
 
 
 def transactional(coordinator: aio.Coordinator | sync.Coordinator, timeout: float | None = None) -> Any:
@@ -51,10 +51,10 @@ def transactional(coordinator: aio.Coordinator | sync.Coordinator, timeout: floa
     unknown, the client gets 500. The reason is only logged, because it names servers.
 
     Args:
-        coordinator: The asyncio coordinator for ``async def`` path operations, or the blocking one for ``def``. A
-            request to the other kind raises ``UsageError``.
+        coordinator: The asyncio coordinator for ``async def`` path operations, or the blocking one for ``def``. If the
+            path operation does not match the coordinator, a request raises ``UsageError``.
         timeout: The time limit in seconds, or None for the coordinator's. With the blocking coordinator, a request may
-            first wait as long for one of FastAPI's threads.
+            first wait up to the same time for one of FastAPI's threads.
 
     Examples:
         >>> from typing import Annotated
@@ -94,7 +94,7 @@ def _check_kind(endpoint: Any, asynchronous: bool) -> None:
     """Raise UsageError unless the path operation matches the coordinator.
 
     A ``def`` function would drop the coroutines of an asynchronous session. An ``async def`` function would block the
-    event loop while it waits for a lock, whose holder needs that loop to commit.
+    event loop while it waits for a lock, and the lock's holder needs that loop to commit.
     """
     layers = (endpoint, inspect.unwrap(getattr(endpoint, "func", endpoint)), type(endpoint).__call__)
     if asynchronous != any(inspect.iscoroutinefunction(one) or inspect.isasyncgenfunction(one) for one in layers):
@@ -114,7 +114,7 @@ async def _responding(tx: aio.Transaction | sync.Transaction, block: Any) -> Asy
             try:
                 yield
             except Exception as error:
-                # Each driver reports a broken connection with exceptions of its own.
+                # Check the sessions' state, because each driver raises different exceptions for a broken connection.
                 disconnected = not isinstance(error, HTTPException) and any(
                     session is None or session.state() == BROKEN for session in tx._txn.sessions()
                 )
@@ -138,11 +138,11 @@ def _unavailable(why: str) -> HTTPException:
 
 @asynccontextmanager
 async def _admitted(request: HTTPConnection, seconds: float) -> AsyncIterator[None]:
-    """Wait until fewer requests have a transaction than FastAPI has threads.
+    """Wait until the number of requests with a transaction is below the number of FastAPI's threads.
 
-    FastAPI takes a thread anew for each dependency, for the path operation and for the validation of the response.
-    Without this limit, requests that wait for a lock or a connection can occupy all threads, while its holder waits for
-    a thread.
+    FastAPI takes a thread from its pool separately for each dependency, for the path operation and for the validation
+    of the response. Without this limit, requests that wait for a lock or a connection can occupy all threads. The
+    request that holds the lock or connection would then get no thread to continue in.
     """
     if _ADMITTED in request.scope:
         yield
@@ -183,6 +183,7 @@ async def _ending_in_a_thread(tx: sync.Transaction) -> AsyncIterator[None]:
                 await asyncio.shield(ending)
             finally:
                 if not ending.done():
-                    # The request is cancelled, but other dependencies must not close a session that the thread uses.
+                    # Wait for the thread even though the request is cancelled. Otherwise other dependencies could close
+                    # a session that the thread still uses.
                     await asyncio.gather(asyncio.shield(ending), return_exceptions=True)
                 tx._txn.leave()

@@ -2,9 +2,9 @@
 
 An example is ``q.shop.01jde0z3v5zk6y7w8x9a0b1c2d7fq2m9xe.4w8``.
 
-The space identifies the owner: recovery touches no other spaces. The time and the timeout give the deadline, after
-which any process that finds the transaction prepared and undecided may write an abort decision. The clock affects only
-when that is tried, never safety.
+The *space* is the namespace that a group of coordinators shares. Their recovery touches no other spaces. The time and
+the timeout give the deadline, after which any process that finds the transaction prepared and undecided may write an
+abort decision. The clock affects only when that is tried, never safety.
 
 The time (10 characters) and the random part (16) form a ULID, and the timeout is in milliseconds. The enrollment (8)
 ties the transaction to its decision log (``protocol.enrollments``). An id that was made without a coordinator has no

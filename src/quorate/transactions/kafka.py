@@ -87,11 +87,12 @@ class Kafka(KafkaParticipant):
             bootstrap_servers: The "host:port" of some brokers, in a list or separated by commas.
             transaction_timeout: The seconds after which Kafka aborts a prepared branch. It must not exceed the brokers'
                 ``transaction.max.timeout.ms``.
-            retain_bytes: A transaction's events up to this size (at most 786,432) are kept in the decision log, and
-                published again if Kafka aborts them after the decision to commit. For larger ones, that is a heuristic
-                outcome. An event counts a third more than its key, value and headers, plus its topic and 40 bytes.
+            retain_bytes: The size limit in bytes (at most 786,432) for keeping a transaction's events in the decision
+                log. If Kafka aborts the events after the decision to commit, they are published again from there. If
+                they were too large to keep, such an abort is a heuristic outcome. An event's size is 4/3 of the size of
+                its key, value and headers, plus the length of its topic's name, plus 40 bytes.
             max_open: The maximum number of this coordinator's Kafka transactions at a time. Further ones wait in order.
-            **settings: The connection settings. One that would have no effect is an error.
+            **settings: The connection settings. A setting that would have no effect is an error.
 
                 - ``security_protocol``: PLAINTEXT (the default), SSL, SASL_PLAINTEXT or SASL_SSL.
                 - ``ssl_cafile``: The PEM file of the trusted CAs. The default is the system's CAs.
@@ -123,7 +124,7 @@ class Kafka(KafkaParticipant):
 
 
 class _BrokerPool(Pool):
-    """The connections to one broker. They are opened in its own threads, so a hung broker delays nothing else."""
+    """The connections to one broker. The pool opens them in its own threads, so a hung broker delays nothing else."""
 
     def __init__(self, name: str, connect: Callable[[], KafkaConnection], capacity: int) -> None:
         super().__init__(name, connect, capacity)
@@ -185,7 +186,7 @@ class PooledTransport:
             raise StepTimeoutError(f"Kafka at {join_host_port(*address)}: {error}") from error
 
     def forked(self) -> None:
-        """Start without connections in a forked child. Each connection leaves itself to the parent."""
+        """Start without connections in a forked child. The inherited connections handle the fork themselves."""
         self._pools = {}
 
     def close(self) -> None:
@@ -283,7 +284,7 @@ def _login(mechanism: str, settings: Mapping[str, Any]) -> Sasl:
         if not isinstance(value, str) or not value or re.search(r"[\0\ud800-\udfff]", value):
             raise UsageError(f"sasl_mechanism {mechanism} needs {key}, as a non-empty str of valid characters")
     login = Login(mechanism, settings["sasl_username"], settings["sasl_password"])
-    # A partial would show the password in its repr.
+    # Use a lambda, because a ``partial`` would show the password in its repr.
     return Sasl(mechanism, lambda nonce: client_exchange(login, nonce))
 
 

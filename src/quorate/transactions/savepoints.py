@@ -10,7 +10,10 @@ from quorate.transactions.engine import ACTIVE, TransactionState
 
 
 class EventSavepoint:
-    """A savepoint in all Kafka branches of a transaction. Without a transaction, it is the beginning of any."""
+    """A savepoint in all Kafka branches of a transaction.
+
+    If ``txn`` is None, the transaction has not begun yet, so a rollback to the savepoint drops all its events.
+    """
 
     def __init__(self, txn: TransactionState | None = None) -> None:
         self._undo: dict[str, Callable[[], None]] = (

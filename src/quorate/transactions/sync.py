@@ -83,11 +83,12 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
 
     def _init_process_state(self) -> None:
         """Create the thread pools. Their threads start on demand."""
-        # Each deferred commit can occupy a thread for each participant, and new transactions must not wait for those.
+        # Add threads for the background commits, so that new transactions need not wait for them. Each background
+        # commit can occupy one thread per participant.
         threads = _THREADS + APPLYING_MAX * len(self.engine.participants)
         self.threads = self.executor.threads = ThreadPoolExecutor(threads, "quorate-transactions")
         self._appliers = ThreadPoolExecutor(APPLYING_MAX, "quorate-transactions-later")
-        """A separate pool, because its jobs wait for jobs in ``threads``."""
+        """Runs the background commits. It is a separate pool, because they wait for jobs in ``threads``."""
         self._completed: list[DecisionRecord] = []
         self._applying = 0
         self._work_to_do = threading.Condition()
@@ -260,7 +261,8 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
             The ids of the transactions that were closed.
 
         Raises:
-            UsageError: A transaction is unknown, still prepared, or has nothing to acknowledge. None is closed then.
+            UsageError: A transaction is unknown, still prepared, or has nothing to acknowledge. In that case, no
+                transaction is closed.
             QuorateError: The log or a participant is unavailable.
         """
         operator = Operator(self.engine.participants, self.engine.log, self.engine.space, self.engine.by)
@@ -269,7 +271,8 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
     def doctor(self) -> Diagnosis:
         """Check the replication, timeouts, pooler and privileges of each participant, as ``quorate txn doctor`` does.
 
-        It works without ``start``. An unreachable or misconfigured server is a finding, and raises no exception.
+        You need not call ``start`` first. An unreachable or misconfigured server is reported as a finding, and raises
+        no exception.
         """
         return self.executor.run(diagnose(self.engine.participants, self.engine.log, self.engine.timeout))
 
@@ -294,7 +297,7 @@ class Transaction(BaseTransaction):
         self._blocks: list[AtomicBlock] = []
         """The atomic blocks of enlisted Django connections."""
         self._thread: int | None = None
-        """The thread of the ``with`` block, or else that of the Django connections."""
+        """The thread that entered the ``with`` block or, if there is no block, enlisted the Django connections."""
         self._znodes: Znodes | None = None
 
     def __enter__(self) -> "Transaction":
@@ -396,7 +399,10 @@ class Transaction(BaseTransaction):
         return self._znodes
 
     def _conclude(self) -> None:
-        """Hand Django's connections back and run the hooks. It is called in the application's thread after the end."""
+        """Hand Django's connections back and run the hooks.
+
+        The application's thread calls this after the transaction has ended.
+        """
         if self._txn.state not in ENDED:
             return
         hooks = self._txn.due_hooks()

@@ -8,7 +8,7 @@ trace pays one dictionary lookup per transaction.
 
 The attributes follow OpenTelemetry's conventions where there are any: ``quorate.gtid``, ``quorate.participant``,
 ``quorate.phase`` and ``quorate.outcome``. The outcome of a transaction is committed, aborted, in doubt, not yet applied
-or heuristic. That of a prepare is yes, read only or no.
+or heuristic. The outcome of a prepare is yes, read only or no.
 """
 
 import sys

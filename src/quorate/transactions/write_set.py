@@ -82,7 +82,7 @@ class AsyncKv:
 
     def __init__(self, client: AsyncClient) -> None:
         self._calls = Calls()
-        """The transaction that hands this object to the application replaces this with its own."""
+        """The calls that must be awaited. A transaction replaces this with its own ``Calls`` object."""
         self.write_set = WriteSet()
         self._client = client
 
@@ -184,7 +184,8 @@ class ZnodeWriteSet:
         """Return the operations to attach to the decision, or None if nothing was read or written."""
         if not self._read and not self._writes:
             return None
-        # A multi cannot check that a znode is absent, but creating it succeeds only in that case.
+        # A multi cannot check that a znode is absent. So create the znode, which fails if it exists, and delete it
+        # again.
         first: dict[str, str] = {}
         for write in self._writes:
             first.setdefault(write.path, write.kind)

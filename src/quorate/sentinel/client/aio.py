@@ -57,7 +57,8 @@ async def execute_confirmed(
         try:
             results = batch.results(replies, raise_on_error)
         except OutcomeUnknownError:
-            # The server may be a former master that is cut off. A new connection queries the sentinels.
+            # Disconnect, because the server may be a former master that is cut off. A new connection queries the
+            # sentinels.
             await connection.disconnect(nowait=True)
             raise
         # A response callback may be a coroutine function.
@@ -78,7 +79,7 @@ async def _exchange(pipeline: Pipeline, connection: Any, batch: Batch) -> list[A
     watching, pipeline.watching = pipeline.watching, False  # EXEC or a disconnect ends the WATCH.
     replies: list[Any] = []
     try:
-        # A health check may reconnect, which would drop the WATCH.
+        # Skip the health check while keys are watched, because it may reconnect and drop the WATCH.
         await connection.send_packed_command(packed, check_health=not watching)
         for _, name, options in batch.requests:
             try:

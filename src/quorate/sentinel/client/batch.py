@@ -3,10 +3,12 @@
 ``WAIT`` counts the replicas that have reached the offset of the connection's last write. A batch ensures that this
 offset includes the pipeline's commands:
 
-- All requests are sent at once, and never again. A new connection starts at offset 0, which every replica has.
+- All requests are sent together, and are never retried. A new connection starts at offset 0, which every replica has,
+  so a ``WAIT`` there would confirm nothing.
 - ``WAIT`` follows ``EXEC``. Inside a transaction it does not block, and uses the offset from before the transaction.
-- ``PUBLISH`` precedes ``WAIT``, because the server always replicates it. Since Redis 7.2, a command that changes
-  nothing does not advance the offset, although its reply may depend on a write that no replica has.
+- ``PUBLISH`` precedes ``WAIT``, because the server always replicates ``PUBLISH``, which advances the offset. Since
+  Redis 7.2, a command that changes nothing does not advance the offset, although its reply may depend on a write that
+  no replica has.
 
 ``Pipeline.execute`` cannot do this: it retries, and nothing can follow its ``EXEC`` on the same connection.
 """
@@ -56,7 +58,8 @@ def get_connection(pool: Any) -> Any:
 def watching_socket(pipeline: Any) -> object:
     """Return the socket that holds the pipeline's WATCH, or None if it watches nothing. Raises WatchError if closed.
 
-    redis-py would reconnect silently, and run the transaction without the WATCH. It has no public name for the socket.
+    If the socket is closed, redis-py would reconnect silently, and run the transaction without the WATCH. It has no
+    public name for the socket.
     """
     if not pipeline.watching:
         return None
@@ -110,7 +113,7 @@ class Batch:
         self.requests = [*writes, _raw("PUBLISH", CHANNEL, ""), _raw("WAIT", replicas, math.ceil(timeout * 1000))]
 
     def pack(self, connection: Any) -> Any:
-        """Encode the requests for a connection that can wait for their replies."""
+        """Encode the requests. Raise ValueError if the connection's socket would time out before ``WAIT`` does."""
         if connection.socket_timeout is not None and connection.socket_timeout <= self._timeout:
             raise ValueError(
                 f"timeout is {self._timeout:g} s; expected less than the client's socket_timeout, "
@@ -152,7 +155,7 @@ def _check_executed(replies: Sequence[Any]) -> None:
     """Raise an error unless the replies from MULTI to EXEC show that the transaction ran."""
     begun, *queued, executed = replies
     if isinstance(begun, ResponseError):
-        # The server has then run the commands one by one.
+        # Because MULTI failed, the server has run the commands one by one.
         raise outcome_unknown(f"MULTI replied {describe(begun)}")
     if executed is None:
         raise WatchError("Watched variable changed.")

@@ -1,4 +1,7 @@
-"""The handlers of the SENTINEL subcommands for the voters of strict masters. Redis Sentinel has none of them."""
+"""The handlers of the SENTINEL subcommands for the voters of strict masters. Redis Sentinel has none of them.
+
+The *voters* are the sentinels that agree on a strict master's state through Paxos (``monitor.agreement``).
+"""
 
 from quorate.sentinel.commands.sentinel import named_master
 from quorate.sentinel.monitor.agreement.group import Agreement

@@ -1,6 +1,6 @@
 """The text of INFO. It has all fields of redis-sentinel 7.0.15, for tools that read them by name.
 
-A field about a feature that a Quorate sentinel lacks (keys, replication, an allocator) is 0.
+Some fields describe features that a Quorate sentinel lacks (keys, replication, an allocator). Their value is 0.
 """
 
 from collections.abc import Callable, Iterable

@@ -131,7 +131,10 @@ def config_get(monitor: Monitor, patterns: Iterable[str]) -> dict[str, str]:
 
 
 def config_set(monitor: Monitor, words: Sequence[str], reply: Completion) -> None:
-    """Handle SENTINEL CONFIG SET. It applies all ``words`` (``name value …``), or none and raises CommandError."""
+    """Handle SENTINEL CONFIG SET.
+
+    ``words`` has pairs of a name and a value. If any pair is invalid, apply none of them and raise CommandError.
+    """
     checked = {}
     for option, value in zip_longest(words[::2], words[1::2]):
         name = option.lower()

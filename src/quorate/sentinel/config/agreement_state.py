@@ -1,4 +1,7 @@
-"""A sentinel's Paxos state for one strict master, as the ``sentinel agreement`` line holds it (formats.md)."""
+"""A sentinel's Paxos state for one strict master.
+
+The state is saved in the ``sentinel agreement`` line of the configuration file (see docs/internals/formats.md).
+"""
 
 import struct
 from binascii import a2b_base64, b2a_base64, crc32

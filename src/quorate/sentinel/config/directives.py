@@ -1,7 +1,7 @@
 """The general Redis directives in sentinel.conf: those that a sentinel applies, and those that it only accepts.
 
 A directive that only matters to a data server (``maxmemory``, ``save``) is accepted with any value, so that one file
-can serve both. A name that no version of Redis or Valkey knows is an error.
+can serve both a data server and a sentinel. A name that no version of Redis or Valkey knows is an error.
 """
 
 from collections.abc import Callable, Sequence
@@ -155,7 +155,8 @@ PROGRAM_SWITCHES = {
 }
 """The safe value of each directive that lets clients run code or write files.
 
-``compose`` passes on the other ``KNOWN`` directives as they are. So a new one must be sorted into these tables.
+``compose`` passes on the other ``KNOWN`` directives as they are. So when you add a directive, check whether it belongs
+here, or in ``FILES``, ``OUTPUTS`` or ``PROGRAMS``.
 """
 NO_EFFECT = {
     "unixsocket": "only TCP ports are served",

@@ -1,7 +1,7 @@
 """The reader and rewriter of sentinel.conf. It reads the file as redis-sentinel does, and saves the state in it.
 
-A rewrite changes less than Redis Sentinel's. A line that is still correct stays byte for byte, a changed line keeps its
-position, and an explicit default stays. Lines that the sentinel does not manage are never touched.
+A rewrite changes less of the file than Redis Sentinel does. A line that is still correct stays byte for byte, a changed
+line keeps its position, and an explicit default stays. Lines that the sentinel does not manage are never touched.
 
 With ``sentinel state-config-file``, the state is written to that file instead. It is read last, and takes precedence.
 """
@@ -60,7 +60,7 @@ class ConfigFile:
         Args:
             path: The main configuration file.
             options: The directives from the command line, one per line.
-            strict: Whether a directive that redis-sentinel applies and Quorate ignores is an error.
+            strict: If true, reject the directives that work in redis-sentinel but have no effect in Quorate.
 
         Raises:
             ConfigError: A file is unreadable or invalid. The error names the file and the line.
@@ -84,7 +84,7 @@ class ConfigFile:
         """The keys of lines in other files. Their values are always written, because the other file may disagree."""
         self._own = own
         self._written: dict[str, MasterConfig] = {}
-        """The masters as last written. They let a rewrite skip the unchanged ones among a thousand masters."""
+        """The masters as last written. A rewrite skips the unchanged ones, which matters with a thousand masters."""
         self._level = self.config.loglevel
         self._apply_all(statements, own)
 

@@ -1,7 +1,7 @@
 """The syntax of sentinel ids and hosts, shared by the file, the commands and hellos.
 
-A value that one of these accepts must be valid in all others, and in the file that redis-sentinel reads after a
-rollback.
+A value that is accepted in one of these places must be valid in the others too. redis-sentinel must also be able to
+read it from the file, in case the operator switches back.
 """
 
 import re
@@ -15,7 +15,7 @@ _WORD = re.compile(r"""[^\x00-\x20\x7f,"']+""")
 
 
 def is_run_id(text: str) -> bool:
-    """Return whether ``text`` can identify a sentinel. Only generated ids are always hexadecimal."""
+    """Return whether ``text`` can identify a sentinel. Generated ids are hexadecimal, but others need not be."""
     return len(text) == ID_LENGTH and text.isascii() and _WORD.fullmatch(text) is not None
 
 

@@ -59,9 +59,9 @@ class MasterConfig:
     protect_data: bool = False
     """True if the sentinel waits for the operator rather than recover in a way that may destroy all data."""
     forget_replicas_after_ms: int = 0
-    """The downtime after which a replica that the master does not list is removed. 0 means never, as in Redis."""
+    """The downtime after which a replica is removed, unless the master lists it. 0 means never, as in Redis."""
     forget_sentinels_after_ms: int = 0
-    """The silence after which a sentinel is removed. 0 means never, as in Redis."""
+    """The time after which a silent sentinel is removed. 0 means never, as in Redis."""
 
     config_epoch: int = 0
     leader_epoch: int = 0
@@ -153,7 +153,10 @@ class SentinelConfig:
     metrics_port: int = 0
     """The port that serves ``/metrics`` to Prometheus, or 0 for none."""
     safeguards: bool = True
-    """False if failovers lose the writes that they lose with Redis Sentinel (docs/internals/safeguards.md)."""
+    """Enables the safeguards against lost writes (docs/internals/safeguards.md).
+
+    Without them, a failover loses the same writes as with Redis Sentinel.
+    """
 
     masters: dict[str, MasterConfig] = field(default_factory=dict)
     """The masters by name, in the order of the file."""

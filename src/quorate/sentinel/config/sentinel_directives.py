@@ -36,7 +36,10 @@ def canonical_name(name: str) -> str:
 
 
 def line_start(name: str, master: str) -> str:
-    """Return the words that precede the value in the line that sets ``name``, for ``master`` if it is per master."""
+    """Return the start of the line that sets ``name``, up to the value.
+
+    ``master`` is included only if the directive is set per master.
+    """
     if name in _PER_MASTER:
         return f"sentinel {name} {master}"
     return f"sentinel {name}" if name in _GLOBAL else name

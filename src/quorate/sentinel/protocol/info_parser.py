@@ -56,7 +56,8 @@ class ParsedInfo:
         self.uptime_s = parse_number(get("uptime_in_seconds", "0"))
         self.has_keys = "# Keyspace" not in text or "\ndb" in text.rpartition("# Keyspace")[2]
         """False only if the server reports that all its databases are empty."""
-        # Redis 7.0 added the count. An append-only file can hold keys that it does not include.
+        # The count of loaded keys exists since Redis 7.0. Ignore it if there is an append-only file, which can hold
+        # keys that the count does not include.
         loaded = get("rdb_last_load_keys_loaded") if get("aof_enabled") == "0" else None
         self.from_snapshot = loaded not in (None, "0")
         """True if the server is known to have loaded its keys from an RDB file."""

@@ -21,7 +21,7 @@ class MasterHealth(NamedTuple):
     name: str
     strict: bool
     blocker: Blocker | None
-    """None if the master would be replaced if it failed now."""
+    """The reason why no failover is possible, or None if the master could be replaced now."""
     in_sync: tuple[str, ...]
     """The in-sync set of a strict master, with the master first."""
     down: tuple[str, ...]

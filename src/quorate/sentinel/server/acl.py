@@ -86,7 +86,10 @@ class Selector:
         )
 
     def denied_channel(self, channels: list[bytes], literally: bool) -> bytes | None:
-        """Return the first denied channel, or None. With ``literally``, they are patterns that must equal a rule."""
+        """Return the first denied channel, or None.
+
+        With ``literally``, ``channels`` holds patterns. A pattern is allowed only if a rule has exactly the same text.
+        """
         if "*" in self.channels:
             return None
         for channel in channels:

@@ -1,8 +1,9 @@
 """Client connections (networking.c in Redis): requests, replies in the same order, and published events.
 
-A deferred reply, such as a vote that must be saved first, delays the later requests of its connection only. Nothing is
-read from a client that waits for a reply or does not read its output. Input, output and the time to send a request are
-bounded. The limits for subscribers are Redis's defaults (client-output-buffer-limit pubsub 32mb 8mb 60).
+A deferred reply, such as a vote that must be saved first, delays the later requests of its connection only. The server
+stops reading from a client while that client waits for a reply or does not read its output. Input, output and the time
+to send a request are bounded. The limits for subscribers are Redis's defaults (client-output-buffer-limit pubsub 32mb
+8mb 60).
 """
 
 from collections.abc import Callable
@@ -253,7 +254,10 @@ class Client:
             self.replies = REPLIES_ON
 
     def failure(self) -> Callable[[], None] | None:
-        """Return a callback that fails the pending command unless it has replied by then, or None if there is none."""
+        """Return a callback that fails the pending command, or None if no command is pending.
+
+        The callback does nothing if the command has replied in the meantime.
+        """
         return None if self._waiting is None else partial(self._deferred_reply, self._waiting, INTERNAL_ERROR)
 
     def _deferred_reply(self, deferred: DeferredReply, value: Value) -> None:

@@ -11,7 +11,7 @@ from quorate.sentinel.server.acl import DEFAULT, RuleError, User, merge_selector
 ACL_LOG_GROUPING = 1 * MINUTE
 """The time within which equal denials are grouped into one log entry."""
 _LOGGED_NAME_MAX = 1024
-"""The characters of a user or channel name that the log keeps. Clients without rights choose these names."""
+"""The length at which the log truncates user and channel names, because even unauthorized clients choose them."""
 
 
 class AclLogEntry:

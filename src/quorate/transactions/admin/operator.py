@@ -4,7 +4,8 @@ An operator may abort an undecided transaction at any time, with the same compar
 first writer wins. An undecided transaction cannot be committed by hand: only the decision lists its participants, and
 one that has not prepared would lose its work. A stored decision is never changed.
 
-An orphan (``protocol.enrollments``) may have been decided in another log. The operator must find out how, and force it.
+An *orphan* is a prepared transaction whose decision this log may lack (``protocol.enrollments``). For example, it may
+have been decided in another log. The operator must find out what the decision was, and apply it with ``force``.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -191,7 +192,11 @@ class Operator:
         return found
 
     def _outcome(self, participant: Participant, branch: Branch, record: DecisionRecord | None) -> Flow[Outcome]:
-        """Return a branch's outcome. A record that waits for an operator outlives the participant's memory of it."""
+        """Return a branch's outcome.
+
+        A record that waits for an operator is kept longer than the participant remembers the outcome. If the
+        participant may have forgotten a commit, the record is trusted instead.
+        """
         name, committed = participant.name, Outcome.COMMITTED.value
         outcome: Outcome = yield from invoke(f"{name}: outcome", participant, participant.outcome, branch)
         if record is None or not record.done or outcome not in (Outcome.ABORTED, Outcome.UNKNOWN):
@@ -251,7 +256,7 @@ class Operator:
         return (yield from self._complete(record))
 
     def force(self, gtid: Gtid, decision: Decision, reason: str) -> Flow[CompletionReport]:
-        """Decide an orphan, and apply the decision. Any other transaction is treated as by ``commit`` or ``abort``."""
+        """Decide an orphan, and apply the decision. Other transactions are passed on to ``commit`` or ``abort``."""
         status = yield from self.examine(gtid)
         if status.orphaned:
             if not reason:
@@ -269,7 +274,8 @@ class Operator:
             record = DecisionRecord(gtid, decision, found, status.time, self.by, reason)
             stored = yield from decide(self.log, record, None, (yield from now()) + DECISION_TIMEOUT / SECOND)
             if stored.reason == TOO_LATE:
-                # The log takes no record below its horizon. Recovery leaves the branches alone, so none is needed.
+                # The transaction is too old for the log to accept a record. Apply the decision without one, which is
+                # safe because recovery leaves an orphan's branches alone.
                 return (yield from self._complete(record))
         return (yield from self.commit(gtid) if decision is Decision.COMMIT else self.abort(gtid, reason))
 
@@ -342,7 +348,9 @@ class Operator:
     # ---- Heuristic outcomes
 
     def acknowledge(self, transactions: Iterable[str] | None, reason: str) -> Flow[list[DecisionRecord]]:
-        """Close the records of transactions with a heuristic outcome, or with None of all that wait for an operator.
+        """Close the records of transactions with a heuristic outcome.
+
+        If ``transactions`` is None, close all records that wait for an operator.
 
         Raises UsageError or QuorateError, and closes no record, if one of them cannot be closed.
         """

@@ -1,7 +1,7 @@
 """A read-only listing of all transactions that the decision log or a participant knows.
 
-The participants are queried first and the decision log afterwards. So a listed branch without a decision had none when
-it was listed.
+The participants are queried first and the decision log afterwards. So if the log has no decision for a branch, the
+branch was also undecided when its participant listed it.
 """
 
 from collections.abc import Mapping
@@ -86,7 +86,11 @@ class Survey:
 def survey(
     participants: Mapping[str, Participant], log: DecisionLog, space: str, settled: bool = False
 ) -> Flow[Survey]:
-    """List the transactions. Settled ones without a prepared branch are included only with ``settled``."""
+    """List the transactions.
+
+    A transaction is *settled* if neither recovery nor an operator has anything left to do for it. Such a transaction is
+    listed only if ``settled`` is true, or if it still has a prepared branch.
+    """
     lists = yield from gather(
         [invoke(f"{name}: recover", participant, participant.recover) for name, participant in participants.items()],
         REQUEST_TIMEOUT / SECOND,

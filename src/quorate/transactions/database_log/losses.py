@@ -1,11 +1,13 @@
 """Finds the commits whose decision is missing from a decision log inside a database.
 
 An asynchronous failover or a restore loses the database's branch together with the decision, so the log itself has no
-trace of either. Two others do: the process that committed, and the witnesses of the other participants. From those the
-record is written again, with a heuristic outcome for the log's database.
+trace of either. Evidence remains in two other places: in the memory of the process that committed, and in the
+*witnesses* of the other participants. A witness is a row or Kafka record that a branch writes, and that shows later
+that the branch has committed. From this evidence, the decision is written again, with a heuristic outcome for the log's
+database.
 
 That outcome does not claim that the branch is lost. A migration that drops the log's table leaves the same evidence,
-and all data. Only the application's data can tell the two apart.
+but loses no application data. Only a look at that data can tell the two cases apart.
 """
 
 import json
@@ -27,10 +29,13 @@ from quorate.transactions.protocol.timings import QUERY_TIMEOUT, SWEEP_TIMEOUT
 log = logging.getLogger("quorate.transactions")
 
 Evidence = tuple[Mapping[Gtid, Branch], Mapping[Gtid, Outcome]]
-"""A participant's prepared branches, and the state of those and of its witnessed ones."""
+"""A participant's prepared branches, and the state of each branch that is prepared or has a witness."""
 MISSING = "decision was missing"
 _CHECKED_AGAIN = 200
-"""A server loses its latest commits first. So older ones are checked again only if one of this many is missing."""
+"""The number of commits that each check covers again, in addition to the new ones.
+
+A server loses its latest commits first. So older commits are checked again only if one of the latest is missing.
+"""
 
 
 @dataclass
@@ -40,7 +45,7 @@ class _Server:
     Attributes:
         created: The time at which the log was created.
         incarnation: The last incarnation of the log's server that a sweep has seen.
-        noticed: The time at which it first saw that one.
+        noticed: The time at which a sweep first saw that incarnation.
         compared: The participants whose witnesses have all been compared with the log since then.
     """
 
@@ -51,7 +56,7 @@ class _Server:
 
 
 class LossCheck:
-    """The checks of one process. Each raises QuorateError if it could not be completed."""
+    """One process's checks for lost decisions. Each raises QuorateError if it could not be completed."""
 
     def __init__(self, decisions: DatabaseLog, space: str) -> None:
         self._log = decisions
@@ -60,7 +65,7 @@ class LossCheck:
         self._seen: dict[Gtid, OwnCommit] = {}
         """This process's commits, in their order."""
         self._unchecked = 0
-        """The number of the last ones that no check has covered."""
+        """The number of commits at the end of ``_seen`` that have not been checked yet."""
 
     def forked(self) -> None:
         """Leave the parent's commits to the parent."""
@@ -103,7 +108,7 @@ class LossCheck:
         # This completes the commits that MariaDB lists as prepared after a crash.
         yield from with_timeout(SWEEP_TIMEOUT / SECOND, self._log.last_resource.recover())
         missing = yield from self._log.not_committed(missing)
-        # This is read afterwards, so that it covers every record that was deleted.
+        # Look up the deletions last, so that the result covers every record that was deleted.
         forgotten = yield from self._forgotten(branches)
         return [gtid for gtid in missing if gtid not in forgotten]
 
@@ -163,7 +168,8 @@ class LossCheck:
             return failed
         evidence = {name: one.value for name, one in named.items() if isinstance(one, Done)}
         yield from self._restore_witnessed(evidence, server.created, by)
-        # A coordinator whose decision is lost may still commit a prepared branch, and then die.
+        # Do not mark a participant as compared while it has a prepared branch from before the server changed. That
+        # branch's coordinator may still commit it under a lost decision, and then die.
         server.compared += [
             name
             for name, (_, outcomes) in evidence.items()
@@ -180,7 +186,8 @@ class LossCheck:
         return {}
 
     def _evidence(self, participant: Participant, since: float) -> Flow[Evidence]:
-        # In this order, a branch that commits meanwhile is in at least one of the lists.
+        # List the prepared branches before the witnesses, so that a branch that commits in between is in at least one
+        # of the lists.
         name = participant.name
         listed: Listed = yield from invoke(f"sweep {name}: recover", participant, participant.recover)
         witnessed = yield from invoke(
@@ -195,12 +202,12 @@ class LossCheck:
         committed: dict[Gtid, list[str]] = {}
         for name, (_, outcomes) in evidence.items():
             for gtid, outcome in outcomes.items():
-                # An id has the time of its start in whole milliseconds.
+                # Allow for rounding, because an id has its start time in whole milliseconds.
                 if outcome is Outcome.COMMITTED and gtid.began > created - 0.001:
                     committed.setdefault(gtid, []).append(name)
         for gtid in (yield from self._missing(committed)):
             stored = yield from self._log.read(gtid)
-            # An abort needs no second report of its commit, or of a branch that was committed against it.
+            # Skip an ABORT record that already reports the missing decision, or all the committed branches.
             if stored is not None and (self._name in stored.heuristic or stored.heuristic.keys() >= {*committed[gtid]}):
                 continue
             branches = [

@@ -1,10 +1,13 @@
-"""The SQL of the decision log inside a database (``database_log.log``), as far as it differs between the servers.
+"""The SQL that ``database_log.log`` needs, in one dialect for PostgreSQL and one for MariaDB and MySQL.
 
-An insert of a decision must see the latest horizon, whatever the isolation level of the application's transaction, and
-the horizon must not rise until that insert has committed. InnoDB's shared row lock does both. PostgreSQL's would abort
-a transaction at REPEATABLE READ whenever the horizon has changed. So a shared advisory lock holds the horizon there,
-and a branch reads it from a sequence, which has no snapshots. All spaces share that sequence. It is never ahead of the
-server's clock by much, so it refuses only transactions that are overdue anyway.
+The log refuses a decision if the transaction's deadline is before the log's *horizon*. Two rules make that check
+reliable. First, the insert of a decision must see the latest horizon, whatever the isolation level of the application's
+transaction. Second, the horizon must not rise until that insert has committed.
+
+In InnoDB, a shared row lock ensures both. In PostgreSQL, such a lock would abort a transaction at REPEATABLE READ
+whenever the horizon has changed. So a shared advisory lock keeps the horizon from rising there. A branch reads the
+horizon from a sequence, because snapshots do not apply to sequences. All spaces share that sequence. Its value is never
+far ahead of the server's clock, so it refuses only transactions that are overdue anyway.
 """
 
 from abc import ABC, abstractmethod
@@ -32,7 +35,7 @@ class Dialect(ABC):
     duplicate: str
     """The error code for a key that exists."""
     null: str
-    """The error code for a missing value, by which an insert below the horizon fails."""
+    """The error code for a NULL in a NOT NULL column. An insert below the horizon fails with this error."""
     denied: tuple[str, ...]
     """The error codes for a missing privilege."""
     decisions: str
@@ -90,7 +93,10 @@ class Dialect(ABC):
 
     @abstractmethod
     def commit_with(self, branch: Branch, key: str, record: str, horizon: str, until: int) -> Flow[None]:
-        """Like ``insert``, but in a branch, which is then committed. No error proves that it was not."""
+        """Insert a decision as ``insert`` does, but inside a branch, and commit the branch.
+
+        The branch may have committed even if this raises an error.
+        """
 
     def before_raising(self, horizon: int) -> Sequence[str]:
         """Return the statements that precede the update of the horizon."""
@@ -144,7 +150,7 @@ class PostgresDialect(Dialect):
             f'create table if not exists {self.registers} (name text collate "C" primary key, '
             "version bigint not null, value bytea not null)",
             f"create sequence if not exists {self._horizon}",
-            # A function keeps its plans, with every driver and behind a pooler.
+            # Use a function, because the server caches its query plans with every driver and behind a pooler.
             f"create or replace function {self._function}(bigint, text, text, int, int, text, bigint) returns void "
             f"language plpgsql as $$ begin {VOTE_IN_FUNCTION}, pg_advisory_xact_lock_shared({_HORIZON_LOCK}), "
             f"{DURABLE}; insert into {self.decisions} values ($3, $4, $5, "
@@ -199,7 +205,7 @@ class XaDialect(Dialect):
         return f"hex({column})"
 
     def run(self, session: Session, what: str, *statements: str) -> Flow[StatementResult]:
-        # At this level, InnoDB locks no gaps, in which the applications' inserts would wait.
+        # Use READ COMMITTED, at which InnoDB takes no gap locks. Those would block the applications' inserts.
         return self._database.execute_on_source(
             session,
             what,
@@ -236,7 +242,8 @@ class XaDialect(Dialect):
         return "; ".join(f"grant select, insert, update, delete on {table} to USER" for table in tables)
 
     def insert(self, key: str, record: str, horizon: str, until: int) -> Sequence[str]:
-        # Newer versions of MariaDB would refuse to lock a row that has changed since the transaction's snapshot.
+        # Turn snapshot isolation off. Otherwise newer versions of MariaDB would refuse to lock a row that has changed
+        # since the transaction's snapshot.
         return (
             f"/*M!110602 SET STATEMENT innodb_snapshot_isolation = OFF FOR */ insert into {self.decisions} values "
             f"({key}, (select {record} from {self.registers} where {horizon} and version <= {until} "
@@ -244,7 +251,8 @@ class XaDialect(Dialect):
         )
 
     def commit_with(self, branch: Branch, key: str, record: str, horizon: str, until: int) -> Flow[None]:
-        # A session that was reset or reconnected has lost its branch and this variable.
+        # Make the insert fail if the session was reset or reconnected. Such a session has lost its branch, and also the
+        # variable @quorate_wait.
         (insert,) = self.insert(key, record, f"{horizon} and @quorate_wait is not null", until)
         return self._database.commit_with(branch, insert)
 

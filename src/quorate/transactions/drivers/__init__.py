@@ -36,7 +36,7 @@ _UNWRAP_DEPTH_MAX = 8
 
 
 def session_for(outermost: Any) -> Session:
-    """Return the session of a connection, which may be wrapped, as those of some pools are.
+    """Return the session of a connection. The connection may be inside a wrapper, such as a pool's proxy.
 
     Raises UsageError if no connection of a known driver is found.
     """

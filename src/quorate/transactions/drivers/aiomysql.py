@@ -72,7 +72,7 @@ class AiomysqlSession(BaseMySQLSession):
                 raise found from error
             raise
         if not result.field_count:
-            # asyncmy ignores the status 0, which means that autocommit is off and no transaction is open.
+            # Copy the status, because asyncmy ignores the value 0 (autocommit is off, and no transaction is open).
             self.connection.server_status = result.server_status
         self._in_flight = False
         return StatementResult("", rows)
@@ -97,7 +97,7 @@ class AiomysqlSession(BaseMySQLSession):
             raise ConnectionBrokenError(str(error)) from error
 
     def fileno(self) -> int:
-        # aiomysql has a stream writer, and asyncmy a transport.
+        # aiomysql has a stream writer, and asyncmy has a transport.
         return descriptor_of(getattr(self.connection, "_writer", None) or getattr(self.connection, "_transport", None))
 
     def close(self) -> None:
@@ -122,17 +122,18 @@ async def connect(parameters: Mapping[str, Any], seconds: float) -> AiomysqlSess
             connection._request_authentication = partial(_log_in_with_tls, connection, is_optional)
         await connection._connect()
     except (pymysql.Error, OSError) as error:
-        # aiomysql's message lacks the reason, such as a certificate that is not trusted.
+        # Add the cause, such as an untrusted certificate, because aiomysql's message lacks it.
         reason = f": {error.__cause__!r}" if isinstance(error.__cause__, OSError) else ""
         raise ConnectionBrokenError(f"{translated(error)}{reason}") from error
     session = AiomysqlSession(connection)
-    # On MySQL, aiomysql's handshake selects another collation than a reset does. All transactions get the latter.
+    # Reset the new session too, so that all transactions get the same collation. On MySQL, aiomysql's handshake and a
+    # reset select different ones.
     session.reset()
     return session
 
 
 async def _log_in_with_tls(connection: Any, is_optional: bool) -> None:
-    """Log in, but to a server without TLS only if that is optional."""
+    """Log in. If the server does not offer TLS, fail unless ``is_optional`` is true."""
     del connection._request_authentication
     if not connection.server_capabilities & CLIENT.SSL:
         if not is_optional:
@@ -144,8 +145,9 @@ async def _log_in_with_tls(connection: Any, is_optional: bool) -> None:
 def _resolved(parameters: Mapping[str, Any]) -> tuple[dict[str, Any], bool]:
     """Return aiomysql's arguments for an option file and the TLS arguments, and whether TLS is optional.
 
-    Transactions must connect as recovery does. aiomysql itself takes only an ``SSLContext``, ignores the file's TLS
-    options, and lets the file override the arguments.
+    PyMySQL resolves the settings, because transactions must connect in the same way as recovery, which uses PyMySQL.
+    aiomysql itself takes only an ``SSLContext``, ignores the file's TLS options, and lets the file override the
+    arguments.
     """
     names = ("host", "port", "unix_socket", "user", "password", "database", "charset", "ssl", "read_default_")
     found, mode = unopened({key: value for key, value in parameters.items() if key.startswith(names)})

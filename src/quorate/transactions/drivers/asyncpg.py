@@ -113,7 +113,7 @@ class AsyncpgSession:
         if not hasattr(kind, "quorate_unguarded_class"):
             self.connection.__class__ = _guarded_class(kind)
         _reasons[self.connection] = why
-        # This makes ``transaction()`` blocks savepoints, as in a transaction that asyncpg began.
+        # This turns ``transaction()`` blocks into savepoints, as in a transaction that asyncpg began.
         self.connection._top_xact = self.connection.transaction()
 
     def detach(self) -> None:

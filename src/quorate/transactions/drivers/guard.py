@@ -1,6 +1,6 @@
 """Prevents an enlisted connection from ending the transaction by itself.
 
-Otherwise one participant would keep its half, while the others roll back their parts. MariaDB and MySQL reject such
+Otherwise one participant could commit its part, while the others roll back their parts. MariaDB and MySQL reject such
 statements within XA, but PostgreSQL does not. So the driver's methods that end a transaction are replaced on that one
 connection, and statements for PostgreSQL are inspected before they are sent. Anything that still gets through is
 detected at prepare time (``PostgresParticipant``).
@@ -16,7 +16,8 @@ from quorate.errors import UsageError
 MYSQL_ENDINGS = ("commit", "rollback", "begin", "change_user", "connect", "_connect")
 """The guarded methods of PyMySQL and similar drivers. The server rejects the equivalent statements.
 
-The last three replace the session, so later statements would run outside the transaction. ``ping`` calls the last two.
+The last three replace the session, so later statements would run outside the transaction. ``ping`` reconnects through
+``connect`` or ``_connect``.
 """
 _WORDS = ("commit", "rollback", "abort", "end", "begin", "start", "prepare")
 _QUOTED = re.compile(

@@ -1,6 +1,6 @@
 """A connection to a Kafka broker, with TLS and SASL, for both executors.
 
-``connect`` blocks. After it, the socket does not block, and carries one request at a time.
+``connect`` blocks. Once it has returned, the socket is non-blocking, and carries one request at a time.
 """
 
 import re
@@ -53,7 +53,7 @@ def bearer_exchange(provider: Callable[[], object], extensions: Mapping[str, str
     try:
         token = provider()
     except Exception as error:
-        # The message of an HTTP client's error may hold the credentials.
+        # Show only the error's type, because the message of an HTTP client's error may hold the credentials.
         raise ConnectionBrokenError(f"sasl_oauth_token_provider raised {type(error).__name__}") from None
     if not isinstance(token, str) or not _BEARER_TOKEN.fullmatch(token):
         raise PermissionError("sasl_oauth_token_provider returned no bearer token (RFC 6750), expected one as a str")
@@ -79,7 +79,7 @@ class KafkaConnection:
         self._hint = ""
         """The probable cause if the broker closes the connection instead of sending the next response."""
         self._sending = threading.RLock()
-        """Held by a thread that sends, so that the descriptor is not closed and reused under it."""
+        """Held while a thread sends, so that the descriptor is not closed and reused during the send."""
         fork.register(self)
 
     # ---- Opening
@@ -175,7 +175,7 @@ class KafkaConnection:
     def receive(self) -> bool:
         """Read the available data. Return True if the response is complete. Raises ConnectionBrokenError."""
         try:
-            # TLS may have decrypted more than one read returns, and the descriptor does not show that.
+            # Keep reading, because TLS may have buffered decrypted data, which polling the descriptor would not show.
             while not self._add(self._socket.recv(_READ_BYTES)):
                 pass
         except _WOULD_BLOCK:
@@ -215,7 +215,7 @@ class KafkaConnection:
         if time.monotonic() > min(self._session_ends, self._last_used + IDLE_TIMEOUT / SECOND):
             return BROKEN
         try:
-            # A broker sends nothing by itself, so data is as bad as the end of the stream.
+            # A broker sends only responses. So both unexpected data and the end of the stream mean a broken connection.
             self._socket.recv(1)
         except _WOULD_BLOCK:
             return IDLE

@@ -105,7 +105,8 @@ def _add(multi: Any, operation: Operation) -> None:
 
 def _reply(result: Any) -> Reply:
     if isinstance(result, list) and any(isinstance(item, Exception) for item in result):
-        # In a failed multi, operations before the failed one have no error code, and later ones have another.
+        # Report the first error code. In a failed multi, the operations before the failed one have no code, and those
+        # after it have a different code.
         codes = [getattr(item, "code", 0) or 0 for item in result]
         return Reply(next(filter(None, codes), Code.RUNTIME_INCONSISTENCY), value=codes)
     if isinstance(result, tuple) and hasattr(result, "czxid"):

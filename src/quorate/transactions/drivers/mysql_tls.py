@@ -1,7 +1,7 @@
 """The TLS settings of a MariaDB or MySQL connection, from its arguments and its option file.
 
-PyMySQL has no ``ssl_mode``. In an option file, it skips that option, other groups and included files without an error,
-and its ``ssl_ca`` alone verifies nothing. So the settings are collected here.
+PyMySQL has no ``ssl_mode``. When it reads an option file, it silently skips that option, other groups and included
+files. Also, its argument ``ssl_ca`` does not turn verification on by itself. So the settings are collected here.
 
 Sources: "Command Options for Encrypted Connections" and "Using Option Files" in the manual of MySQL 8.4, and "Securing
 Connections for Client and Server" in that of MariaDB.
@@ -31,11 +31,11 @@ _INCLUDE_DEPTH = 10
 def resolve(parameters: Mapping[str, Any]) -> tuple[dict[str, Any], str]:
     """Return PyMySQL's arguments, and the TLS mode or "". Pass the resulting context to ``enforce``.
 
-    Arguments override the same options of the file. Of several modes, the strictest applies, unless an argument
+    Arguments override the same options of the file. If several modes are set, the strictest applies, unless an argument
     disables TLS.
 
     Raises:
-        ConnectionBrokenError: The option file cannot be read, or a TLS setting cannot be carried out.
+        ConnectionBrokenError: The option file cannot be read, or a TLS setting cannot be applied.
     """
     chosen = dict(parameters)
     mode = _mode(chosen.pop("ssl_mode", None), "ssl_mode")
@@ -69,7 +69,10 @@ def resolve(parameters: Mapping[str, Any]) -> tuple[dict[str, Any], str]:
 
 
 def enforce(context: ssl.SSLContext, mode: str) -> None:
-    """Make the context verify what the mode asks for. Without a CA, PyMySQL's would not check the host name."""
+    """Make the context verify what the mode asks for.
+
+    This is needed because without a CA, the context that PyMySQL creates does not check the host name.
+    """
     if _is_weaker(context, mode):
         context.verify_mode = ssl.CERT_REQUIRED
         context.check_hostname |= mode == "VERIFY_IDENTITY"
@@ -111,7 +114,7 @@ def _read(file: str | None, group: str | None) -> tuple[dict[str, Any], list[str
 
 
 def _options(file: Path, groups: tuple[str, ...], depth: int = 0) -> Iterator[tuple[str, str, str]]:
-    """Yield the place, name and value of each TLS option in these groups of a file and of those that it includes."""
+    """Yield the location, name and value of each TLS option in ``groups``. Included files are read too."""
     if depth > _INCLUDE_DEPTH:
         raise ConnectionBrokenError(f"{file}: includes are nested more than {_INCLUDE_DEPTH} deep")
     try:

@@ -36,7 +36,7 @@ class MysqlclientSession(BaseMySQLSession):
         self._in_flight = True
         rows: list[Any] = []
         try:
-            # The connection's own cursor class may return dicts.
+            # Use the plain cursor, because the connection's own cursor class may return dicts.
             cursor = self.connection.cursor(MySQLdb.cursors.Cursor)
             switches = isinstance(statement, Script) and not self.connection.client_flag & CLIENT.MULTI_STATEMENTS
             if switches:

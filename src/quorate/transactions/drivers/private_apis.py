@@ -1,8 +1,8 @@
 """The private attributes of other libraries that two-phase commit uses, and the versions on which they were tested.
 
-A library may rename them in any release. That would fail in the middle of a commit, or silently disable a guard that
-replaces one. So each adapter checks an object before it uses it. Another version is accepted if it has all the names.
-docs/internals/dependencies.md gives the reason for each use.
+A library may rename them in any release. That would cause a failure in the middle of a commit, or silently disable a
+guard that replaces the attribute. So each adapter checks an object before it uses it. Another version is accepted if it
+has all the names. docs/internals/dependencies.md gives the reason for each use.
 """
 
 from typing import Final, NamedTuple
@@ -62,7 +62,7 @@ AIOMYSQL: Final = PrivateApi(
 )
 AIOMYSQL_LOGIN: Final = PrivateApi("aiomysql", ("_connect", "_request_authentication"))
 ASYNCMY: Final = PrivateApi("asyncmy", ("_connected", "_result"))
-"""Its socket is behind ``_writer`` or ``_transport``, depending on the release, so neither name is required."""
+"""asyncmy's socket is behind ``_writer`` or ``_transport``, depending on the release, so neither name is required."""
 DJANGO: Final = PrivateApi("Django", ("_commit", "_rollback", "_savepoint", "_savepoint_rollback", "_set_autocommit"))
 SQLALCHEMY_POOL: Final = PrivateApi("SQLAlchemy", ("_invalidate",))
 SQLALCHEMY_TRANSACTION: Final = PrivateApi("SQLAlchemy", ("_connection_for_bind", "_connections"))

@@ -149,7 +149,8 @@ class PsycopgSession:
     def disconnect(self) -> None:
         self._disconnected = True
         if self._request is not None and self._request.on_cut is not None:
-            # libpq may close its socket immediately, and then the event loop would never report it.
+            # Wake the waiting task directly. libpq may close its socket immediately, and then the event loop would
+            # never report the disconnect.
             self._request.on_cut()
         shut_down(self.fileno())
 
@@ -333,7 +334,7 @@ def connect(conninfo: str, seconds: float, **options: Any) -> PsycopgSession:
 def settings_of(conninfo: str) -> dict[str, str]:
     """Return the connection settings, including libpq's defaults from the environment.
 
-    Only libpq knows the contents of a service file. Raises psycopg.Error.
+    The settings in a service file are not included, because only libpq reads that file. Raises psycopg.Error.
     """
     defaults = {option.keyword.decode(): option.val.decode() for option in pq.Conninfo.get_defaults() if option.val}
     return defaults | {key: str(value) for key, value in conninfo_to_dict(conninfo).items()}

@@ -75,8 +75,8 @@ class PyMySQLSession(BaseMySQLSession):
         self._is_plain = not connection.init_command and connection.sql_mode is None
         """True if the settings can be restored inside a compound statement.
 
-        That requires that no ``init_command`` must follow them, and that there is no ``sql_mode``, which would end with
-        that statement.
+        This is false with an ``init_command``, which must run after the settings. It is also false with a ``sql_mode``,
+        which would last only until the compound statement ends.
         """
         self._resetting: list[bytes] = []
         """The packets that reset the session, built on first use."""
@@ -166,7 +166,8 @@ class PyMySQLRequest:
             return True
         sock = self._connection._sock
         if sock is not None:
-            # uvloop makes the descriptors that it watches non-blocking, and PyMySQL then fails on a late packet.
+            # Restore the socket's blocking mode. uvloop makes the descriptors that it watches non-blocking, and PyMySQL
+            # would then fail on a packet that arrives late.
             sock.settimeout(sock.gettimeout())
         if self._first:
             self._read_first()
@@ -188,7 +189,7 @@ class PyMySQLRequest:
         """Consume plain OK packets without PyMySQL's parser. Return True if the whole response consisted of them."""
         connection = self._connection
         file = connection._rfile
-        # The socket still has the write timeout.
+        # The socket still has the write timeout, so this shortcut works only if the read timeout is the same.
         if file is None or connection._read_timeout != connection._write_timeout:
             return False
         try:
@@ -231,8 +232,8 @@ class PyMySQLRequest:
 class PyMySQLScript(PyMySQLRequest):
     """Several statements in flight.
 
-    PyMySQL forbids them by default, which protects applications from injected statements. So they are allowed and
-    forbidden again by two commands in the same write.
+    PyMySQL forbids them by default, which protects applications from injected statements. So the same write has one
+    command that allows them before the script, and one that forbids them again after it.
     """
 
     def __init__(self, connection: Any, statement: str, first: Sequence[bytes] = ()) -> None:
@@ -254,7 +255,10 @@ class PyMySQLScript(PyMySQLRequest):
             raise translated(error) from error
 
     def advance(self) -> bool:
-        """Read the responses that have arrived. The server sends each at once, and may then wait for a lock."""
+        """Read the responses that have arrived.
+
+        The server sends each statement's response immediately, but the next statement may have to wait for a lock.
+        """
         try:
             while self._has_data():
                 if next(self._responses, True):
@@ -383,7 +387,7 @@ def unopened(parameters: Mapping[str, Any]) -> tuple[Any, str]:
     try:
         connection: Any = pymysql.connect(**{**chosen, "defer_connect": True})
     except configparser.Error as error:
-        # The parser's message quotes the line, which may hold the password.
+        # Omit the parser's message. It quotes the line, which may hold the password.
         where = f"{getattr(error, 'source', 'the option file')}:{getattr(error, 'lineno', '')}".rstrip(":")
         expected = "each [group] once, each with its options once, and only comments before the first"
         raise ConnectionBrokenError(f"{where}: expected {expected}") from None
@@ -401,7 +405,7 @@ def connect(parameters: Mapping[str, Any], seconds: float, setup: Sequence[str] 
         connection.connect()
         for statement in setup:
             connection.query(statement)
-        # there is no public setter
+        # Restore the configured read timeout. PyMySQL has no public setter for it.
         connection._read_timeout = parameters.get("read_timeout")
         return PyMySQLSession(connection)
     except (pymysql.Error, OSError) as error:

@@ -16,7 +16,8 @@ POSTGRES, MYSQL = "PostgreSQL", "MariaDB or MySQL"
 REPLICATION_WAIT = "SyncRepWaitForLSN"
 """The function of PostgreSQL that warns if a timeout or a cancel request ends the wait for a synchronous standby.
 
-The statement then succeeds. A session closes its connection instead, because the standby's response is missing.
+PostgreSQL then reports success, although the standby has not confirmed the commit. So a session that sees this warning
+closes its connection and raises ConnectionBrokenError.
 """
 UNCONFIRMED = "the wait for the synchronous standby was cancelled"
 
@@ -137,7 +138,10 @@ class Session(Protocol):
 
 
 def check_idle(session: Session, name: str) -> None:
-    """Raise ConnectionBrokenError or UsageError unless a branch can begin on the session. ``name`` is its server's."""
+    """Raise ConnectionBrokenError or UsageError unless a branch can begin on the session.
+
+    ``name`` identifies the server in the error message.
+    """
     state = session.state()
     if state == BROKEN:
         raise ConnectionBrokenError(f"{name}: the connection is lost or closed")

@@ -25,7 +25,7 @@ def _parse(name: str, url: Any, *backends: str) -> Any:
     try:
         parsed = make_url(url)
     except (exc.ArgumentError, ValueError):
-        # The parser's message may quote the password.
+        # Omit the parser's message, because it may quote the password.
         raise UsageError(f"{name}: the URL is invalid, expected {backends[0]}://user:password@host/database") from None
     if parsed.get_backend_name() not in backends:
         raise UsageError(f"{name}: the URL is for {parsed.get_backend_name()}, expected {' or '.join(backends)}")
@@ -33,7 +33,7 @@ def _parse(name: str, url: Any, *backends: str) -> Any:
 
 
 def libpq_conninfo(name: str, address: Any) -> str:
-    """Return the libpq connection string for one of its own, or for a SQLAlchemy URL.
+    """Convert a SQLAlchemy URL to a libpq connection string. Return a libpq connection string unchanged.
 
     Raises UsageError or psycopg.Error.
     """
@@ -45,7 +45,7 @@ def libpq_conninfo(name: str, address: Any) -> str:
     query = {key: value for key, value in url.query.items() if key not in _ASYNCPG_ONLY}
     if "ssl" in query:
         query["sslmode"] = query.pop("ssl")
-    # This dialect knows SQLAlchemy's ways to name several hosts.
+    # Use psycopg's dialect, because it understands SQLAlchemy's ways to name several hosts.
     url = url.set(drivername="postgresql+psycopg", query=query)
     _, settings = url.get_dialect()().create_connect_args(url)
     return make_conninfo(**settings)

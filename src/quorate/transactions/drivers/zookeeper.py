@@ -71,7 +71,7 @@ class OwnConnection:
             raise EnsembleError(f"no connection to ZooKeeper at {self.name} in {seconds:g} s") from None
         finally:
             if not replies.done():
-                # Otherwise the requests would be sent when a server is back.
+                # Cancel the requests, which would otherwise be sent when a server is reachable again.
                 with suppress(EnsembleError):
                     self._thread.call_soon(replies.cancel)
 

@@ -43,8 +43,9 @@ class BlockingExecutor:
 class _Task:
     """A running flow.
 
-    ``stack`` has the nested flows, innermost last. Each entry also has the name of the call that started it, or the
-    deadline to restore if it is the only flow of an ``All``. ``parent`` waits for this task.
+    ``stack`` has the nested flows, innermost last. If a call started the flow, its entry also has the name of that
+    call. If the flow is the only one in an ``All`` step, its entry has the deadline to restore afterwards. ``parent``
+    waits for this task.
     """
 
     awaited: Any
@@ -74,7 +75,11 @@ class _Task:
 
 
 class _Wakeup:
-    """Wakes the polling thread. Other threads may call it after it is closed, when its descriptor may be reused."""
+    """Wakes the polling thread.
+
+    Other threads may call ``wake`` after ``close``. The call then does nothing, because the descriptor may have been
+    reused.
+    """
 
     def __init__(self) -> None:
         self.event = syscalls.Wakeup()

@@ -73,7 +73,10 @@ class Semaphore:
         self._next()
 
     def _is_available(self, count: int) -> bool:
-        """Return True if the permits are available. A request for more than exist is granted when none is held."""
+        """Return True if the permits are available.
+
+        A request that exceeds the capacity is granted when no permit is held.
+        """
         return self._held + count <= self.capacity or not self._held
 
     def _next(self) -> None:

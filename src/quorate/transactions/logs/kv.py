@@ -1,8 +1,11 @@
 """The decision log in Quorate's key-value store, with one key for each decision (see ``kv.protocol.decisions``).
 
-A decision is one conditional commit: no record may exist, and the horizon must be the one that the deadline was
-compared with. The transaction's own writes to the store may be attached to that commit. Then the store's
-vote, its writes and the decision are one entry of one log.
+A decision is one conditional commit. It succeeds if the transaction has no record yet, and if the horizon has not
+changed since it was compared with the transaction's deadline. (The *horizon* is the earliest deadline that the log
+still accepts; see ``protocol.decision_log``.)
+
+The transaction's own writes to the store may be attached to that commit. Then the store's vote, its writes and the
+decision are one entry of one log.
 """
 
 from collections.abc import Callable, Sequence
@@ -122,7 +125,7 @@ class KvLog:
             _, horizon = yield from self._see_horizon()
             if gtid.deadline >= horizon:
                 return None
-            # It may have been decided in the meantime, and the horizon raised past it.
+            # Read again, because the transaction may have been decided just before the horizon was raised past it.
             item = yield from self._get(gtid)
         return presumed_abort(gtid, horizon, "recovery") if item is None else unpack(item.value)
 

@@ -1,10 +1,10 @@
 """A decision log in one file, for a single machine and for tests. Processes that share the file use a file lock.
 
 The file is a sequence of entries, each ``u32 length, u32 CRC-32 of the rest, u8 kind, u64 flushed, body``. An entry is
-a record, the removal of one, a register, or a cell (the file's identity or the horizon). Zeros are
-preallocated after the entries, because a flush that does not change the file's size takes half the time. Concurrent
-decisions of several threads share one write and one flush (group commit). A file that consists mostly of obsolete
-entries is rewritten, and replaces the old one.
+a decision record, the removal of a record, the file's identity, a register or the horizon (``protocol.decision_log``
+defines the last two). Zeros are preallocated after the entries, because a flush that does not change the file's size
+takes half the time. Concurrent decisions of several threads share one write and one flush (group commit). A file that
+consists mostly of obsolete entries is replaced by a compacted copy.
 
 Bodies are text, and a register's value is in Base64. So a body has no zeros, and cannot be mistaken for the end of the
 entries or for an entry.
@@ -156,7 +156,7 @@ class LocalLog:
                 self._decide_pending()
         if pending.error is not None:
             raise pending.error
-        # An existing record may have been written by a process that has not flushed it yet.
+        # Flush even if the record already existed, because the process that wrote it may not have flushed it yet.
         self._flush(pending.mark)
         return pending.record
 
@@ -311,7 +311,8 @@ class LocalLog:
                 os.close(self._descriptor)
                 self._descriptor = new
                 self._reset_state()
-                # The other process may not have made the replacement durable yet, or may have died before it did.
+                # Sync the directory, because the other process may not have made the replacement durable yet, or may
+                # have died before it did.
                 self._sync_folder()
         except BaseException:
             with suppress(OSError):
@@ -532,10 +533,10 @@ class LocalLog:
             (_HORIZON, repr(self._horizon).encode()),
             *[(_RECORD, found if isinstance(found, bytes) else found.pack()) for found in self._records.values()],
             *[(_REGISTER, body) for _, body in registers.values()],
-            # Damage to the last entry passes for a torn write, so that one must be redundant.
+            # End with a redundant entry, because damage to the last entry is mistaken for a torn write.
             (_IDENTITY, self._identity.encode()),
         ]:
-            # The whole file is flushed before another process can see it.
+            # Mark all earlier bytes as flushed, because the whole file is flushed before another process can see it.
             data += _packed(kind, len(data), body)
         old = os.fstat(self._descriptor)
         new.unlink(missing_ok=True)

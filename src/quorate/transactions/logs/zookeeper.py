@@ -7,9 +7,9 @@ The layout is::
     /quorate/txn/<space>/horizon              a transaction with an earlier deadline can no longer be decided
     /quorate/txn/<space>/r/<participant>/<name>    a register: its version as 8 bytes, and its value
 
-A decision is one multi: create the record, if the horizon still has the version that the deadline was compared with.
-The transaction's own writes to other znodes are attached to it. Then its conditions, its writes and the decision are
-one entry of the ensemble's log.
+A decision is one multi. It creates the record, and checks that the horizon has not changed since it was compared with
+the transaction's deadline. The transaction's own writes to other znodes are attached to that multi. So the
+transaction's conditions, its writes and the decision are one entry of the ensemble's log.
 
 The record is created first in the multi, because ZooKeeper reports only the first operation that fails. A retry after a
 lost response must learn that the record exists, rather than fail on a znode that its own first attempt changed.
@@ -17,11 +17,17 @@ lost response must learn that the record exists, rather than fail on a znode tha
 The buckets are needed because a list of children is one message, and clients accept at most jute.maxbuffer (1 MiB),
 which is about 15,000 names. A folder of the archive ``f`` covers one second.
 
-A listing moves the settled records that it finds to the archive, so that it reads each only once. A multi cannot check
-that a znode is missing. So the horizon's znode also has the latest start of an archived transaction, and one that began
-no later is looked up in the archive before it is decided. A move copies the records, then writes that znode, and then
-deletes the originals: a decision either fails on the original or on the horizon's version, or has seen the copy. A copy
-stays until the record is deleted, and gets every amendment. A record that is unsettled again is in both places.
+A record is *settled* when neither recovery nor an operator has anything left to do for it. A listing moves the settled
+records that it finds to the archive, so that later listings need not read them.
+
+An archived transaction must not be decided again, but a multi cannot check that a znode is missing. So the horizon's
+znode also stores the latest start time of any archived transaction. A transaction that began at or before that time is
+looked up in the archive before it is decided. A move has three steps: copy the records, write the horizon's znode, and
+delete the originals. So a concurrent decision fails because the original exists, or fails because the horizon's version
+has changed, or has seen the copy.
+
+The copy stays until the record is deleted, and gets every amendment. A record that becomes unsettled again is in both
+places.
 """
 
 import struct
@@ -174,8 +180,9 @@ class ZooKeeperLog:
                 return found
             writes = [create(path, record.pack()), check(self.root + "/horizon", version), *operations]
             self._check_size(writes)
-            # If the response is lost, the multi may have been applied, or may be after a reconnect. A retry then finds
-            # the record, which is final. Once the horizon has been raised, its check rejects a late multi.
+            # If the response is lost, the multi may have been applied, or may still be applied after a reconnect. A
+            # retry then finds the record, which is final. Once the horizon has been raised, its check rejects a late
+            # multi.
             refused = yield from self._call("commit", self.ensemble.multi, writes)
             if refused is None:
                 return record
@@ -223,10 +230,12 @@ class ZooKeeperLog:
         return presumed_abort(gtid, at, "recovery") if gtid.deadline < at else None
 
     def records(self) -> Flow[Sequence[DecisionRecord]]:
-        """Return the unsettled records, and archive the others. Those written during the listing may be missing.
+        """Return the unsettled records, and archive the settled ones.
 
-        The reads are synced, because recovery lets participants delete outcomes that are older than the oldest
-        unfinished decision that it sees.
+        Records that are written during the listing may be missing.
+
+        The reads are synced, because recovery relies on this list to find the oldest unfinished decision. It lets
+        participants delete all older outcomes.
         """
         buckets = [f"{self.root}/d/{number:02x}" for number in range(_BUCKETS)]
         listed = yield from self._synced("list", *[children(bucket) for bucket in buckets])
@@ -262,7 +271,10 @@ class ZooKeeperLog:
         return records
 
     def _archive(self, settled: Sequence[tuple[DecisionRecord, int]]) -> Flow[None]:
-        """Move records, each with its znode's version, to the archive. One that changes meanwhile is moved later."""
+        """Move settled records to the archive.
+
+        Each record is given with its znode's version. A record that changes during the move is moved later.
+        """
         folders = [self.root + "/f", *self._folders([record.gtid for record, _ in settled])]
         yield from self._in_batches("make", [[create(folder)] for folder in folders], alone=True)
         copies = [
@@ -327,7 +339,8 @@ class ZooKeeperLog:
         """Return the record's znode and that of its copy in the archive, or None for a missing one."""
         reads = [get(self._archived(gtid)), get(self._path(gtid)), get(self._archived(gtid))]
         before, original, after = _present(reads, (yield from self._synced("read before it is amended", *reads)))
-        # A copy that has changed since the original was read makes the caller's write fail.
+        # Prefer the first read of the copy, so that the caller's write fails if the copy has changed since the original
+        # was read.
         return original, before or after
 
     def _amend_one(self, record: DecisionRecord) -> Flow[None]:
@@ -342,7 +355,7 @@ class ZooKeeperLog:
             if original is not None:
                 writes.append(replace(path, value, original[1].version))
             elif not change.settled:
-                # At version 0, ``amend`` would overwrite it.
+                # Create the znode and then set it, because ``amend`` would overwrite a record at version 0.
                 writes += [create(path), replace(path, value, 0)]
             refused = yield from self._call("amend one", self.ensemble.multi, writes)
             if refused is None:
@@ -357,7 +370,7 @@ class ZooKeeperLog:
         yield from self._in_batches("forget", [[delete(one)] for one in reversed(self._folders(gtids))], alone=True)
 
     def _write_horizon(self, deadline: float, archived: float) -> Flow[None]:
-        """Give the horizon a new version, and at least these values."""
+        """Raise the horizon's two times to at least these values. The znode always gets a new version."""
         while True:
             stored = yield from self._see_horizon()
             value = f"{max(stored.deadline, deadline)!r} {max(stored.archived, archived)!r}".encode()
@@ -481,7 +494,7 @@ class ZooKeeperLog:
             )
 
     def _in_batches(self, point: str, changes: Sequence[list[Operation]], alone: bool = False) -> Flow[set[int]]:
-        """Apply each change atomically. Return the indexes of those that another process's changes have prevented.
+        """Apply each change atomically. Return the indexes of those that failed in a race with another process.
 
         A batch is tried as one multi first, unless ``alone`` says that some of its changes are expected to fail.
         """

@@ -43,15 +43,18 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
     kind: str
     """The kind of server, as in ``Session.kind``."""
     identifies: str
-    """The query of ``identity``."""
+    """The SQL query that ``identity`` runs."""
     tells_time: str
-    """The query of ``clock``."""
+    """The SQL query that ``clock`` runs."""
     bound_to_session = False
     """True if a prepared branch can be ended only on its own connection, or after that is closed."""
     unknown_for_now = False
     """True if an UNKNOWN outcome is temporary: it resolves when a connection ends or the server restarts."""
     max_open = 0
-    """The maximum number of connections that a coordinator opens for transactions. 0: applications bring their own."""
+    """The maximum number of connections that a coordinator opens for transactions.
+
+    With 0, applications must enlist their own connections.
+    """
     _setup: Setup
 
     def __init__(self, name: str, pool: Pool, database: str) -> None:

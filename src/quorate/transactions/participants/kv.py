@@ -1,11 +1,13 @@
-"""Quorate's key-value store as a participant. A branch is an intent in the store.
+"""Quorate's key-value store as a participant.
+
+A prepared branch is an *intent* in the store: a set of writes that is stored and locked, but not applied yet.
 
 The store is given to the coordinator as ``Kv("inventory", "host:port")``. A client that writes a key of an intent waits
 for the coordinator or for recovery. The keys of ``tx.kv`` need no participant, because they commit with the decision.
 
 The read set is part of the branch: it is locked at prepare time like the write set, and a branch that only reads is
-still prepared. It must not drop out at its vote, because its reads must stay valid until the last other branch is
-prepared. This makes transactions strictly serializable.
+still prepared. Such a branch must not vote READ_ONLY and release its keys, because its reads must stay valid until the
+last other branch is prepared. This makes transactions strictly serializable.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,15 +1,15 @@
 """MariaDB as a participant. ``xa`` has the protocol, and each of its steps is one compound statement here.
 
-While the connection that prepared a branch is open, no other can end the branch (XAER_NOTA). One that tries just after
-that connection broke may get OK, while the branch stays prepared, locked and unlisted until the server restarts. The
-protocol therefore waits for the owner's user lock. InnoDB releases the branch just after that lock is freed
-(``THD::free_connection``), which only a privileged user could observe. So the protocol waits a little longer, and reads
-the witness row after such a commit.
+While the connection that prepared a branch (its *owner*) is open, no other connection can end the branch (XAER_NOTA).
+An attempt just after the owner has disconnected may get OK, while the branch stays prepared, locked and unlisted until
+the server restarts. The protocol therefore waits for the owner's user lock. InnoDB releases the branch just after that
+lock is freed (``THD::free_connection``), which only a privileged user could observe. So the protocol waits a little
+longer, and reads the witness row after such a commit.
 
 Known defects: before 10.5.2, a prepared branch is rolled back when its connection is lost (MDEV-742). Galera Cluster
-has no XA. The following two cause a warning if the binary log is on: a crash between the log and the engine can leave
-them inconsistent about a prepared branch (MDEV-32830, MDEV-33168), and replicas hold its row locks until it ends
-(MDEV-32020).
+has no XA. Quorate warns about two more defects if the binary log is on: a crash can leave the log and the storage
+engine inconsistent about a prepared branch (MDEV-32830, MDEV-33168), and replicas hold such a branch's row locks until
+it ends (MDEV-32020).
 
 Source: MariaDB 10.11, "BEGIN NOT ATOMIC". With ``sql_mode=ORACLE`` the syntax of handlers, loops and ELSEIF differs, so
 only recovery's sessions, which set their own mode, may use them.
@@ -43,9 +43,10 @@ _INNODB_DELAY = 150 * MILLISECOND
 _RELEASE_DELAY = 100 * MILLISECOND
 """The time that InnoDB gets to release a branch after its user lock is freed. An idle server needs microseconds.
 
-An ordinary user has nothing to poll. The server detaches the xid, frees the user locks and removes the connection from
-the process list (``unlink_thd``), and only then tells InnoDB (``ha_close_connection``). XA RECOVER lists the branch
-throughout. INNODB_TRX and SHOW ENGINE INNODB STATUS show the release, but they need PROCESS and name no xid.
+The delay is fixed, because an unprivileged user cannot observe the release. The server detaches the xid, frees the user
+locks and removes the connection from the process list (``unlink_thd``), and only then tells InnoDB
+(``ha_close_connection``). XA RECOVER lists the branch throughout. INNODB_TRX and SHOW ENGINE INNODB STATUS show the
+release, but they need PROCESS and name no xid.
 """
 _SEMI_SYNC = "@@rpl_semi_sync_master_enabled"
 _STATUS = (
@@ -75,8 +76,8 @@ class MariaDBSetup(XaSetup):
 class MariaDBParticipant(XaParticipant):
     """The XA protocol for MariaDB."""
 
-    # The checks would add a sixth to the server's CPU time for a small transaction. The server itself refuses these
-    # steps to users without READ_ONLY ADMIN.
+    # Skip the read-only check on a branch's own connection, because it would add a sixth to the server's CPU time for a
+    # small transaction. A read-only server itself refuses a branch's steps to users without READ_ONLY ADMIN.
     _guards_own_steps = False
     _after_prepare = (f"IF {_SEMI_SYNC} AND @@rpl_semi_sync_master_wait_point = 'AFTER_COMMIT' THEN SELECT 1; END IF",)
     _setup_class = MariaDBSetup
@@ -94,9 +95,10 @@ class MariaDBParticipant(XaParticipant):
         return f"IF {condition} THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '{message}'; END IF"
 
     def _replicated(self, *statements: str) -> Sequence[str]:
-        # After KILL QUERY, the statement succeeds without a warning. Only the server's count of unacknowledged commits
-        # shows it. That count also grows while replication is asynchronous, by a timeout or for lack of a replica.
-        # FLUSH STATUS resets it.
+        # If KILL QUERY cancels the wait for the replica, the statement succeeds without a warning. Only the server's
+        # count of unacknowledged commits shows the cancellation, so compare that count before and after. That count
+        # also grows while replication is asynchronous, after a timeout or for lack of a replica. FLUSH STATUS resets
+        # it.
         waits = f"{_SEMI_SYNC} AND @@rpl_semi_sync_master_wait_no_slave"
         count = f"{_STATUS.format('NO_TX')} + 0"
         check = self._fail_if(f"{count} <> @quorate_unconfirmed AND {_STATUS.format('STATUS')} = 'ON'", UNCONFIRMED)
@@ -111,7 +113,8 @@ class MariaDBParticipant(XaParticipant):
         if verb == "COMMIT":
             return ending
         # XA ROLLBACK is not flushed, so a crash could bring the branch back after its decision is deleted. Any commit
-        # flushes it. With semi-synchronous replication, ``confirm`` makes one before the deletion.
+        # flushes the rollback, so insert and delete a dummy row. With semi-synchronous replication this is not needed,
+        # because ``confirm`` commits before the decision is deleted.
         gtrid, name = literal(branch.gtid.text), literal(branch.participant)
         return (
             f"{ending}; IF NOT {_SEMI_SYNC} THEN "
@@ -160,7 +163,10 @@ class MariaDBParticipant(XaParticipant):
         return found
 
     def _was_committing(self, branch: Branch) -> Flow[bool]:
-        """Return True if a prepared branch has the witness of a one-phase commit, or a decision instead of one."""
+        """Return True if a branch that is listed as prepared is really a one-phase commit.
+
+        Such a branch has inserted an ``ALONE_ROW`` witness, or a decision if the log is in this database.
+        """
         dirty = "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED"
         query = f"SELECT kind FROM {self._this_witness(branch)}"
         try:
@@ -196,8 +202,8 @@ class MariaDBParticipant(XaParticipant):
     def blocking(self, branch: Branch) -> Flow[Blocking]:
         """Return the branch's locks and their waiters.
 
-        InnoDB does not show a transaction's xid, so it is found by its connection. All transactions without a
-        connection are reported together.
+        InnoDB does not show a transaction's xid, so the transaction is found by its connection. All transactions
+        without a connection are reported together.
         """
         owner = (yield from self._owner(branch)) or 0
         waits = (

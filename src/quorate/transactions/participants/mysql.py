@@ -61,7 +61,8 @@ class MySQLParticipant(XaParticipant):
         return Script("; ".join(statements))
 
     def _fail_if(self, condition: str, message: str) -> str:
-        # MySQL has IF only in stored programs. This function rejects the message in every SQL mode, and quotes it.
+        # MySQL has IF only in stored programs. So pass the message to UUID_TO_BIN, which rejects it in every SQL mode,
+        # and quotes it in the error.
         return f"DO UUID_TO_BIN(IF({condition}, '{message}', NULL))"
 
     def _execute(self, session: Session, statement: str, what: str) -> Flow[StatementResult]:

@@ -43,7 +43,7 @@ class Pool:
     def take(self) -> Flow[tuple[Session, bool]]:
         """Borrow a session, which the caller must return with ``give_back``.
 
-        The second result is True if the session was idle in the pool, so that the server may have closed it.
+        The second result is True if the session was idle in the pool, in which case the server may have closed it.
         """
         try:
             yield from self._open.acquire(f"{self.name}: wait for a connection")

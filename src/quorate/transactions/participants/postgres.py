@@ -2,18 +2,21 @@
 
 - PREPARE TRANSACTION of a failed transaction succeeds, but rolls back. Only the command tag distinguishes a yes from a
   no. The same holds for COMMIT.
-- Both can also take effect and then fail, if a cancel request is noticed while the slow statement is being logged.
+- Both statements can also take effect and then fail, if a cancel request is noticed while the slow statement is being
+  logged.
 - Every branch is prepared, unless it was declared read-only. A transaction without an xid may still have effects:
   NOTIFY, foreign tables and advisory locks assign none. PostgreSQL refuses to prepare effects that cannot wait for a
   decision, such as NOTIFY.
-- ``pg_xact_status`` returns a transaction's outcome by its xid, so the xid is the branch's token. After a crash, xids
-  that had not reached the disk are reused. So the token of an unprepared branch also names the server's incarnation.
-  A failover can lose prepared branches too, so every token has the position of its vote (``postgres_history``).
+- ``pg_xact_status`` returns a transaction's outcome by its xid, so the xid is the branch's *token* (``Branch.token``).
+  After a crash, xids that had not reached the disk are reused. So the token of an unprepared branch also names the
+  server's *incarnation*, a value that changes with every crash. A failover can lose prepared branches too, so every
+  token has the WAL position of its vote (``postgres_history``).
 - Every branch holds its own shared advisory lock, so that its session can be found in ``pg_locks`` and terminated
   (fenced). Until the vote it is a session lock, because taking it inside the transaction would take a snapshot, after
   which SET TRANSACTION ISOLATION LEVEL fails. At the vote it becomes a transaction lock.
-- A setting reveals the outcome of a transaction that was ended on its own connection. Inside the transaction, its value
-  is the branch's name. A plain SET survives a commit, and a rollback restores the earlier value.
+- The setting ``quorate.branch`` reveals the outcome if the application ends the transaction on the connection itself.
+  Inside the transaction, the setting's value is the branch's name. Afterwards it shows how the transaction ended,
+  because a plain SET survives a commit, whereas a rollback restores the earlier value.
 
 Sources: the PostgreSQL 15 documentation of PREPARE TRANSACTION, COMMIT PREPARED, pg_prepared_xacts and pg_xact_status.
 """
@@ -82,7 +85,10 @@ _NOT_OURS = "quorate.ended"
 """A setting that does not exist. Reading it raises an error that nothing else raises."""
 _PERHAPS_COMMITTED = "ended on its own connection, perhaps committed"
 _ENDS = {"0": None, "1": "committed on its own connection", "2": _PERHAPS_COMMITTED}
-"""The outcomes by the row count of ``_undo``, which even asyncpg reports for the last of several statements."""
+"""The outcomes, by the number of rows that the query of ``_undo`` returns.
+
+The outcome is encoded as a row count, because even asyncpg reports that count for the last of several statements.
+"""
 _WROTE, _EMPTY = "wrote", "empty"
 _OUTCOMES = {"committed": Outcome.COMMITTED, "aborted": Outcome.ABORTED}
 _UNASSIGNED = "unassigned"
@@ -122,10 +128,10 @@ _CONFIRM = (
 )
 """A transaction that writes only to the WAL, and so waits for the synchronous standbys.
 
-That wait outlasts its client, so the lock keeps further sessions from joining it.
+The server keeps waiting even after the client has given up. The lock prevents such waiting sessions from piling up.
 """
 VOTE_IN_FUNCTION = _VOTE_QUERY.format(key="$1", name="$2").replace("select", "perform", 1)
-"""The same in PL/pgSQL, for a function of the branch's lock key and name."""
+"""``_VOTE_QUERY`` in PL/pgSQL, for a function whose first two arguments are the branch's lock key and name."""
 _PREPARE_QUERIES = (
     f"prepare quorate_first(bigint, text) as {_BEGIN_QUERY.format(key='$1', name='$2')}; "
     f"prepare quorate_last(bigint, text) as {_VOTE_QUERY.format(key='$1', name='$2')}"
@@ -137,7 +143,10 @@ _LOCK_TAG = (
     "locktype", "database", "relation", "page", "tuple", "virtualxid", "transactionid", "classid", "objid", "objsubid",
 )  # fmt: skip
 DIRECT_TIMEOUT = 2 * SECOND
-"""The wait for the direct address. It is shorter than the first attempt of ``commit.finish``, to leave it time."""
+"""The time limit for ending a branch through the direct address.
+
+It is shorter than the first attempt of ``commit.finish``, so that this attempt still has time to try the pooler.
+"""
 _POLL_INTERVAL = 10 * MILLISECOND
 
 
@@ -179,9 +188,9 @@ class Stage(Enum):
     """The progress of a branch's vote or commit. It only moves down this list, and may skip a stage."""
 
     ACTIVE = auto()
-    """The application is working. The branch's advisory lock belongs to the transaction."""
+    """The application is working. The branch's advisory lock is a session lock."""
     VOTE_REQUESTED = auto()
-    """The query before a one-phase commit was sent. From here on, the lock may be a session lock, or be released."""
+    """The query before a one-phase commit was sent. From here on, the session lock may have been released."""
     SENT = auto()
     """PREPARE TRANSACTION or COMMIT may have been sent. It may have taken effect despite an error."""
     PREPARED = auto()
@@ -295,7 +304,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         begun = self._begun[branch.gtid.text]
         self._still_open(begun)
         if begun.read_only:
-            # It keeps its locks, and is rolled back after the other branches have ended.
+            # A read-only branch keeps its locks, and is rolled back after the other branches have ended.
             return Vote.READ_ONLY
         begun.stage = Stage.SENT
         prepare = f"prepare transaction '{gid(branch)}'"
@@ -454,19 +463,23 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         if begun is not None and (begun.ended or begun.stage in (Stage.ACTIVE, Stage.VOTE_REQUESTED)):
             self._drop(branch)
             if begun.ended and not begun.read_only:
-                # Only the lost session could have shown how it ended.
+                # Only the lost session could have shown how the transaction ended.
                 raise BranchEndedError(_PERHAPS_COMMITTED)
             return
         yield from self._finish(branch, f"rollback prepared '{gid(branch)}'")
 
     def _undo(self, branch: Branch, begun: PostgresBranch) -> Flow[str | None]:
-        """Roll back an unprepared branch. Return how it had already ended, or None if it had not or was rolled back."""
+        """Roll back an unprepared branch.
+
+        If the application has already committed the branch, or may have, return a description of that. Otherwise return
+        None.
+        """
         undo = "" if begun.session.state() == sessions.IDLE else "rollback; "
         if begun.read_only:
             if undo:
                 yield from self._execute(begun.session, "rollback", "rollback")
             return None
-        # Releasing a lock that is not held writes a warning to the server's log.
+        # Release the lock only if it is still held. Otherwise PostgreSQL writes a warning to the server's log.
         held = ""
         if begun.stage is not Stage.ACTIVE:
             held = f" from pg_locks where {_holds(branch)} and pid = pg_backend_pid()"
@@ -483,8 +496,9 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         """End a prepared branch on its own session if that is still usable, and otherwise on a pooled one."""
         own = self.session_of(branch)
         if self.has_direct_address and own is not None and own.state() == sessions.IDLE:
-            # Transactions that wait for this branch's locks may hold all of the pooler's connections. The pooler is
-            # still tried if the direct address is down, hangs, or no longer leads to the same server.
+            # Prefer the direct address, because transactions that wait for this branch's locks may hold all of the
+            # pooler's connections. The pooler is still tried if the direct address is down, hangs, or no longer leads
+            # to the same server.
             with suppress(ConnectionBrokenError, StepTimeoutError, UnknownBranchError):
                 direct = self.pool.use(lambda session: self._run_finish(session, statement))
                 yield from with_timeout(DIRECT_TIMEOUT / SECOND, direct)
@@ -516,7 +530,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
                     raise UnknownBranchError(str(error), error.code) from error
                 if error.code == _READ_ONLY:
                     raise ConnectionBrokenError(f"{_STANDBY} ({error})", error.code) from error
-                # A branch is listed a moment before the preparing session has released it.
+                # Retry if the branch is busy. A branch is listed a moment before the preparing session has released it.
                 if error.code != _BUSY:
                     raise
                 time = yield from now()
@@ -577,7 +591,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             return outcome
         vote = WalPosition.parse(position)
         if wrote:
-            # It was not prepared, so even a crash may have lost its xid.
+            # This was a one-phase commit. The branch was not prepared, so even a crash may have lost its xid.
             moved = vote.timeline != WalPosition.parse(state[0]).timeline
             if not moved and not self._crashed(incarnation, current_incarnation):
                 return outcome
@@ -639,9 +653,9 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         yield from self._on_primary(_CONFIRM, "confirm")
 
     def _on_primary(self, statement: str, what: str) -> Flow[Sequence[Sequence[Any]]]:
-        """Return the row of ``STATE``, and those of the statement. A standby is refused, because it may lag.
+        """Return the row of ``STATE``, followed by the statement's rows.
 
-        It also lists no prepared transactions.
+        A standby is refused, because it may lag behind and lists no prepared transactions.
         """
 
         def work(session: Session) -> Flow[StatementResult]:

@@ -1,8 +1,8 @@
 """Determines whether a PostgreSQL server's history includes a branch, after a failover or a restore.
 
 A server that has lost the end of its WAL assigns the lost xids again, so ``pg_xact_status`` may describe another
-transaction. Each vote therefore records its *position*, which lies after the branch's writes and before its prepare. If
-the server has the WAL up to there, the xid is still the branch's. If not, the branch is lost.
+transaction. Each vote therefore records its *position* in the WAL, which lies after the branch's writes and before its
+prepare. If the server has the WAL up to there, the xid is still the branch's. If not, the branch is lost.
 
 Sources: the PostgreSQL 15 documentation of "Timelines" and "Recovery Control Functions".
 """
@@ -18,8 +18,10 @@ POSITION = (
     "concat_ws(':', (date_part('epoch', pg_postmaster_start_time()) * 1000)::bigint, "
     "left(pg_walfile_name('1/1'), 8), {lsn})"
 )
-"""A ``WalPosition`` without its system. It fails on a standby. Unlike ``pg_control_checkpoint``, it has a new timeline
-at once."""
+"""The SQL expression for a ``WalPosition``, without the system identifier.
+
+It fails on a standby. Unlike ``pg_control_checkpoint``, it shows a new timeline immediately.
+"""
 STATE = (
     f"select {POSITION.format(lsn='pg_current_wal_flush_lsn()')} || ':' || {SYSTEM}, pg_last_wal_replay_lsn()::text, "
     "pg_last_wal_receive_lsn() is not null, has_function_privilege('pg_read_file(text)', 'execute')"
@@ -77,7 +79,8 @@ class History:
         forks = (yield from self._read_forks(current)) if may_read == "t" else None
         if forks is not None:
             return vote.lsn <= forks.get(int(vote.timeline, 16), 0)
-        # The last recovery ended at the fork only if it was that of a standby, and not one after a later crash.
+        # The end of the last recovery marks the timeline fork only if the server recovered as a standby. The recovery
+        # from a later crash ends after the fork.
         return True if was_standby == "t" else None
 
     def _read_forks(self, current: WalPosition) -> Flow[dict[int, int] | None]:

@@ -80,7 +80,7 @@ class PostgresSetup:
         self._execute_pooled = execute_pooled
         self._recovery: ServerInfo | None = None
         self._system = ""
-        """The system identifier that was last seen. It outlasts ``forget``."""
+        """The system identifier that was last seen. ``forget`` does not clear it."""
         self._checking = Semaphore(1)
         """Lets concurrent first transactions share one check of the server."""
         self._seen: weakref.WeakKeyDictionary[Any, ServerInfo] = weakref.WeakKeyDictionary()

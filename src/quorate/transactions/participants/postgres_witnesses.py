@@ -1,7 +1,9 @@
 """Quorate's schema in a PostgreSQL database, and the witness rows of its prepared branches.
 
-PostgreSQL forgets the name of a branch when it ends. If the decision log is in another database, whose failover can
-lose decisions, each branch inserts a row with its name, as those of MariaDB and MySQL do (``database_log.losses``).
+PostgreSQL forgets the name of a branch when it ends. That is a problem if the decision log is in another database,
+where a failover can lose decisions. In that case, each branch inserts a *witness row* with its name, as the branches of
+MariaDB and MySQL do. The row exists only if the branch has committed, so recovery can use it to find lost decisions
+(``database_log.losses``).
 """
 
 from collections.abc import Callable, Sequence
@@ -14,7 +16,10 @@ from quorate.transactions.participants.pool import Pool
 from quorate.transactions.protocol.flow import Flow
 
 SCHEMA = "quorate"
-"""Migration tools compare only the application's schemas with its models, and drop the other tables that they find."""
+"""The schema of Quorate's tables.
+
+It is separate from the application's schemas, where migration tools drop any table that has no model.
+"""
 CREATE_SCHEMA = (
     # IF NOT EXISTS would need the privilege to create schemas even if an administrator has created this one.
     f"do $$ begin if not exists (select from pg_namespace where nspname = '{SCHEMA}') then create schema {SCHEMA}; "
@@ -28,7 +33,7 @@ _DEFINITIONS = (
     CREATE_SCHEMA,
     f'create table if not exists {TABLE} (until bigint, gtid text collate "C", branch text collate "C", '
     "primary key (until, gtid, branch))",
-    # A procedure keeps its plan, with every driver and behind a pooler.
+    # Use a procedure, because the server caches its query plan with every driver and behind a pooler.
     f"create or replace procedure {PROCEDURE}(bigint, text, text) language plpgsql as $$ begin "
     f"if current_setting('transaction_read_only') = 'off' then insert into {TABLE} values ($1, $2, $3); end if; end $$",
 )
@@ -69,7 +74,7 @@ class PostgresWitnesses:
         return bool((yield from self._run("witness", f"select gtid from {TABLE} where {condition}")))
 
     def committed(self, space: str, since: float) -> Flow[list[Gtid]]:
-        """Return the space's transactions with a deadline from ``since`` on whose branch has committed its row."""
+        """Return the space's transactions that have a committed witness row, and a deadline at or after ``since``."""
         query = f"select gtid from {TABLE} where until >= {round(since * 1000)} and {self._own(space)}"
         gtids = [parse(text) for (text,) in (yield from self._run("witnesses", query))]
         return [gtid for gtid in gtids if gtid is not None]

@@ -5,8 +5,9 @@
   connection ends a branch, it kills the owner and waits.
 - XAER_NOTA does not say how a branch ended, and the servers keep no outcomes. So each branch inserts a *witness row*,
   which exists if the branch committed. A fence inserts the same row first, so that a late prepare fails.
-- Every branch is prepared, unless it was declared read-only. One that wrote nothing may hold locks that guard what the
-  others write. MySQL releases these at XA PREPARE unless a row has changed, so the witness row is needed there too.
+- Every branch is prepared, unless it was declared read-only. Even a branch that wrote nothing may hold locks that guard
+  the other branches' writes. MySQL releases these locks at XA PREPARE unless a row has changed, so the witness row is
+  needed there too.
 - A replica lists the prepared branches of its source, and lets a privileged user end them. So each step of recovery
   first checks that the server is not read only. On MySQL, the steps on the branch's own connection do so too.
 - Each step is one round trip. Statements on the application's connections are valid in every SQL mode.
@@ -60,13 +61,16 @@ STATEMENT_MAX = 200
 BRANCH_ROW, FENCE_ROW, ALONE_ROW = 0, 1, 2
 """The kinds of witness rows: of a two-phase branch, of a fence, and of a one-phase commit."""
 ALONE_RETENTION = 3 * CLOCK_SKEW_MAX
-"""The time after its deadline, by the server's clock, for which the witness of a one-phase commit is kept.
+"""How long the witness row of a one-phase commit is kept after the deadline, by the server's clock.
 
-Its coordinator stops querying it before then.
+The transaction's coordinator stops querying the row before then.
 """
 TIDY_ROWS = 10_000
 NO_WAIT = "SET SESSION innodb_lock_wait_timeout = 0"
-"""Keeps a recovery session from waiting for row locks. MySQL raises it to one second, unless the mode is strict."""
+"""Keeps a recovery session from waiting for row locks.
+
+MySQL raises the timeout to one second, unless the SQL mode is strict.
+"""
 _SEVERAL = "of this branch and of others whose connection is gone: InnoDB does not tell them apart"
 _READ_ONLY = "the server is read only, expected the writable source"
 
@@ -112,7 +116,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     """
 
     kind = sessions.MYSQL
-    # ``begin_on`` verifies that it really is the same server.
+    # This query only picks the participant for a connection. ``begin_on`` verifies that both really use the same
+    # server.
     identifies = "SELECT CONCAT_WS(' ', @@hostname, @@port, @@socket, @@datadir, @@pid_file, DATABASE())"
     tells_time = "SELECT UNIX_TIMESTAMP()"
     bound_to_session = True
@@ -122,7 +127,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     _guards_own_steps: bool
     """True if the steps on a branch's own connection check that the server is writable."""
     _after_prepare: tuple[str, ...] = ()
-    """The statements that return a row if commits wait for a replica, but XA PREPARE has not."""
+    """The statements that return a row if commits wait for a replica, but XA PREPARE did not wait."""
     _setup_class: type[XaSetup]
     _setup: XaSetup
 
@@ -139,7 +144,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             pool=pool,
         )
         self.warnings = self._setup.warnings
-        # The variable is a number, or a word since MariaDB 12.
+        # Compare @@read_only as text, because it is a word since MariaDB 12, and a number on other servers.
         self._writable = self._fail_if("CONCAT(@@read_only) NOT IN ('0', 'OFF')", _READ_ONLY)
         self._guard = (self._writable,) if self._guards_own_steps else ()
 
@@ -194,7 +199,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             yield from self._execute(session, statement, "begin")
         except SqlError as error:
             if _READ_ONLY in str(error) and getattr(session, "is_own", False):
-                # After a failover, a new connection leads to the new source.
+                # Make the pool connect again. After a failover, a new connection leads to the new source.
                 session.disconnect()
                 session.detach()
                 raise ConnectionBrokenError(str(error), error.code) from error
@@ -219,8 +224,9 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     def _witness(self, branch: Branch, kind: int) -> str:
         """Return the INSERT of a witness row.
 
-        A branch's own row is refused in a session that lacks the variable from ``begin_on``. A reset or a reconnect has
-        rolled the branch back then, and the row would be committed without it.
+        The insert of a branch's own row fails if the session lacks the variable that ``begin_on`` has set. In that
+        case, a reset or a reconnect has rolled the branch back, so the row would be committed without the branch's
+        work.
         """
         value = kind if kind == FENCE_ROW else f"IF(@quorate_wait IS NULL, NULL, {kind})"
         return (
@@ -323,7 +329,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
                 self._release(branch)
                 return
         if begun is not None and begun.committing:
-            # Only a crash of MariaDB leaves this branch prepared. Others may have seen its commit before that.
+            # The one-phase commit was already sent, so the branch can be prepared only if MariaDB has crashed. Commit
+            # it in that case, because other sessions may have seen its commit before the crash.
             self._drop(branch)
             yield from self._finish(branch, "COMMIT")
             raise UnknownBranchError("the branch was committed")
@@ -333,7 +340,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         begun = self._begun[branch.gtid.text]
         ending = (f"XA ROLLBACK {xid(branch)}", self._after(branch))
         if not begun.voted:
-            # XA END fails after a deadlock or a failed XA PREPARE. No handler for that is valid in every SQL mode.
+            # XA END fails after a deadlock or a failed XA PREPARE. Handle the error here, because no SQL handler is
+            # valid in every SQL mode.
             with suppress(SqlError):
                 yield from self._execute(begun.session, self._script(f"XA END {xid(branch)}", *ending), "rollback")
                 return
@@ -429,7 +437,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         return any(int(count) for (count,) in result.rows)
 
     def _locked(self, branch: Branch) -> Flow[bool]:
-        """Return True if an open transaction holds the witness row, which an uncommitted read then sees."""
+        """Return True if an open transaction holds the witness row. The check reads uncommitted rows."""
         query = f"SELECT COUNT(*) FROM {self._this_witness(branch)}"
         try:
             result = yield from self._on_source(
@@ -454,8 +462,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     def _expired(self, before: float, space: str) -> str:
         """Return the query for the keys of this participant's witness rows in the space that are no longer needed.
 
-        These are the rows with a deadline before ``before``, and those of one-phase commits, which have no decision,
-        once they are old by the server's clock.
+        These are the rows with a deadline before ``before``. One-phase commits have no decision, so their rows expire
+        after ``ALONE_RETENTION`` by the server's clock instead.
 
         A range DELETE waits for every row that it scans, including the first one after the range. Any of these may be
         locked by a prepared branch for days. So ``tidy`` selects the rows without locks, and deletes them by key.
@@ -486,7 +494,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         if not result.rows:
             return
         yield from self.check_server()
-        # The wait outlasts its client, so the lock keeps further sessions from joining it.
+        # The server keeps waiting for the replica even after the client has given up. The lock prevents such waiting
+        # sessions from piling up.
         yield from self._on_source(
             "confirm",
             self._fail_if("GET_LOCK('quorate confirm', 2) IS NOT TRUE", "a commit is waiting for the replica"),
@@ -579,7 +588,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             return (yield from self.pool.use(work))
         except SqlError as error:
             if error.code in _NOT_UNDERSTOOD:
-                # The server may be the other product, which the check reports clearly.
+                # The server may be MySQL instead of MariaDB, or the reverse. ``check_server`` reports that clearly.
                 yield from self.check_server()
             raise
 

@@ -1,8 +1,8 @@
 """Checks that a MariaDB or MySQL server and a connection to it can take part. Each is checked once, before any work.
 
-The needs of recovery are checked here too, because otherwise a problem would appear only after the first crash. They
-are: the witness table and the privileges on it, the privilege to kill the application's connections, and that recovery
-connects to the same server.
+The needs of recovery are checked here too, because otherwise a problem would appear only after the first crash.
+Recovery needs the witness table (see ``xa``), the privileges on that table, and the privilege to kill the application's
+connections. It must also connect to the same server as the application.
 """
 
 import re
@@ -119,7 +119,7 @@ class XaSetup(ABC):
                 f'kind = "{found.lower()}" in the configuration file or for Django'
             )
         if any(str(value) not in ("0", "OFF") for value in read_only):
-            # After a failover, a new connection leads to the new source.
+            # Make the pool connect again. After a failover, a new connection leads to the new source.
             session.disconnect()
             raise ConfigurationError(f"{self._name}: the server is read only, expected the writable source")
         return tuple(map(str, (version, binary_log, user, cluster)))
@@ -141,7 +141,10 @@ class XaSetup(ABC):
 
     @abstractmethod
     def _check_product(self, version: tuple[int, ...], user: str) -> Flow[None]:
-        """Check the version, and what else this product needs. ``user`` is recovery's. Raises ConfigurationError."""
+        """Check the version and the product's other requirements. Raises ConfigurationError.
+
+        ``user`` is the database user of recovery.
+        """
 
     def _check_engines(self) -> Flow[None]:
         result = yield from self._execute_pooled(
@@ -180,8 +183,8 @@ class XaSetup(ABC):
                 f"{self._name}: the witness table {self._database}.quorate_txn is missing and cannot be created "
                 f"({error})"
             ) from error
-        # These statements test only the privileges. They touch no row, because even the first may be locked by a
-        # prepared branch.
+        # These statements test only the privileges. They touch no row, because even the table's first row may be locked
+        # by a prepared branch.
         for statement in (
             f"SELECT kind FROM {self._table} WHERE 1 = 0",
             f"INSERT INTO {self._table} SELECT 0, '', '', 0 FROM DUAL WHERE 1 = 0",

@@ -1,8 +1,8 @@
 """Znodes in a transaction, on the ensemble (Apache's or Quorate's) that holds the decision log.
 
 ZooKeeper has no prepare phase. So its operations are attached to the decision: one multi validates the reads, applies
-the writes and records the decision. See decision 12, which also
-explains why lists of children and sequential and ephemeral znodes are not supported.
+the writes and records the decision. Decision 12 in docs/internals/decisions describes this design. It also explains why
+a transaction cannot list children, or create sequential or ephemeral znodes.
 """
 
 from collections.abc import Sequence
@@ -76,7 +76,7 @@ def _exists(ensemble: Ensemble, write_set: ZnodeWriteSet, path: str) -> Flow[boo
 
 
 class _Writes:
-    """The write methods of both variants. Writes are buffered, and applied in order at the commit."""
+    """The write methods of ``Znodes`` and ``AsyncZnodes``. Writes are buffered, and applied in order at the commit."""
 
     def __init__(self, ensemble: Ensemble) -> None:
         self.write_set = ZnodeWriteSet()
@@ -101,7 +101,7 @@ class _Writes:
         Args:
             path: The absolute path.
             value: The znode's new data.
-            version: Unless it is None, the transaction aborts if the znode has another version.
+            version: If given, the transaction aborts unless the znode has this version.
 
         Raises:
             UsageError: An argument is invalid, or ``version`` is given for a znode that this transaction has written.

@@ -1,8 +1,8 @@
 """The overrides that make an engine's dialect cooperate with a coordinator.
 
 The dialect object's class is replaced by a subclass that mixes in ``Coordinated``. So the engine, its pool, and all
-engines derived from it by ``execution_options`` behave alike. It overrides only methods that SQLAlchemy documents for
-dialects:
+engines derived from it by ``execution_options`` behave alike. ``Coordinated`` overrides only methods that SQLAlchemy
+documents for dialects:
 
 - The methods of two-phase transactions.
 - ``do_commit`` and ``do_rollback``, which must not end a coordinator's branch.
@@ -271,14 +271,14 @@ def bind(coordinator: CoordinatorApi, engine: Any, participant: Any = None, *, t
     Args:
         coordinator: The coordinator.
         engine: An ``Engine`` or ``AsyncEngine``, matching the kind of the coordinator.
-        participant: The participant, or its name, that is this engine's database. None infers it from the URL.
+        participant: The participant for this engine's database, or its name. With None, it is inferred from the URL.
         timeout: The time limit of the engine's transactions in seconds, or None for the coordinator's.
 
     Returns:
         ``engine``.
 
     Raises:
-        UsageError: The engine does not match the coordinator or a participant, or is bound to another one.
+        UsageError: The engine does not match the coordinator or a participant, or is already bound to a different one.
 
     Examples:
         >>> from sqlalchemy import create_engine, text
@@ -320,7 +320,7 @@ def _participant(coordinator: CoordinatorApi, engine: Engine, participant: Any) 
                 f"the engine is for {kind}, and {chosen.name!r} is {getattr(chosen, 'kind', 'no database')}"
             )
         return chosen
-    # Whether it is on the same server is checked when a connection is enlisted.
+    # Match only by the kind and the name of the database. The server is checked when a connection is enlisted.
     url = engine.url
     database = url.database or (url.username if kind == POSTGRES else "")
     fitting = [one for one in coordinator.engine.databases if one.kind == kind and one.database in ("", database)]

@@ -2,13 +2,14 @@
 
 - A *Connection* takes part until the transaction ends. Then the caller has it back, outside any transaction.
 - From an *Engine*, a connection is checked out, and returned at the end.
-- A *Session* takes part with every connection that it acquires, from any engine. It may have read before (``reads``).
+- A *Session* takes part with every connection that it acquires, from any engine. It may already have run read-only
+  queries (see ``reads``).
 - A *sessionmaker* creates a Session, which is closed at the end. Its objects keep their values.
 
-The commit goes through SQLAlchemy's own. The Sessions' commits are nested, so that all of them have flushed and run
-their ``before_commit`` listeners before the first connection commits. At that point the coordinator commits all
-branches. Then each Session sees its connections as committed, and finishes as usual. If the coordinator fails to
-commit, each Session sees that exception and is rolled back.
+The commit goes through SQLAlchemy's own ``commit`` methods. The Sessions' commits are nested, so that all of them have
+flushed and run their ``before_commit`` listeners before the first connection commits. At that point the coordinator
+commits all branches. Then each Session sees its connections as committed, and finishes as usual. If the coordinator
+fails to commit, each Session sees that exception and is rolled back.
 """
 
 from collections.abc import Callable
@@ -35,7 +36,10 @@ _EXPECTED = "quorate.expected"
 
 
 def expect(what: Any, forgotten: Callable[[], bool]) -> None:
-    """Make a Session that is about to be enlisted refuse to commit by itself while ``forgotten`` returns True."""
+    """Guard a Session against a ``tx.enlist`` call that the application forgets to await.
+
+    The Session refuses to commit by itself while ``forgotten`` returns True.
+    """
     if _is(what, "Session", "AsyncSession", "scoped_session", "async_scoped_session") and KEY not in what.info:
         what.info[_EXPECTED] = forgotten
 
@@ -62,7 +66,7 @@ class EnlistedResources:
         """The connections, each with the function that returns it to its pool, or None."""
 
     def enlist(self, what: Any, resource: Any) -> Any:
-        """Enlist an object and return it, or the Session or Connection that a factory or an engine has created."""
+        """Enlist an object and return it. For a factory or an engine, return the new Session or Connection instead."""
         self._scope.transaction._txn.check_active()
         if isinstance(what, (sessionmaker, scoped_session)) or _is(what, "async_sessionmaker", "async_scoped_session"):
             created = what()
@@ -158,7 +162,10 @@ class EnlistedResources:
             raise scope.deferred_error
 
     def _commit_session(self, number: int) -> None:
-        """Commit this Session and, nested inside its commit, the later ones and finally the transaction."""
+        """Commit the Session at index ``number``.
+
+        The later Sessions commit from inside its commit. The innermost call commits the transaction itself.
+        """
         scope = self._scope
         if number == len(self._sessions):
             self._decide()

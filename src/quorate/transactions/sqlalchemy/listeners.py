@@ -2,8 +2,9 @@
 
 A Session takes a Connection from each of its engines, calls ``begin_twophase`` on it, and then fires ``after_begin``
 (SQLAlchemy, "ORM Events"). Only that event reveals the Session. So ``begin_twophase`` sends nothing to the database.
-This listener, which runs first, begins the branch, with the transaction id of the Session's other connections. A
-connection that no Session claims is a transaction of its own, which begins with its first statement.
+Instead, Quorate's ``after_begin`` listener runs before all others, and begins the branch with the transaction id of the
+Session's other connections. A connection that no Session claims is a transaction of its own, which begins with its
+first statement.
 
 ``Session.commit`` prepares each connection and then commits each. ``Session.prepare`` also prepares each, for callers
 that commit later. In the first case a single connection can skip the prepare; in the second it cannot.
@@ -114,7 +115,10 @@ def _after_transaction_create(session: Session, transaction: SessionTransaction)
 
 
 def watch_connects(root: SessionTransaction, scope: JoinedScope) -> None:
-    """Make an enlisted Session get its connections through the scope. SQLAlchemy has no event for a failure there."""
+    """Make an enlisted Session get its connections through the scope.
+
+    A private method is wrapped, because SQLAlchemy has no event for a failure to get a connection.
+    """
     private_apis.SQLALCHEMY_TRANSACTION.check(root)
     vars(root)["_connection_for_bind"] = partial(scope.connect, root._connection_for_bind)
 

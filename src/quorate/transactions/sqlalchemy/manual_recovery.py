@@ -68,7 +68,8 @@ def _resolve(engine: Engine, gtid: Gtid, decision: Decision) -> Flow[CompletionR
         branches = yield from _branches(engine, gtid)
         if branches:
             time = yield from now()
-            # A transaction that is still running in this process must not take the record for its own.
+            # Use a different author name, so that a transaction that is still running in this process does not mistake
+            # the record for its own.
             record = DecisionRecord(gtid, decision, branches, time, f"{engine.by}/operator", REASON)
             yield from decide(engine.log, record, None, time + DECISION_TIMEOUT / SECOND)
     return (yield from operator.commit(gtid))

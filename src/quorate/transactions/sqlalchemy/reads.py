@@ -1,8 +1,8 @@
-"""Lets a Session be enlisted after it has read, as it does when it has looked up the request's user.
+"""Lets a Session be enlisted after it has run read-only queries, for example to look up the request's user.
 
-A branch cannot take over a transaction that is open on the server. So one that holds neither writes nor locks is
-committed, unknown to SQLAlchemy, and the branch begins on the same connection. The Session keeps its objects and their
-pending changes.
+A branch cannot take over a transaction that is open on the server. So if that transaction holds neither writes nor
+locks, it is committed without telling SQLAlchemy. The branch then begins on the same connection. The Session keeps its
+objects and their pending changes.
 
 PostgreSQL shows what a transaction holds. MariaDB and MySQL do not, so a bound engine notes its statements.
 """
@@ -42,8 +42,8 @@ def end_reads(session: Session) -> list[Connection]:
     """End the Session's transactions on their servers, and return its connections.
 
     Raises:
-        UsageError: A transaction has done more than read. Nothing is ended then, unless it had changed a setting:
-            that shows only afterwards, and the Session is rolled back.
+        UsageError: A transaction has done more than read. Usually no transaction is ended in that case. However, a
+            changed setting is detected only after the commit, and the Session is then rolled back.
     """
     root = session.get_transaction()
     if root is None:

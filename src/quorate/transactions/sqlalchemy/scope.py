@@ -47,7 +47,10 @@ _by_connection: "weakref.WeakKeyDictionary[Connection, Enlistment]" = weakref.We
 
 
 class Enlistment:
-    """One connection's part in a scope. ``scope`` is None until it is known, and ``enlisted`` until it has a branch."""
+    """One connection's part in a scope.
+
+    ``scope`` is None until the scope is known. ``enlisted`` is None until the connection has a branch.
+    """
 
     def __init__(self, connection: Connection, xid: str) -> None:
         fairy: Any = connection.connection
@@ -97,7 +100,10 @@ class Enlistment:
         self.finalizer.atexit = False
 
     def _discard(self, fairy: Any, session: Session, error: BaseException) -> None:
-        """Invalidate the connection if it is why the branch failed to begin. SQLAlchemy has not seen that error."""
+        """Invalidate the connection if it is the reason why the branch failed to begin.
+
+        SQLAlchemy has not seen that error, so it would keep using the connection.
+        """
         connection = self._connection()
         # The server has restarted, or is no longer the primary.
         server_changed = isinstance(error, (ParticipantError, ConfigurationError))
@@ -308,7 +314,10 @@ class SessionScope(ConnectionScope):
                     _let_go(enlisted)
 
     def end_without_connection(self) -> None:
-        """End a transaction that has only events, as its Session has ended. Raises the errors of a commit."""
+        """End a transaction that has only events, with the same outcome as its Session.
+
+        The errors are those of ``Transaction.commit``.
+        """
         if not self.session_committed:
             self.rollback()
             return
@@ -366,7 +375,7 @@ class JoinedScope(TransactionScope):
     def rollback(self, enlistment: Enlistment | None = None) -> None:
         """Roll back one connection.
 
-        The transaction can then only abort, and the others are rolled back when it ends.
+        The transaction can then only abort, and its other connections are rolled back when it ends.
         """
         if enlistment is None:
             super().rollback()

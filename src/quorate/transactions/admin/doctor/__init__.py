@@ -1,6 +1,7 @@
 """``quorate txn doctor``: checks how the participants are set up, and says which guarantees hold there.
 
-It changes no data. Like the start of a coordinator, it creates Quorate's own tables if they are missing.
+The command changes no data. However, it creates Quorate's own tables if they are missing, as a coordinator does when it
+starts.
 """
 
 from collections.abc import Mapping
@@ -27,7 +28,11 @@ LOG = "decision log"
 
 
 def diagnose(participants: Mapping[str, Participant], log: DecisionLog, timeout: float) -> Flow[Diagnosis]:
-    """Check all participants and the log at once. ``timeout`` is that of transactions. A failure is a finding."""
+    """Check all participants and the log concurrently.
+
+    ``timeout`` is the time limit of transactions, in seconds. If a check raises an error, that is reported as a
+    finding.
+    """
     checkups = [Checkup(name) for name in (*participants, LOG)]
     holder = log.last_resource.name if isinstance(log, DatabaseLog) else None
     flows = [_examine(one, participants[one.name], timeout, one.name != holder) for one in checkups[:-1]]

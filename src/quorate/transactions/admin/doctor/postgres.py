@@ -29,7 +29,10 @@ _NUMBER = re.compile(r"\s*(?:any|first)?\s*(\d+)\s*\(", re.IGNORECASE)
 
 
 def examine(checkup: Checkup, database: PostgresParticipant, own: Pool, timeout: float, prepares: bool) -> Flow[None]:
-    """Check the server. ``own`` connects as transactions do, which may have other settings than recovery.
+    """Check the server.
+
+    ``own`` opens connections in the same way as transactions do. Their settings may differ from those of recovery's
+    connections.
 
     ``prepares`` is false for the database that holds the decision log.
     """
@@ -59,7 +62,7 @@ def examine(checkup: Checkup, database: PostgresParticipant, own: Pool, timeout:
     blind = "recovery's user lacks pg_read_all_stats, so the standbys' states and other users' statements are hidden"
     add_warnings(checkup, "privileges", [] if sees == "true" else [blind], "recovery's user has all that it needs")
     if reads != "true":
-        # This is no warning, because the privilege opens the whole data directory.
+        # Do not warn, because granting this privilege would let the user read the whole data directory.
         message = "without EXECUTE on pg_read_file(text), recovery cannot check for losses after some failovers"
         checkup.add("privileges", OK, message)
     promise(checkup, durable, synchronous, "the promoted standby is synchronous and has the most WAL")
@@ -74,7 +77,7 @@ def _settings(session: Any) -> Flow[tuple[dict[str, str], bool]]:
 
 
 def _weaker(one: dict[str, str], other: Mapping[str, str]) -> dict[str, str]:
-    """Return the first session's settings, except where those of the other guarantee less."""
+    """Return the settings in ``one``, but take a value from ``other`` if it gives a weaker guarantee."""
     weaker = {name: other[name] for name in ("standby", "transaction_read_only") if other[name] in ("true", "on")}
     levels = (one["synchronous_commit"], other["synchronous_commit"])
     weaker["synchronous_commit"] = min(levels, key=_COMMIT_LEVELS.index)

@@ -28,7 +28,8 @@ class Guarantee:
 
     Attributes:
         fault: "crash" or "failover".
-        holds: True if none is lost, False if some may be, or None if that cannot be determined from here.
+        holds: True if no committed transaction is lost, False if some may be, or None if that cannot be determined from
+            here.
         message: The conditions or the consequences.
     """
 
@@ -63,7 +64,7 @@ class Diagnosis:
     """The result of ``Coordinator.doctor``.
 
     Attributes:
-        checkups: One for each participant, and last the decision log's.
+        checkups: One checkup for each participant, followed by one for the decision log.
     """
 
     checkups: list[Checkup]

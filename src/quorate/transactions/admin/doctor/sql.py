@@ -28,7 +28,10 @@ def add_warnings(checkup: Checkup, check: str, warnings: list[str], otherwise: s
 
 
 def check_timeouts(checkup: Checkup, limits: Mapping[str, float], timeout: float) -> None:
-    """Report the server's limits that are below the transactions' ``timeout``. All are seconds, and 0 is no limit."""
+    """Report the server's limits that are below the transactions' ``timeout``.
+
+    All values are in seconds. A limit of 0 is disabled.
+    """
     warnings = [
         f"{name} is {seconds:g} s, so the server may end work before the transaction's timeout of {timeout:g} s"
         for name, seconds in limits.items()
@@ -38,7 +41,11 @@ def check_timeouts(checkup: Checkup, limits: Mapping[str, float], timeout: float
 
 
 def promise(checkup: Checkup, durable: bool, synchronous: bool | None, condition: str) -> None:
-    """State a database's guarantees. ``condition`` is what a synchronous failover needs, or why nothing is known."""
+    """Add a database's crash and failover guarantees to the checkup.
+
+    If ``synchronous`` is true, ``condition`` says when a failover is safe. If ``synchronous`` is None, ``condition``
+    says why the guarantee is unknown.
+    """
     checkup.promise(CRASH, durable, f"{'no' if durable else 'a'} committed branch {'is' if durable else 'may be'} lost")
     if synchronous is None:
         checkup.promise(FAILOVER, None, condition)

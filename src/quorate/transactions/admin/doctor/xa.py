@@ -13,9 +13,9 @@ from quorate.transactions.participants.xa import XaParticipant
 from quorate.transactions.protocol.flow import Flow
 
 SEMI_SYNC_TIMEOUT_MIN = 1 * DAY
-"""A semi-synchronous source that waits at least this long for a replica counts as one that never gives up."""
+"""A semi-synchronous timeout of at least this length counts as infinite."""
 _TIMEOUTS = {"wait_timeout": 1, "idle_transaction_timeout": 1, "max_statement_time": 1, "max_execution_time": 1000}
-"""The limits of either server, each with its units per second."""
+"""The timeout settings of MariaDB and MySQL, each with its units per second."""
 _SEMI_SYNC = "rpl_semi_sync_source_"
 _DENIED = ("1227", "1142", "1044")
 _THREADS_RUNNING = slice(10, 12)
@@ -23,14 +23,18 @@ _THREADS_RUNNING = slice(10, 12)
 
 
 def examine(checkup: Checkup, database: XaParticipant, own: Pool, timeout: float) -> Flow[None]:
-    """Check the server. ``own`` connects as transactions do, which may have other settings than recovery."""
+    """Check the server.
+
+    ``own`` opens connections in the same way as transactions do. Their settings may differ from those of recovery's
+    connections.
+    """
     settings, proxied = yield from own.use(_settings)
     if settings["read_only"] != "OFF":
         checkup.add("replication", ERROR, "the server is read only, expected the writable source")
         return
     needed, connected = (int(settings.get(_SEMI_SYNC + name, 1)) for name in ("wait_for_replica_count", "clients"))
     if connected < needed and settings[_SEMI_SYNC + "status"] == "ON":
-        # The check of the server would wait too, because it writes to the binary log.
+        # Stop here. ``check_server`` writes to the binary log, so it would wait for the missing replicas too.
         message = f"{connected} of {needed} semi-synchronous replicas are connected, so commits wait"
         checkup.add("replication", ERROR, message)
         return
@@ -66,7 +70,7 @@ def _settings(session: Any) -> Flow[tuple[dict[str, str], bool]]:
         *(yield from rows_on(session, "SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync%'")),
     ]
     ((connection,),) = yield from rows_on(session, "SELECT CONNECTION_ID()")
-    # MariaDB, and MySQL's older plugin, have the older names.
+    # Normalize the names, because MariaDB and MySQL's older plugin say "master" and "slave".
     settings = {
         str(name).lower().replace("master", "source").replace("slave", "replica"): value for name, value in rows
     }
@@ -97,7 +101,7 @@ def _check_durability(checkup: Checkup, settings: Mapping[str, str]) -> bool:
 
 
 def _check_replication(checkup: Checkup, settings: Mapping[str, str]) -> bool:
-    """Return True if prepares and commits wait for a replica, and keep waiting without one."""
+    """Return True if prepares and commits wait for a replica, and keep waiting if no replica responds."""
     if settings["log_bin"] != "ON":
         checkup.add("replication", OK, "the binary log is off, so there is no replica")
         return False
@@ -118,7 +122,7 @@ def _check_replication(checkup: Checkup, settings: Mapping[str, str]) -> bool:
         warnings.append("commits stop waiting when the replicas disconnect; expected wait_no_replica (or _slave) ON")
     synchronous = not warnings
     if semi["wait_point"] != "AFTER_SYNC":
-        # On MariaDB, the participant makes up for it with a commit after each prepare.
+        # On MariaDB, the participant compensates for this wait point with an extra commit after each prepare.
         is_mariadb = "MariaDB" in settings["version"]
         synchronous = synchronous and is_mariadb
         warnings.append(
@@ -130,7 +134,7 @@ def _check_replication(checkup: Checkup, settings: Mapping[str, str]) -> bool:
 
 
 def _check_privileges(checkup: Checkup, database: XaParticipant, sees_sources: bool) -> Flow[None]:
-    """Report the optional privileges. The check of the server has covered those that recovery needs."""
+    """Report the optional privileges. ``check_server`` has already checked those that recovery needs."""
     is_mysql = isinstance(database, MySQLParticipant)
     probes = {"PROCESS": "information_schema.INNODB_TRX"}
     if is_mysql:

@@ -97,7 +97,7 @@ class State(Enum):
     """The state of a transaction in Kafka."""
 
     OPEN = "open"
-    """It has not ended or not begun, as far as the broker knows."""
+    """It is still open or has not begun, as far as the broker knows."""
     COMMITTED = "committed"
     ABORTED = "aborted"
     SUPERSEDED = "superseded"
@@ -231,7 +231,7 @@ class Client:
             raise
 
     def _avoid(self, address: Address) -> None:
-        """Forget what led to a broker that has failed or is out of date, and ask it last for metadata."""
+        """Drop the cached routes to a broker that has failed or is out of date, and ask it last for metadata."""
         self._brokers = sorted(self._brokers, key=address.__eq__)
         self._coordinators = {key: at for key, at in self._coordinators.copy().items() if at != address}
         self._topics = {topic: cached for topic, cached in self._topics.copy().items() if address not in cached[1]}
@@ -274,7 +274,8 @@ class Client:
             try:
                 response = yield from self._to_coordinator(_TRANSACTION, name, Api.INIT_PRODUCER_ID, 4, message, _code)
             except ConnectionBrokenError:
-                # The request may still arrive, and would abort whichever transaction has this id then.
+                # Retry with a new id. The lost request may still arrive, and would abort any transaction that is using
+                # the old id by then.
                 name = new_id()
                 raise
             except VotedNoError as error:
@@ -291,8 +292,8 @@ class Client:
     def end(self, producer: Producer, commit: bool, until: float) -> Flow[Producer | None]:
         """End the transaction, or confirm that it has ended in this way. Return the id's next transaction.
 
-        None means that Kafka refused because of the id's state, which proves nothing about the outcome. A transaction
-        that has not begun can be aborted, and can then no longer begin.
+        None means that Kafka refused because of the id's state, which proves nothing about the outcome. Aborting a
+        transaction that has not begun prevents it from beginning.
         """
         message = {**_identity(producer), "committed": commit}
         send = partial(self._to_coordinator, _TRANSACTION, producer.transactional_id, Api.END_TXN, 5, message, _code)
@@ -338,7 +339,8 @@ class Client:
         aborted = found["aborted_transactions"] or ()
         if any((one["producer_id"], one["first_offset"]) == (producer.producer_id, offset) for one in aborted):
             return State.ABORTED
-        # Compaction removes an aborted transaction from that list, but only after it has removed the records.
+        # Check that the record still exists. Compaction removes a transaction from the list of aborted ones, but only
+        # after it has removed the transaction's records.
         _, batch = next(batches.batches(found["records"] or b""), (0, None))
         if batch is None or not batch.count or batch.base_offset != offset or batch.producer_id != producer.producer_id:
             return State.SUPERSEDED
@@ -347,7 +349,7 @@ class Client:
     # ---- Reads
 
     def read_since(self, partition: Partition, timestamp_ms: int, until: float) -> Flow[list[bytes]]:
-        """Return the batches from the first one with this timestamp or a later one, committed or not.
+        """Return all batches, committed or not, starting with the first one at or after ``timestamp_ms``.
 
         Raises VotedNoError if the topic may not be read.
         """
@@ -465,7 +467,8 @@ class Client:
         for group, topics in _by_group_and_topic(offsets).items():
             for topic, rows in topics.items():
                 for offset in rows:
-                    # The coordinator's error for an unknown partition would be retried until the deadline.
+                    # Check here that the partition exists, because the coordinator's error for an unknown partition
+                    # would be retried until the deadline.
                     if offset.partition >= len((yield from self.leaders(topic, until))):
                         yield from _retrying(partial(self._leader, (topic, offset.partition), until), until)
             message = {

@@ -1,9 +1,10 @@
-"""The state of each transactional id, as a register of the decision log. The JSON format is in formats.md.
+"""The state of each Kafka transactional id, which is kept in the decision log.
 
-Kafka has no place for the name of a transaction, and forgets an outcome when its id is used again. So an entry names
-the branch that uses the id now, and holds what is needed to finish it.
+Kafka has no place for the name of a transaction, and forgets an outcome when its id is used again. So each id has an
+*entry*, which names the branch that is using the id, and holds what is needed to finish that branch. The entry is
+stored in a register of the log (``protocol.decision_log``). docs/internals/formats.md describes its JSON format.
 
-All changes are compare-and-set. That gives each producer epoch to one attempt of one branch.
+All changes are compare-and-set. So each producer epoch is used by only one attempt of one branch.
 """
 
 import json
@@ -21,7 +22,7 @@ from quorate.transactions.protocol.decision_log import Register
 
 VERSION = 1
 REWIND_WINDOW = 1 * HOUR
-"""The time for which an entry keeps offsets that were committed again.
+"""The time for which an entry keeps offsets that were committed again after Kafka had aborted them.
 
 It is far longer than ``max.poll.interval.ms``, within which a consumer that started from the old offsets must commit.
 """
@@ -33,7 +34,7 @@ class Status(Enum):
 
     Attributes:
         OPEN: The producer's transaction is the branch, and Kafka knows its state. A commit decision implies that it
-            has all records. The entry stays so after an ordinary commit, which saves a write.
+            has all records. The entry stays OPEN after an ordinary commit, which saves a write.
         REPUBLISHING: Kafka has aborted the branch against the decision. The producer's transaction is a new attempt,
             which must not be committed, because it may be incomplete.
         COMMITTED: The branch is committed.
@@ -65,7 +66,8 @@ class IdEntry(NamedTuple):
         offsets: The branch's consumer offsets. A COMMITTED entry has only those that were committed again, until
             their consumer has been made to rewind.
         attempt: The number of Kafka transactions that the branch has needed since its vote, from 1.
-        position: The first record of an attempt after the first. That of the first one is in the branch's token.
+        position: The position of the attempt's first record, from the second attempt on. For the first attempt, the
+            position is in the branch's token.
     """
 
     name: str

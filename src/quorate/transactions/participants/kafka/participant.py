@@ -1,12 +1,15 @@
 """Kafka as a participant. An open Kafka transaction is the prepared branch, and EndTxn finishes it from any process.
 
-Safety rests on these rules (decision 41):
+The decision log has an *entry* for each transactional id, which names the branch that is using the id (``entries``). If
+Kafka aborts a branch after the decision to commit, the events are published again from the entry.
+
+Safety rests on these rules (decision 41 in docs/internals/decisions):
 
 - A branch is written to its entry before anything is sent to Kafka, so recovery can name every open transaction.
-- An entry goes to another branch only when its own has ended as decided, or the deviation is in the decision record.
+- An entry is reused only after its branch has ended as decided, or the decision record notes that it has not.
 - InitProducerId is sent only for a new id. Every other request names an epoch, so a late one is harmless.
 - Events are published again only on proof of an abort, and that attempt is committed only when its entry says that it
-  is complete. The errors of EndTxn are no proof.
+  is complete. An error from EndTxn does not prove an abort.
 """
 
 import os
@@ -58,10 +61,10 @@ RETRY_TIMEOUT = 4 * SECOND
 IDLE_TIMEOUT = 30 * SECOND
 """The time after which a sweep takes an unused id from its process, which may have died."""
 _MARKER_DELAY = 20 * MILLISECOND
-"""The time that Kafka gets to write a transaction's markers. An id's next write would be made to wait for them."""
+"""The time that Kafka gets to write a transaction's markers. Reusing the id sooner would mean waiting for them."""
 _POLL_INTERVAL = 1 * MILLISECOND
 _SPARE_IDS = 2
-"""The number of ids that a process keeps beyond those in use, to give Kafka that time."""
+"""The number of ids that a process keeps beyond those in use, so that each id can stay idle for ``_MARKER_DELAY``."""
 _DESCRIBE_AT_ONCE = 16
 _HUNG_AFTER = 10 * SECOND
 """The time beyond ``RETRY_TIMEOUT`` after which a sweep goes on without a hung broker."""
@@ -111,8 +114,9 @@ class KafkaParticipant(LogBackedParticipant):
         transport: The connections to the brokers.
         bootstrap: The addresses of some brokers.
         transaction_timeout: The seconds after which Kafka aborts a prepared branch by itself.
-        retain_bytes: The maximum size of the events that are kept for that case, as they are encoded in the decision
-            log: a third more than their keys, values and headers, plus the topic's name and about 40 bytes each.
+        retain_bytes: The maximum size of the events that are kept, to be published again after such an abort. The size
+            is measured as encoded in the decision log: 4/3 of each event's key, value and headers, plus the topic's
+            name and about 40 bytes.
         max_open: The maximum number of branches that this process prepares at a time. Further ones wait in order.
         unique: Returns a name of a-z and 0-9 that no process has used.
 
@@ -153,9 +157,15 @@ class KafkaParticipant(LogBackedParticipant):
         self._idle: deque[IdEntry] = deque()
         """The entries whose branches this process has finished, oldest first. The log may still have them as OPEN."""
         self._in_order: dict[tuple[str, str, int], Group] = {}
-        """By ``Offset.key``, the members whose positions are known to follow from their groups' committed offsets."""
+        """The group members that are *in order*, by ``Offset.key``.
+
+        Such a member is known to have continued from its group's committed offsets, so it need not rewind.
+        """
         self._unwritten: dict[str, tuple[int, Producer]] = {}
-        """By register, the version that a new attempt has failed to replace, and that attempt's unused transaction."""
+        """The attempts to publish again that failed to write their entry, by register name.
+
+        Each value has the version that the write was meant to replace, and the attempt's unused Kafka transaction.
+        """
 
     # ---- For the coordinator
 
@@ -222,7 +232,7 @@ class KafkaParticipant(LogBackedParticipant):
             return
         active.events.seal()
         if not active.in_order:
-            # This comes first, because the consumer's next branch may be waiting in another thread.
+            # Do this before removing the branch, because the consumer's next branch may be waiting in another thread.
             for key in active.partitions:
                 self._in_order.pop(key, None)
         if self._branches.pop(branch.gtid.text, None) is active and active.reserved:
@@ -264,7 +274,8 @@ class KafkaParticipant(LogBackedParticipant):
             entry = active.entry = yield from self._write(entry._replace(producer=producer))
             position = yield from self._publish(entry, events, offsets, gtid.deadline)
         if republished:
-            # Kafka has just confirmed the member, so it is the partitions' owner that rewinds, and no former one.
+            # Demand the rewind only now that Kafka has confirmed the member. So the current owner of the partitions
+            # rewinds, and not a former owner.
             yield from self._demand_rewind(republished, offsets)
         branch.token = _token(entry, position)
         return Vote.YES
@@ -289,7 +300,7 @@ class KafkaParticipant(LogBackedParticipant):
         return addressed
 
     def _claim(self, gtid: Gtid, events: Sequence[Event] | None, offsets: Sequence[Offset]) -> Flow[IdEntry]:
-        """Write the branch to an entry: one that this process has used, else a free one, else a new one."""
+        """Write the branch to an entry. Prefer one that this process has used, then a free one, then a new one."""
         free: list[IdEntry] | None = None
         while True:
             time = yield from now()
@@ -322,7 +333,8 @@ class KafkaParticipant(LogBackedParticipant):
     def _usable(self, producer: Producer | None, until: float) -> Flow[Producer]:
         """Return ``producer``, or a new id's first transaction if it is None or its epochs are used up.
 
-        An id thus never gets a second producer id, which a deposed coordinator would take for another producer's.
+        So a transactional id never gets a second producer id. A deposed Kafka coordinator would assume that the second
+        one belongs to another producer.
         """
         if producer is None or producer.epoch >= LAST_EPOCH:
             return (yield from self._client.new_producer(self._new_id, self._timeout_ms, until))
@@ -366,10 +378,11 @@ class KafkaParticipant(LogBackedParticipant):
     # the old offsets instead, and would process the same records a second time.
 
     def _await_turn(self, active: _ActiveBranch, offsets: Sequence[Offset], until: float) -> Flow[None]:
-        """Wait until this process has let go of its earlier branches with offsets of these partitions.
+        """Wait until this process has released its earlier branches with offsets of these partitions.
 
-        A commit that returns at the decision leaves such a branch. If Kafka aborted it, its offsets would be committed
-        again after this branch's, or the consumer could have gone back to the ones before it.
+        An earlier branch can still be open if its commit returned early (``acknowledge="decided"``). If Kafka aborted
+        that branch, its offsets would be committed again after the newer offsets of this branch. Or the consumer could
+        have gone back to the offsets from before the earlier branch.
         """
         keys = frozenset(offset.key for offset in offsets)
         pause = _POLL_INTERVAL / SECOND
@@ -381,7 +394,9 @@ class KafkaParticipant(LogBackedParticipant):
         active.partitions = keys
 
     def _republished_offsets(self, offsets: Sequence[Offset]) -> Flow[list[IdEntry]]:
-        """Return the entries that have committed offsets of these partitions again, unless the consumer is in order.
+        """Return the entries whose offsets for these partitions were committed again after Kafka had aborted them.
+
+        Partitions whose consumer is in ``_in_order`` are skipped.
 
         Raises VotedNoError if a branch with such offsets is unfinished.
         """
@@ -456,7 +471,7 @@ class KafkaParticipant(LogBackedParticipant):
             except _ChangedError:
                 entry = yield from self._find(branch)
                 if entry is not None and entry.status is Status.REPUBLISHING:
-                    # Two processes that insisted would abort each other's attempts.
+                    # Leave the branch to the other process. If both continued, they would abort each other's attempts.
                     raise
         return entry
 
@@ -470,7 +485,7 @@ class KafkaParticipant(LogBackedParticipant):
         state = yield from self._investigate(branch, entry, until)
         if state is State.COMMITTED:
             return (yield from self._finish(branch, entry, Status.COMMITTED, None))
-        # Offsets alone can be committed twice.
+        # A branch without events needs no proof of an abort, because committing offsets twice is harmless.
         if entry.events is not None and (state is State.ABORTED or not entry.events):
             return (yield from self._republish(entry, until))
         status = Status.LOST if state is State.ABORTED else Status.UNKNOWN
@@ -478,7 +493,7 @@ class KafkaParticipant(LogBackedParticipant):
         return (yield from self._write(entry._replace(status=status, producer=following)))
 
     def _investigate(self, branch: Branch, entry: IdEntry, until: float) -> Flow[State]:
-        """Return how a Kafka transaction has ended that EndTxn could not commit. Raises an error if it may be open."""
+        """Find out how a Kafka transaction ended, after EndTxn failed to commit it. Raise if it may still be open."""
         producer = _producer(entry)
         state = yield from self._client.describe(producer, until)
         if state in (State.SUPERSEDED, State.MISSING):
@@ -498,12 +513,14 @@ class KafkaParticipant(LogBackedParticipant):
     def _republish(self, entry: IdEntry, until: float) -> Flow[IdEntry]:
         """Write the branch in a new Kafka transaction, and return the entry with which it can be committed.
 
-        A complete attempt is followed by one with a new id. If a broker has lost the abort's marker, the old id's next
-        commit would publish both. An incomplete attempt keeps its id, because it may fail any number of times.
+        If the previous attempt was complete, the new one gets a new transactional id. A broker may have lost the abort
+        marker, and the old id's next commit would then publish both attempts. If the previous attempt was incomplete,
+        its id is reused, because attempts may fail any number of times.
         """
         version, unused = self._unwritten.pop(entry.name, (None, None))
         if unused is not None and version == entry.version:
-            # The failed write may still be applied. But it replaces the same version, so at most one of the two is.
+            # Reuse the transaction from the failed write. That write may still be applied, but it replaces the same
+            # version as the write below, so at most one of them succeeds.
             producer = unused
         elif entry.status is Status.REPUBLISHING:
             producer = yield from self._start_over(_producer(entry), until)
@@ -516,7 +533,8 @@ class KafkaParticipant(LogBackedParticipant):
         except Exception:
             self._unwritten[entry.name] = entry.version, producer
             raise
-        # The member may be gone by now, and the group must not be set back if it has moved on.
+        # Commit the offsets without a member id, because the member may be gone by now. Skip offsets that the group has
+        # already reached, so that the group is not set back.
         anonymous = [offset._replace(group=Group(offset.group.id)) for offset in entry.offsets]
         try:
             offsets = yield from self._client.ahead_of_group(anonymous, until)
@@ -524,7 +542,8 @@ class KafkaParticipant(LogBackedParticipant):
                 return (yield from self._write(entry.finished(Status.COMMITTED, producer)))
             position = yield from self._publish(entry, entry.events or (), offsets, until)
         except VotedNoError as error:
-            # An open transaction would hold up the partitions' consumers until the next attempt.
+            # Abort this attempt, because an open transaction would block the partitions' consumers until the next
+            # attempt.
             yield from self._client.end(producer, False, until)
             raise ParticipantError(
                 f"Kafka has aborted transaction {entry.gtid}, and its events cannot be published again yet: {error}"
@@ -554,7 +573,8 @@ class KafkaParticipant(LogBackedParticipant):
     def recover(self) -> Flow[Sequence[Prepared]]:
         """Return the branches that are not known to be finished, including those that are still being prepared.
 
-        Raises IncompleteListError if there are some, and the coordinators of other ids cannot be reached.
+        Raises IncompleteListError if such branches were found, but the Kafka coordinators of some other ids cannot be
+        reached.
         """
         listed, unfinished = [], []
         for register in (yield from self._registers()):
@@ -592,10 +612,13 @@ class KafkaParticipant(LogBackedParticipant):
         return results
 
     def fence(self, branch: Branch) -> None:
-        """Do nothing. A rollback fences the branch's epoch, and a later sweep lists a branch that claims an entry."""
+        """Do nothing, because a rollback already fences the branch's producer epoch.
+
+        If a slow branch claims an entry afterwards, a later sweep lists it.
+        """
 
     def outcome(self, branch: Branch) -> Flow[Outcome]:
-        """Return the branch's outcome. If it has given up its entry, that is the outcome in its decision record."""
+        """Return the branch's outcome. If the branch no longer has an entry, use its decision record."""
         try:
             entry = yield from self._find(branch)
         except _LostEntryError:
@@ -605,7 +628,7 @@ class KafkaParticipant(LogBackedParticipant):
         if entry is not None and entry.is_unfinished:
             if (yield from self._has_committed(entry)):
                 return Outcome.COMMITTED
-            # Its process may have used the id again in the meantime.
+            # Read the entry again, because the branch's process may have reused the id in the meantime.
             entry = yield from self._find(branch)
         if entry is not None and entry.status is not Status.ABORTED:
             return _OUTCOMES.get(entry.status, Outcome.PREPARED)
@@ -677,7 +700,7 @@ class KafkaParticipant(LogBackedParticipant):
         return found
 
     def _find(self, branch: Branch) -> Flow[IdEntry | None]:
-        """Return the entry that names the branch, or None. With a token, None is final."""
+        """Return the entry that names the branch, or None. If the branch has a token, a result of None is final."""
         if not branch.token:
             return next((entry for entry in (yield from self._entries()) if entry.gtid == branch.gtid), None)
         name, version, *_ = branch.token.split(":")

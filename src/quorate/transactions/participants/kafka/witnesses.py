@@ -1,8 +1,9 @@
-"""The witness records of a Kafka participant's branches.
+"""The witness records of a Kafka participant. They show which branches committed, even if decisions are lost.
 
-Kafka has no place for the name of a transaction, and the entries are lost together with a decision log that is inside
-a database. So under such a log each branch also writes its id to a topic of Quorate's, in its own Kafka transaction
-(``database_log.losses``). The topic's retention deletes these records.
+Kafka has no place for the name of a transaction. The names are in the decision log (``entries``), but a log inside a
+database can lose them in a failover. So with such a log, each branch also writes its transaction id to a topic that
+Quorate owns. This *witness* record is part of the branch's Kafka transaction, so recovery can use it to find lost
+decisions (``database_log.losses``). The topic's retention deletes these records.
 """
 
 from quorate.common.time_units import MINUTE, SECOND
@@ -49,7 +50,8 @@ class KafkaWitnesses:
         yield from self.check(until)
         found: dict[Gtid, Outcome] = {}
         open_: dict[int, Gtid | None] = {}
-        # A read_committed consumer would stop at the first open transaction, which may stay so until it times out.
+        # Read uncommitted records, and evaluate the markers here. A read_committed consumer would stop at the first
+        # open transaction, which may stay open until it times out.
         for data in (yield from self._client.read_since((self.topic, 0), round(since * 1000), until)):
             for at, batch in batches.batches(data):
                 for record in batches.records(data, at, batch, BATCH_BYTES):
