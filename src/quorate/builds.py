@@ -1,4 +1,4 @@
-"""The choice between compiled code and the sources (decision 26).
+"""Chooses whether a process imports Quorate's compiled modules or their Python sources (decision 26).
 
 ``scripts/compile.py`` puts compiled modules into ``_compiled``, where Python itself never looks. A build's manifest
 lists these modules, and the hash of every source file that they depend on. A process uses the fastest build whose
@@ -17,7 +17,10 @@ from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleS
 from importlib.util import find_spec, source_hash, spec_from_file_location
 
 BUILDS = ("full", "default", "interpreted")
-"""The builds, the fastest first. ``default`` compiles only Kafka's record loops, and ``full`` all hot modules."""
+"""The builds, fastest first.
+
+``full`` compiles all performance-critical modules. ``default`` compiles only Kafka's record loops.
+"""
 VARIABLE = "QUORATE_BUILD"
 """The environment variable that names the fastest build that a process may use."""
 PACKAGE = os.path.dirname(__file__)
@@ -31,7 +34,7 @@ Manifest = tuple[dict[str, str], dict[str, bytes]]
 
 
 def hash_source(path: str) -> bytes:
-    """Return the hash of a file in the package, or no bytes if it cannot be read."""
+    """Return the hash of a file in the package, or empty bytes if it cannot be read."""
     try:
         with open(os.path.join(PACKAGE, path), "rb", buffering=0) as file:
             return source_hash(file.read())
@@ -66,7 +69,8 @@ class _Finder:
         self._manifests: dict[str, Manifest] = {}
         for build in allowed:
             manifest = read_manifest(self._folder, build)
-            # A library may have imported some of the modules from source. Compiled code would reject their objects.
+            # Skip a build if a library has already imported one of its modules from source, because compiled code would
+            # reject that module's objects.
             if manifest and sys.modules.keys().isdisjoint(manifest[0]):
                 self._manifests[build] = manifest
         self._build = ""

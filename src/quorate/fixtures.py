@@ -1,7 +1,7 @@
 """The pytest plugin with a fixture for each service, such as ``kafka``, ``zookeeper`` and ``postgres``.
 
-Each test gets a new cluster, or a new database in a kept server. The fixtures ``session_kafka`` and so on are
-separate clusters that keep their addresses and data for the whole session.
+Each test gets a new cluster, or a new database in a server that is reused between tests. The fixtures ``session_kafka``
+and so on are separate clusters that keep their addresses and data for the whole session.
 
 ``quorate_nodes`` in pyproject.toml or pytest.ini sets the number of members per service (default: 3). The marker
 ``quorate`` takes the arguments of ``Cluster``: ``@pytest.mark.quorate(kafka=Kafka(nodes=1, sasl="PLAIN"))``.
@@ -81,7 +81,7 @@ def _spec(node: pytest.Item | pytest.Collector, service: str) -> "Spec":
         specs = {name: spec_of(name, argument) for name, argument in marker.kwargs.items()}
         if service in specs:
             return specs[service]
-    if service in ("redis", "postgres", "mysql", "mariadb"):  # They cannot fail over.
+    if service in ("redis", "postgres", "mysql", "mariadb"):  # These cannot fail over, so one server is enough.
         return spec_of(service, 1)
     nodes = node.config.getini("quorate_nodes")
     if nodes not in ("1", "3", "5"):
@@ -146,15 +146,18 @@ def pytest_runtest_call(item: pytest.Item) -> None:
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
     """Add the injected faults and the members' logs to the report of a failed test (pytest hook).
 
-    Fault times are in seconds since the test first used a cluster. Of each log, only the last lines written during the
-    test are shown. The rules for requests end with the test, which fails if one of them never fired.
+    Fault times are in seconds since the test first used a cluster. The report shows only the last lines that each
+    member logged during the test.
+
+    This hook also removes the fault rules when the test ends, and fails the test if one of them never fired.
     """
     if call.excinfo is not None:
         item.stash[_FAILED] = True
     report = (yield).get_result()
     marks = {cluster: mark for cluster, mark in item.stash.get(_MARKS, {}).items() if cluster.running}
     if call.when != "setup" or call.excinfo is not None:
-        # The test may reach a cluster that is not among its arguments, or may not have been called at all.
+        # End the rules of all running clusters, not only of those in ``marks``. The test may have used a cluster that
+        # is not among its arguments, or it may not have been called at all.
         clusters = list(getattr(sys.modules.get("quorate.testing.cluster"), "_RUNNING", ()))
         failure = "\n".join(filter(None, map(_end_rules, clusters)))
         if failure and report.passed:

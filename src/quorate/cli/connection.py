@@ -47,7 +47,7 @@ def pair(text: str) -> tuple[str, str]:
 
 
 def timestamp(text: str) -> int:
-    """Return the Unix time in milliseconds for a date, such a number, or a duration before now."""
+    """Parse a date, a Unix time in milliseconds, or a duration before now. Return the Unix time in milliseconds."""
     from quorate.cli import duration
 
     if text.isascii() and text.isdigit():
@@ -156,7 +156,10 @@ def _tls(arguments: argparse.Namespace, credentials: Mapping[str, str]) -> "ssl.
 
 
 def _password(arguments: argparse.Namespace) -> str | None:
-    """Return the password of ``--user``, or None without that option. It is never an argument, which others can see."""
+    """Return the password of ``--user``, or None without that option.
+
+    The password is never a command-line argument, because other users can see those.
+    """
     if not arguments.user:
         if arguments.password_file or arguments.mechanism:
             raise UsageError("--password-file and --mechanism require --user")

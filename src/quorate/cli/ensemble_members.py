@@ -84,7 +84,7 @@ async def _change(
 
 
 async def _require_following(client: ZooKeeperClient, joining: ServerSpec, configuration: Configuration) -> None:
-    """Check that the new member has the ensemble's state. A voter that does not run weakens the quorum."""
+    """Check that the new member has the ensemble's state. A voter that is not running weakens the quorum."""
     address = _client_address(client, joining)
     if address is None:
         return

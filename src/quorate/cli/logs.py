@@ -8,7 +8,7 @@ LEVELS = ("debug", "info", "warning", "error")
 
 
 class _MicrosecondFormatter(logging.Formatter):
-    """Has times that are precise enough to order the messages of several members on one machine."""
+    """A formatter whose timestamps are precise enough to order the messages of several members on one machine."""
 
     def formatTime(self, record: logging.LogRecord, datefmt: str | None = None) -> str:  # noqa: N802
         return f"{datetime.fromtimestamp(record.created):%Y-%m-%d %H:%M:%S,%f}"

@@ -105,7 +105,7 @@ def bytes_of(fields: Mapping[str, Any], name: str) -> bytes | None:
 
 
 def milliseconds(seconds: float) -> int:
-    """Return a Unix time as JSON has it."""
+    """Convert a Unix time from seconds to whole milliseconds, the unit in JSON output."""
     return round(seconds * 1000)
 
 

@@ -1,4 +1,7 @@
-"""The variables that ``quorate run`` derives from those of the services: for frameworks, and for ``--env``."""
+"""The additional environment variables of ``quorate run``: those for frameworks, and those from ``--env``.
+
+Both kinds are derived from the variables that the services provide.
+"""
 
 import argparse
 import difflib
@@ -26,7 +29,7 @@ def add_argument(parser: argparse.ArgumentParser) -> None:
 
 def _assignment(text: str) -> tuple[str, str]:
     name, _, value = text.partition("=")
-    # An empty value is what the shell leaves of $KAFKA_BOOTSTRAP_SERVERS.
+    # Reject an empty value too. It results when the shell expands $KAFKA_BOOTSTRAP_SERVERS, which is not set yet.
     if not name or not value or re.search(r"\$\{?[A-Z]", value):
         raise argparse.ArgumentTypeError(f"invalid value {text!r}, expected for example {_EXAMPLE}, without a $")
     return name, value

@@ -14,7 +14,7 @@ SYNONYMS: Final = {
     "set": ("put", "write"),
     "watch": ("follow", "monitor"),
 }
-"""The verbs that the commands share, each with the words that other tools use for it. No action has such a name."""
+"""The verbs that the commands share, each with its synonyms in other tools. No action is named by a synonym."""
 _GUESSES: Final = {
     "up": ("start", "restart", "launch", "init"),
     "up --services redis": ("redis",),
@@ -44,7 +44,7 @@ def hint(word: str, known: Collection[str]) -> str:
             return f"; did you mean {meant!r}?"
     found = (
         [name for name in names if typed in SYNONYMS.get(name, ())]
-        # Two swapped letters leave too little of a short word for difflib.
+        # Match swapped letters here, because difflib does not recognize them in a short word.
         or [name for name in names if sorted(name) == sorted(typed)]
         or get_close_matches(typed, names, 1, _SIMILARITY)
         or [name for name in names if len(typed) > 2 and typed in name]

@@ -28,7 +28,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def context(arguments: argparse.Namespace, credentials: Mapping[str, str] | None = None) -> "ssl.SSLContext | None":
     """Return the client's SSL context, or None without TLS. Raises UsageError.
 
-    The ``credentials`` of a discovered cluster name the files that the options do not.
+    A file that the options do not name is taken from the ``credentials`` of a discovered cluster.
     """
     found = credentials or {}
     authority = arguments.cacert or found.get("ca")

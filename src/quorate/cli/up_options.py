@@ -46,7 +46,7 @@ _PROXIED = ("kafka", "zookeeper", "consul", "redis", "sentinel", "postgres", "my
 
 
 class ReplaceServices(argparse.Action):
-    """Appends to an option that replaces the default of ``--services``."""
+    """An argparse action that appends its value to a list, and clears ``--services`` if that still has its default."""
 
     def __call__(
         self,
@@ -145,7 +145,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def add_compose_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the options that the errors about a compose file name."""
+    """Add ``--compose-skip`` and ``--compose-allow``. The error messages about a compose file refer to them."""
     parser.add_argument(
         "--compose-skip", metavar="NAME,…", action="append", default=[], help="leave out these services of the file"
     )
@@ -159,7 +159,10 @@ def add_compose_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def producers(arguments: argparse.Namespace) -> list[Producer]:
-    """Check the options, hide the secrets among them, and return the producers of the members. Raises UsageError."""
+    """Check the options, hide their secrets from the process list, and return the sources of the cluster's members.
+
+    Raises UsageError.
+    """
     if not arguments.compose:
         if arguments.compose_skip or arguments.compose_allow:
             raise UsageError("--compose-skip and --compose-allow have no effect without --compose FILE")
@@ -225,7 +228,7 @@ def timeout(seconds: float) -> float:
 
 
 def services(arguments: argparse.Namespace) -> dict[str, int | None]:
-    """Return the services, also those upstream, each with its number of members if one was given. Raises UsageError."""
+    """Return each service, including those of ``--upstream``, with its number of members or None. Raises UsageError."""
     proxied = upstream(arguments)
     named: dict[str, int | None] = {}
     needed: dict[str, int | None] = {}

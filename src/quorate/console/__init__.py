@@ -23,5 +23,5 @@
 ``server``
     is the process of ``quorate ui``.
 
-Only a writer works between requests. An open page requests itself again every two seconds.
+Only the writer of the Faults view uses the services between requests. An open page refreshes itself every two seconds.
 """

@@ -1,6 +1,8 @@
-"""Explains a writer's result from its acknowledgements, its read-backs and the supervisor's events. It does no I/O.
+"""Explains the result of a ``writer.Writer``: why writes were lost, or why the service was unavailable.
 
-A loss gets a cause only if a recorded fault matches its member and its time. Times are in seconds since the Unix epoch.
+The inputs are the writer's acknowledgements, its read-backs and the supervisor's events. A loss is attributed to a
+recorded fault only if the member and the time both match. Times are in seconds since the Unix epoch. This module does
+no I/O.
 """
 
 import time
@@ -44,7 +46,10 @@ _RULES: Final = {
 
 
 class Loss(NamedTuple):
-    """Consecutive writes that ``member`` acknowledged, and that ``lacking`` did not have. Both are "" if unknown."""
+    """Consecutive writes that were lost.
+
+    ``member`` acknowledged them, and the member ``lacking`` did not have them. Either name is "" if it is unknown.
+    """
 
     writes: int
     first: float

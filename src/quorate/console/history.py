@@ -74,7 +74,10 @@ class Plots:
 
 
 class Recent:
-    """Shares each query between requests, and keeps a hung service from delaying a page that also shows others."""
+    """A cache of query results, which concurrent requests share.
+
+    It keeps a hung service from delaying a page that also shows other services.
+    """
 
     def __init__(self) -> None:
         self._running: dict[str, asyncio.Task[Any]] = {}
@@ -83,8 +86,9 @@ class Recent:
     async def get(self, name: str, query: Callable[[], Coroutine[Any, Any, _T]], *, wait: bool = False) -> _T | None:
         """Return the result of ``query``, or raise its exception.
 
-        If it takes more than a second, it continues, and the previous result is used unless that is ten seconds old.
-        Without such a result, return None, or with ``wait``, wait for the query.
+        A query that takes more than a second continues in the background. The previous result is then returned, if it
+        is less than ten seconds old. If there is no such result, this method returns None, or waits for the query if
+        ``wait`` is true.
         """
         if self._age(name) >= _STEP / SECOND:
             if name not in self._running:
@@ -100,5 +104,5 @@ class Recent:
     def _done(self, name: str, task: asyncio.Task[Any]) -> None:
         del self._running[name]
         if not task.cancelled():
-            task.exception()  # Otherwise asyncio logs an exception that no request has waited for.
+            task.exception()  # Retrieve any exception, because asyncio logs it if no request has waited for it.
             self._finished[name] = time.monotonic(), task

@@ -20,7 +20,7 @@ _ACCEPTED: Final = re.compile(r"(en|zh)(?:-[\w-]+)?(?:;q=([01](?:\.\d*)?))?")
 
 
 def language_of(headers: Mapping[str, str]) -> str:
-    """Return the language that the switch has chosen, or else the one that the browser prefers, or else English."""
+    """Return the language that the user has selected, or else the one that the browser prefers, or else English."""
     if chosen := _CHOSEN.search(headers.get("cookie", "")):
         return chosen[1]
     best, best_weight = "en", 0.0

@@ -18,7 +18,7 @@ TIMEOUT: Final = 2 * SECOND
 
 
 class MemberRow(NamedTuple):
-    """A member. ``state`` is that of the verdict, and ``values`` are by column name."""
+    """A member's table row. ``state`` comes from ``cluster.verdict``. ``values`` has the cells by column name."""
 
     address: str
     state: str
@@ -33,7 +33,7 @@ class MemberTable(NamedTuple):
     columns: Sequence[str]
     members: list[MemberRow]
     problems: Sequence[str] = ()
-    """The problems of the verdict, unless it is green."""
+    """The problems that ``cluster.verdict`` has found, if the service is not healthy."""
 
 
 async def probe_members(env: Environment, addresses: Mapping[str, Sequence[Address]]) -> list[MemberTable]:

@@ -19,7 +19,10 @@ def progress_of(service: Service, address: Address, responses: Sequence[bytes]) 
 
 
 def epoch(own: Progress, everyone: Sequence[Progress]) -> str:
-    """Format the member's epoch, or a range if it has several. A Redis server gets its master's from the sentinels."""
+    """Format the member's epoch, or a range if it has several.
+
+    A Redis server is shown with the epoch that the sentinels report for its master.
+    """
     config_epochs = [other.masters[own.master] for other in everyone if own.master in other.masters]
     epochs = [max(config_epochs)] if config_epochs else own.epochs
     if not epochs:

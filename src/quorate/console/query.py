@@ -13,7 +13,7 @@ from quorate.errors import UsageError
 _T = TypeVar("_T")
 
 ROOT: Final = "/ui/"
-"""The path below which all views are. Consul's users expect it."""
+"""The path prefix of all views. Consul's users expect this one."""
 PAGE_SIZE: Final = 50
 HEX: Final = ".hex"
 """The suffix of a parameter whose value is in hexadecimal. Keys may be any bytes, but a URL must be UTF-8."""
@@ -99,7 +99,10 @@ class Query:
             ) from None
 
     def page(self, rows: Sequence[_T], name_of: Callable[[_T], str] | None = None) -> ListPage[_T]:
-        """Return the page ``page`` of ``rows``. With ``name_of``, keep only the rows whose name contains ``q``."""
+        """Return the part of ``rows`` that the parameter ``page`` selects.
+
+        With ``name_of``, keep only the rows whose name contains the parameter ``q``.
+        """
         if name_of is not None and (search_text := self.text("q").casefold()):
             rows = [row for row in rows if search_text in name_of(row).casefold()]
         number = max(1, min(self.number("page") or 1, -(-len(rows) // PAGE_SIZE)))

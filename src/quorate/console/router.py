@@ -53,7 +53,7 @@ _REQUESTS_MAX: Final = 32
 
 
 class Section(NamedTuple):
-    """An entry of the navigation. It is shown if one of the attributes ``needs`` of ``Sources`` is set."""
+    """An entry of the navigation. It is shown if any of the ``Sources`` attributes named in ``needs`` is set."""
 
     heading: str
     title: str
@@ -61,7 +61,7 @@ class Section(NamedTuple):
     icon: str
     needs: tuple[str, ...]
     views: dict[str, str]
-    """The ``module.function`` in ``views`` by path. Its template has the function's name."""
+    """The view of each path, as ``module.function`` in the package ``views``. Its template has the function's name."""
     forms: tuple[str, ...] = ()
     """The paths of its ``forms``."""
 
@@ -216,7 +216,7 @@ class Console:
             "has_token": bool(query.token) and not self.sources.on_node,
             "query": query,
             "here": query.here,
-            # The page that reports a failed form stays, because a refresh would replace the message.
+            # Do not refresh the page that reports a failed form, because that would replace the error message.
             "refreshes": request.method == "GET",
             **found,
         }

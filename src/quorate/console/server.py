@@ -19,7 +19,7 @@ IDLE_TIMEOUT: Final = 30 * SECOND
 """The time without a request after which the console closes its connections. No page takes this long to load."""
 _BODY_MAX: Final = 4096
 _FORM_MAX: Final = 8 << 20
-"""The size of a form with a value of 1 MiB, in which a browser encodes a line break as six bytes."""
+"""The size limit of a form. It allows for a value of 1 MiB, although a browser encodes a line break as six bytes."""
 
 
 class ConsoleServer:

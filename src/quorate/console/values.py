@@ -31,7 +31,7 @@ class Display(NamedTuple):
 
 
 def visible(text: str) -> str:
-    """Replace controls, surrogates, and the characters that could reorder or hide text, by their escapes."""
+    """Escape control characters, surrogates, and the characters that could reorder or hide text."""
     return _INVISIBLE.sub(lambda found: ascii(found[0])[1:-1], text)
 
 

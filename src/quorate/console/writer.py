@@ -1,8 +1,9 @@
 """The writer of the Faults view: it writes numbers to one service, and counts those that the service loses.
 
-A write is lost if it was acknowledged before a read-back began, and that read-back lacks it. Each read-back reads all
-writes, so it also finds a loss of those that an earlier one has seen. It first writes a marker, and counts only if it
-finds that marker. A copy that has the marker is at least as new as every earlier write.
+The writer periodically reads its data back. A write is lost if it was acknowledged before a read-back began, and that
+read-back lacks it. Each read-back reads all writes, so it also detects the loss of a write that an earlier read-back
+has seen. A read-back first writes a marker, and is valid only if it finds that marker. A copy that has the marker is at
+least as new as every earlier write.
 
 A run has a time limit, which bounds its memory and its data. It deletes the data when it ends.
 """

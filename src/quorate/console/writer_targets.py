@@ -176,7 +176,10 @@ class ConsulTarget(Target):
 
 
 class RedisTarget(Target):
-    """A set on the master. A master is never followed by one of an older epoch, which would lack the newer writes."""
+    """A Redis set on the master.
+
+    The target never switches to a master of an older epoch, because that master would lack the newer writes.
+    """
 
     source = "sentinel"
     modes = ("WAIT", translatable("plain writes"))

@@ -3,8 +3,8 @@
 A demo shows what goes wrong without the mechanism, the mechanism at work, and a fault. It starts real processes with
 ``quorate.testing``, uses ordinary clients, and checks every claim that it prints.
 
-Each module has a function ``run(demo)``. ``narration`` writes its ``events``, ``terminal`` and ``page`` are the two
-views of them, and ``zh.toml`` has the Chinese texts.
+Each module has a function ``run(demo)``. The module ``narration`` reports a demo's progress as ``events``. The modules
+``terminal`` and ``page`` display those events. ``zh.toml`` has the Chinese texts.
 """
 
 from typing import Final, NamedTuple

@@ -23,7 +23,7 @@ def main() -> int:
     settings = json.load(sys.stdin)
     module, own_postgres = settings.pop("module"), settings.pop("own_postgres")
     demo = Demo(**settings)
-    # The clients would log every connection that a fault breaks.
+    # Disable logging, because the clients would log every connection that a fault breaks.
     logging.disable()
     try:
         with ExitStack() as stack:
@@ -41,5 +41,6 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    # After a failure, the threads of clients may still be retrying. The parent ends all processes that are left.
+    # Exit without waiting for threads, because clients may still be retrying after a failure. The parent ends all
+    # processes that are left.
     os._exit(main())

@@ -1,4 +1,4 @@
-"""The events of a demo. The terminal and the page are two views of one stream of them, with one line of JSON each.
+"""The events that a demo emits, each as one line of JSON. The terminal and the web page show the same events.
 
 Every text is an English template for ``str.format``, with an entry in ``zh.toml``. An event has its texts in all
 languages, so a view can change its language without another run.
@@ -47,7 +47,7 @@ class Step:
 
 @dataclass(frozen=True)
 class NodeState:
-    """The changes of a node's state with the last step. None means no change. See ``Demo.node``."""
+    """The changes that the last step made to a node's state. None means no change. See ``Demo.node``."""
 
     name: str
     role: Text | None = None
@@ -60,7 +60,7 @@ class NodeState:
 
 @dataclass(frozen=True)
 class Clear:
-    """The nodes so far have left, and the next step begins a new picture."""
+    """Removes all nodes from the page, so that the next step begins a new picture."""
 
 
 Event = Step | NodeState | Clear

@@ -1,6 +1,6 @@
 """Kafka's replication: a record is committed when all in-sync replicas (the ISR) have it.
 
-The high watermark is the offset up to which they all do. Consumers read only up to there.
+The high watermark is the offset below which all in-sync replicas have the records. Consumers read no further.
 """
 
 from typing import Any

@@ -20,7 +20,7 @@ class KafkaState:
         self._logs = {broker: ReplicaLog() for broker in kafka}
 
     def show_logs(self, leader: Member) -> None:
-        """Report the changes in the files. New records of the leader were produced, and a follower's were fetched."""
+        """Report the changes in the files. New records appear as a Produce on the leader, or a Fetch on a follower."""
         demo = self._demo
         # The leader is read last, so it has all that its followers have fetched.
         readings = [(broker, self._on_disk(broker)) for broker in sorted(self._logs, key=leader.__eq__)]

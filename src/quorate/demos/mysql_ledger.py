@@ -46,7 +46,8 @@ def temporary_server() -> Iterator[MySqlServer | None]:
     if not product or not find_spec("pymysql"):
         yield None
         return
-    # A participant must sync its votes. With a binary log, it would warn about dumps.
+    # Enable fsync, because a participant's votes must be durable. Disable the binary log, because the participant would
+    # otherwise warn about dumps that are taken while a branch is prepared.
     spec = MySql(config={"skip_log_bin": 1}) if product == "MySQL" else MariaDb()
     with Cluster(**spec.argument, fsync=True) as cluster:
         login = {"user": mysql.USER, "password": cluster.mysql.env()["MYSQL_PWD"], "database": mysql.DATABASE}

@@ -265,9 +265,12 @@ class _Log:
         self._showing = False
 
     def catch_up(self) -> None:
-        if self._showing:  # What an observer reports belongs to the entry that it was given.
+        if self._showing:
+            # An ``observe`` callback is printing. Its output belongs to the current entry, so do not show later entries
+            # yet.
             return
-        # An entry that is newer than this could follow one that is missed in a file that was read earlier.
+        # Show only the entries up to this time. A newer one could appear out of order, because a file that has already
+        # been read may get an entry that precedes it.
         now = time.time()
         for name, path in self._paths.items():
             with open(path, "rb") as file:

@@ -117,7 +117,7 @@ def run(demo: Demo) -> None:
         exact = found["total"] == found["made"] and found["conflicts"] > 0
         demo.check(exact, "{made} increments, {conflicts} retries, and the counter is {total}", **found)
         if demo.postgres:
-            from quorate.demos import optimistic_row  # It needs psycopg.
+            from quorate.demos import optimistic_row  # Imported here because it needs psycopg.
 
             optimistic_row.show(demo, WRITERS, EACH)
 

@@ -1,4 +1,4 @@
-"""The view of a demo's events as a web page. The console's ``player.js`` draws it, there and in a single file."""
+"""Shows a demo's events as a web page. ``player.js`` draws the page, in the console or in a standalone file."""
 
 import json
 from collections.abc import Sequence

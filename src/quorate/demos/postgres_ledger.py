@@ -26,9 +26,9 @@ def _execute(address: str, statement: str) -> list[tuple[object, ...]]:
 def _create(address: str, statement: str) -> None:
     try:
         psycopg.conninfo.conninfo_to_dict(address)
-    except psycopg.Error:  # Its message could show the password.
+    except psycopg.Error:  # Hide psycopg's message, which could show the password.
         raise QuorateError("--postgres: expected postgresql://USER@HOST/DATABASE, or host=… dbname=…") from None
-    _execute(address, "select")  # An unreachable server needs no clean-up.
+    _execute(address, "select")  # Connect before creating the marker, because an unreachable server needs no clean-up.
     Path(tempfile.gettempdir(), TABLE_MARKER).touch()
     _execute(address, statement)
 
@@ -58,7 +58,7 @@ def prepared(address: str, run_id: str) -> list[object]:
 def drop(address: str, run_id: str) -> None:
     """Roll back transactions that an interrupted run has left prepared, and drop its tables. Raises QuorateError."""
     table = f"quorate_demo_{run_id}"
-    # The server may still be executing the last statement of a killed client.
+    # End the sessions that use the table, because the server may still be executing a killed client's last statement.
     sessions = f"pg_locks where relation = to_regclass('{table}') and pid <> pg_backend_pid()"
     _execute(address, f"select pg_terminate_backend(pid, 5000) from {sessions}")
     for name in prepared(address, run_id):

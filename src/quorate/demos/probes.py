@@ -17,7 +17,7 @@ from quorate.runtime.disk.file_disk import FileDisk
 from quorate.testing import Member
 
 _LOG_BYTES = 256 << 10
-"""More than a demo writes to a log. The rest of the file is preallocated, and slow to scan."""
+"""How much of a log file is read. A demo writes less, and the preallocated rest of the file is slow to scan."""
 
 
 def get(member: Member, path: str) -> Any:
@@ -37,7 +37,10 @@ def send_word(address: str, word: bytes) -> str:
 
 
 class _LiveDisk(FileDisk):
-    """The start of each file of a running member. It ignores the repairs that a log's reader submits."""
+    """A read-only view of a running member's files, which shows only the first ``_LOG_BYTES`` of each.
+
+    It ignores the repairs that a log's reader submits.
+    """
 
     def submit(self, operations: Sequence[Operation], done: Done) -> None: ...
 

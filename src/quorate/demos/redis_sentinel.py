@@ -1,7 +1,8 @@
 """Redis Sentinel: the sentinels agree that the master is down, elect one of them, and that one promotes a replica.
 
 Redis replicates asynchronously, so a failover keeps only the writes that had reached the replica. ``WAIT`` tells a
-client which these are, if it follows the writes on their connection. ``execute_confirmed`` ensures that.
+client whether its writes have reached the replicas, but only if it is sent after those writes on the same connection.
+``execute_confirmed`` ensures that.
 """
 
 from collections.abc import Iterator
@@ -66,7 +67,8 @@ def confirm(demo: Demo, master: Member, writes: Pipeline, replicas: int, timeout
 
 def break_replication(demo: Demo, sentinels: SentinelService, client: Redis) -> None:
     """Disconnect the replicas from the master, and keep them from connecting again."""
-    # After a stall of this machine, a sentinel distrusts its timers for 30 s (TILT), and starts no failover.
+    # Wait until no sentinel is in TILT mode. After a stall of this machine, a sentinel distrusts its timers for 30 s,
+    # and starts no failover.
     for host, port in sentinels.hosts:
         with Redis(host, port) as sentinel:
             demo.wait_for(lambda: not sentinel.info("sentinel")["sentinel_tilt"], "the end of TILT mode")
@@ -125,7 +127,8 @@ def run(demo: Demo) -> None:
         master = sentinels.master
         demo.say("Names that begin with + are events in the sentinels' logs, which call a replica a slave.")
         demo.say("An epoch numbers an election. Each sentinel votes once in it, so it has at most one winner.")
-        sentinels.delay(5)  # The logs have milliseconds. This keeps a request and its reply apart.
+        # Add a delay, so that a request and its reply get different millisecond timestamps in the logs.
+        sentinels.delay(5)
         with demo.following(
             sentinels,
             FAILOVER,

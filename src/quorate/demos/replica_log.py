@@ -9,7 +9,7 @@ from quorate.errors import QuorateError
 
 
 class ReplicaLog:
-    """The readings of one log. An entry counts as discarded if a reading lacks it, although an earlier one had it.
+    """Tracks a log that is read repeatedly. An entry counts as discarded if it disappears between two readings.
 
     Args:
         number_format: The format specification of a position.
@@ -26,7 +26,7 @@ class ReplicaLog:
         self._format = number_format
 
     def update(self, found: Mapping[int, str], last: int | None = None) -> list[int]:
-        """Take a reading, without the new entries after ``last``. Return the positions that it has discarded."""
+        """Record the entries ``found``, except new ones after ``last``. Return the positions of discarded entries."""
         gone = [position for position, label in self.entries.items() if found.get(position) != label]
         self._discarded += [(position, self.entries.pop(position)) for position in gone]
         self.entries |= {position: label for position, label in found.items() if last is None or position <= last}
@@ -38,7 +38,7 @@ class ReplicaLog:
         for position, label in sorted(self.entries.items()):
             rows.append((position, label, "committed" if position <= self.committed else "pending"))
         runs = []
-        # Consecutive positions have the same distance from their row numbers.
+        # Group by ``position - row``, which is constant within a run of consecutive positions.
         keyed = ((position, (position - row, label, state)) for row, (position, label, state) in enumerate(rows))
         for (_, label, state), run in groupby(keyed, key=lambda each: each[1]):
             first, *others = (position for position, _ in run)
@@ -48,7 +48,7 @@ class ReplicaLog:
 
 
 def read_live(demo: Demo, read: Callable[[], Value], error: type[Exception] = QuorateError) -> Value:
-    """Return the result of ``read``. It is repeated after ``error``: a running server may be in mid-write."""
+    """Return the result of ``read``. Retry if it raises ``error``, because a running server may be writing the file."""
 
     def attempt() -> list[Value]:
         try:

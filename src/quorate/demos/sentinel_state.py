@@ -38,7 +38,7 @@ class SentinelState:
             self._demo.node(server, log=log.ranges(), marker="replicated")
 
     def observe(self, name: str, line: str) -> None:
-        """Report what a line of a sentinel's log says about it. The line has names in place of addresses and ids."""
+        """Report a sentinel's state from a line of its log. The line has names in place of addresses and ids."""
         node = self._demo.node
         match line.split():
             case ["+sdown", "master", *_]:

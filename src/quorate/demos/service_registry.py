@@ -133,7 +133,9 @@ def run(demo: Demo) -> None:
         demo.node(leader, status="down", leads=False)
         demo.event(ensemble.leader, "is the new leader")
         state.show_members()
-        await_watcher()  # The dead instance goes after a whole session timeout, which the others must outlive.
+        # The dead instance disappears after a whole session timeout. The other instances must keep their sessions for
+        # that long.
+        await_watcher()
         demo.check(sessions() == before, "{count} instances have kept their sessions", count=len(before))
         failed = failed_calls(ports(watched))
         demo.check(failed == 0, "{failed} of {calls} calls fail", failed=failed, calls=CALLS)

@@ -80,20 +80,23 @@ class Ledger(Narrated, Postgres):
 
 
 class MySqlLedger(Narrated, MySQL):
-    """The same in MySQL."""
+    """A ledger in MySQL."""
 
 
 class MariaDbLedger(Narrated, MariaDB):
-    """The same in MariaDB."""
+    """A ledger in MariaDB."""
 
 
 class NarratedLog(KvLog):
-    """Prints each decision. Its process dies "before" or "after" it writes one, if ``crash`` says so."""
+    """A decision log that prints each decision.
+
+    If ``crash`` is "before" or "after", the process dies before or after it writes a decision.
+    """
 
     def __init__(self, demo: Demo, client: Client, crash: str) -> None:
         super().__init__(client, f"demo-{demo.id}")
         self.demo, self.crash = demo, crash
-        self.printed = False  # Recovery proposes its ABORT once for each participant.
+        self.printed = False  # Print ABORT only once, although recovery proposes it for each participant.
 
     def decide(self, record: DecisionRecord, attached_writes: Any = None) -> Generator[Any, Any, DecisionRecord]:
         if self.crash == "before":
@@ -124,7 +127,7 @@ class Program:
 
     @contextmanager
     def coordinator(self, crash: str = "") -> Iterator[Coordinator]:
-        """Run a coordinator. ``crash`` is that of ``NarratedLog``."""
+        """Run a coordinator. ``crash`` is passed to ``NarratedLog``."""
         participants: list[Narrated] = [Bank("bank-a", self.bank_a), Bank("bank-b", self.bank_b)]
         if self.demo.postgres:
             participants.append(Ledger("postgres", self.demo.postgres))

@@ -1,7 +1,8 @@
-"""Does what a new client of each service does, at the advertised addresses, without changing any user data.
+"""Probes each service for ``quorate status`` by acting as a new client, without changing any user data.
 
-The members' own reports cover only the problems that they know of. These probes find the others, also on the originals.
-Each write passes through the same checks and the same log as an application's, but has nothing to change.
+The members' own reports cover only the problems that they know of. These probes connect to the advertised addresses to
+find the other problems, and also work with the original servers. A probe's write passes through the same checks and the
+same log as an application's write, but changes nothing.
 """
 
 import asyncio
@@ -30,7 +31,10 @@ class ClientTarget(NamedTuple):
 
 
 def try_clients(targets: Sequence[ClientTarget]) -> list[QuorateError | None]:
-    """Return the error of a client of each member, if any. An ``AccessDeniedError`` says nothing about its health."""
+    """Probe each member as a client, and return one error or None for each.
+
+    An ``AccessDeniedError`` says nothing about the member's health.
+    """
 
     async def attempt(target: ClientTarget) -> QuorateError | None:
         try:
@@ -85,7 +89,7 @@ async def _kafka(target: ClientTarget) -> None:
     if target.role == "broker":
         found = target.credentials
         login = Login(found["mechanism"], found["user"], found["password"]) if "password" in found else None
-        # One request gets half of this time.
+        # Double the timeout, because ``Connections`` allows one request only half of it.
         with closing(Connections(target.address, target.tls, login, 2 * target.timeout)) as connections:
             await probe.run(connections)
 
@@ -110,7 +114,8 @@ async def _redis(target: ClientTarget) -> None:
 
     async def write(password: str) -> None:
         client = SentinelInspector(target.address, timeout=target.timeout, tls=target.tls, password=password)
-        # XX sets only a key that exists. Redis checks its memory, its disk and its replicas before it looks for that.
+        # This write changes nothing, because XX sets only an existing key. Redis still checks its memory, its disk and
+        # its replicas before it looks for the key.
         await client.execute(target.address, ("SET", _unused_key(), "", "XX"))
 
     if target.role == "master":

@@ -92,7 +92,7 @@ class ConsulInspector:
         return await self._get(_key_path(key), lambda found: _key(found[0]) if found else None, optional=True)
 
     async def put(self, key: str, value: bytes, index: int, flags: int) -> bool:
-        """Set a key if it has this modify index (0: if it is missing). A session keeps its lock.
+        """Set a key if its modify index is ``index``, where 0 means a missing key. A lock on the key is kept.
 
         A request is repeated after a lost response, so False may also mean that this call has set the key.
         """

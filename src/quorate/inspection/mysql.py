@@ -1,4 +1,4 @@
-"""Sessions of Quorate's helpers in MySQL and MariaDB."""
+"""Opens the MySQL and MariaDB sessions in which Quorate's own tools run statements."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -14,13 +14,13 @@ if TYPE_CHECKING:
     from pymysql.cursors import Cursor
 
 _DENIALS: Final = (1044, 1045, 1142, 1227)
-"""The error codes for a database, a login, a table and a privilege."""
+"""The error codes for denied access: to a database, at login, to a table, and for a missing privilege."""
 _MISSING: Final = (1049, 1146)
 """The error codes for an unknown database and an unknown table."""
 
 
 def admin_login(credentials: Mapping[str, str]) -> dict[str, str]:
-    """Return the login with the most rights, without a database. An upstream server has only the user's."""
+    """Return the login with the most rights, without a database. For an upstream server, that is the user's login."""
     if "admin_password" in credentials:
         return {"user": ADMIN, "password": credentials["admin_password"], "database": ""}
     return {**credentials, "database": ""}
@@ -58,7 +58,8 @@ def check_writable(address: str, login: Mapping[str, str], timeout_s: float) -> 
         switches = "variable_name in ('read_only', 'innodb_read_only')"
         if cursor.execute(f"show global variables where {switches} and value <> 'OFF'"):
             raise InspectionError(f"MySQL at {address} is read-only")
-        # The server checks the transaction's mode and waits for a global read lock before it looks for the table.
+        # Alter a table that does not exist. This tests a write, because the server checks the transaction's mode and
+        # waits for a global read lock before it looks for the table.
         table = "quorate_status" if login["database"] else "quorate_status.quorate_status"
         cursor.execute("set lock_wait_timeout = %s", [max(1, int(timeout_s / 2))])
         try:

@@ -16,7 +16,7 @@ from quorate.inspection.errors import AccessDeniedError, InspectionError, NotFou
 
 _CANCEL_TIMEOUT: Final = 1 * SECOND
 _DENIALS: Final = ("authentication failed", "no password supplied", "permission denied")
-"""psql shows no SQLSTATE for a failed login."""
+"""The error texts that mean denied access. Texts are matched because psql shows no SQLSTATE for a failed login."""
 
 
 def libpq_variables(address: str, login: Mapping[str, str]) -> dict[str, str]:
@@ -39,7 +39,7 @@ def execute(address: str, login: Mapping[str, str], script: str, timeout_s: floa
         NotFoundError: psql is not installed.
         InspectionError: The login or a statement has failed, or the time is up.
     """
-    # A variable such as PGSERVICE would lead to another server.
+    # Drop libpq's variables, because one such as PGSERVICE would lead to another server.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
     environment |= {**libpq_variables(address, login), "PGGSSENCMODE": "disable", "PGAPPNAME": HELPER}
     command = [_find_psql(), "--no-psqlrc", "--no-password", "-qAt", "--set=ON_ERROR_STOP=1"]

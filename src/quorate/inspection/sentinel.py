@@ -87,7 +87,8 @@ class SentinelInspector:
     async def health(self, *names: str) -> Sequence[MasterHealth]:
         """Return the health of the named masters, or of all.
 
-        For a redis-sentinel, or a user that may not run SENTINEL HEALTH, it follows from the instances that are down.
+        The original redis-sentinel lacks SENTINEL HEALTH, and a user may lack permission for it. The health is then
+        derived from the instances that are down.
         """
         try:
             return parse_health((await self._call(("SENTINEL", "HEALTH", *names)))[1][0])
@@ -103,7 +104,7 @@ class SentinelInspector:
 
     async def locate(self, name: str) -> tuple[int, str]:
         """Query all sentinels. Return the highest configuration epoch of a master, and its address in that epoch."""
-        # During a failover, SENTINEL MASTER has the new epoch, but still the old address.
+        # Get the address separately, because during a failover SENTINEL MASTER has the new epoch but the old address.
         commands = ("SENTINEL", "MASTER", name), ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", name)
 
         async def query(sentinel: str) -> tuple[int, str]:

@@ -60,7 +60,7 @@ _RESPONSE_MAX: Final = 64 << 10
 
 @dataclass(frozen=True)
 class Znode:
-    """A znode's data and metadata. ``is_null`` tells null data from empty data."""
+    """A znode's data and metadata. ``is_null`` distinguishes null data from empty data."""
 
     path: str
     data: bytes
@@ -143,7 +143,8 @@ class ZooKeeperClient:
 
     def _on_event(self, event: WatchedEvent) -> None:
         if event.state == KeeperState.SYNC_CONNECTED and self._client.connected:
-            # A member that lags still opens a local session. Later requests wait for this sync.
+            # Begin each connection with a sync, because even a member that lags can open a local session. Later
+            # requests wait for this sync.
             self._first_replies = Future()
             self._client.submit([requests.sync("/")], self._first_replies)
         for events in self._watchers:
@@ -158,7 +159,7 @@ class ZooKeeperClient:
         return reply
 
     async def _call(self, request: Request, action: str) -> Any:
-        """Return the value of a request's reply. ``action`` completes "cannot ..."."""
+        """Return the value of a request's reply. The message of an error starts with "cannot ``action``"."""
         try:
             async with asyncio.timeout(self._timeout):
                 reply = await self._send(request)
@@ -260,7 +261,8 @@ class ZooKeeperClient:
                         for change in _changes(known, each, znode):
                             yield ZnodeChange("exists", each, znode) if initial else change
                 initial = False
-                # A server does not report what a persistent watch has missed while its client was disconnected.
+                # After a disconnection, read everything again, because a server does not report the events that a
+                # persistent watch has missed.
                 while (event := await events.get()).state != KeeperState.DISCONNECTED:
                     each = event.path.removeprefix(self._chroot) or "/"
                     watched = each == path or (recursive and each.startswith(path.rstrip("/") + "/"))
@@ -366,7 +368,8 @@ class ZooKeeperClient:
     ) -> Configuration:
         """Add or replace ``server.N=…`` lines and remove ids, if the configuration has this version (-1: any).
 
-        Returns the new configuration. A change of the leader may raise UnreachableError although it was made.
+        Returns the new configuration. If the reconfig changes the leader, UnreachableError may be raised even though
+        the reconfig succeeded.
         """
         request = requests.reconfig(",".join(joining) or None, ",".join(map(str, leaving)) or None, None, version)
         data, _ = await self._call(request, "change the ensemble's members")

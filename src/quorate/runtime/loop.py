@@ -94,7 +94,7 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
         for number in early:
             signalled(number)
 
-    # The loop would lose signals that arrive before it runs.
+    # Collect the signals that arrive before the loop runs, because the loop would lose them.
     early: list[signal.Signals] = []
     before: dict[signal.Signals, Any] = {}
     environment.ended = end
@@ -124,7 +124,7 @@ def _new_event_loop() -> asyncio.AbstractEventLoop:
     try:
         import uvloop
     except ImportError:
-        # Only the outbox's relay and the recovery daemon start without the servers' packages.
+        # uvloop is one of the servers' packages. Only the outbox relay and the recovery daemon can start without them.
         return asyncio.new_event_loop()
     return uvloop.new_event_loop()
 

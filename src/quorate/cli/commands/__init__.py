@@ -1,7 +1,7 @@
 """The table of subcommands and their dispatch. A subcommand is imported only when it runs, to keep start-up fast.
 
-To add a command, write a module with its name and the interface ``Command``, and add an entry to ``_GROUPS``. Its help,
-its completion and the suggestions follow from these two.
+To add a command, write a module that is named after the command and implements ``Command``, and add an entry to
+``_GROUPS``. The help, the shell completion and the suggestions for typos are derived from that module and that entry.
 """
 
 import argparse
@@ -209,7 +209,7 @@ class _Parser(argparse.ArgumentParser):
         return arguments, unknown
 
     def error(self, message: str) -> NoReturn:
-        # argparse reports that an option is missing before it reports the typo that has caused this.
+        # Look for a mistyped option, because argparse reports the missing option before it reports the typo.
         if "required" in message:
             message += self._option_hint(self._words) or self._example()
         elif match := re.fullmatch(r"argument (?:\S+/)?(\S+): expected one argument", message):
@@ -217,7 +217,10 @@ class _Parser(argparse.ArgumentParser):
         self._fail(message)
 
     def _check_order(self, first: str) -> None:
-        """Reject an action's option before the action, where argparse would take its value for the action."""
+        """Reject an option that belongs to an action but is written before that action.
+
+        argparse would otherwise mistake the option's value for the name of the action.
+        """
         for nested in self._get_positional_actions():
             if isinstance(nested, argparse._SubParsersAction) and first not in self._option_string_actions:
                 known = {option for action in nested.choices.values() for option in action._option_string_actions}
@@ -291,7 +294,7 @@ class _Parser(argparse.ArgumentParser):
     def _match_arguments_partial(self, actions: Sequence[argparse.Action], arg_strings_pattern: str) -> list[int]:
         """Let an optional positional argument follow an option, as in ``topic produce orders --key k VALUE``.
 
-        Early releases of Python 3.12, and 3.11, match it with nothing as soon as they reach the option.
+        Python 3.11 and early releases of 3.12 treat the positional argument as absent as soon as they reach the option.
         """
         counts = super()._match_arguments_partial(actions, arg_strings_pattern)
         if arg_strings_pattern.startswith("O", sum(counts)):
@@ -361,7 +364,8 @@ def dispatch(words: Sequence[str]) -> int:
         elif rest[0] not in COMMANDS:
             root_parser().parse_args(rest)
         else:
-            # Only parse: a command such as `run` takes --help for a word of the program that it runs.
+            # Parse the arguments, but never run the command. A command such as `run` treats --help as an argument of
+            # the program that it runs, so parsing may return without printing the help.
             (parser := parser_of(rest[0])).parse_args([*rest[1:], "--help"])
             parser.print_help()
             return 0

@@ -82,7 +82,7 @@ def run(arguments: argparse.Namespace) -> int:
 def candidates(line: str) -> dict[str, str]:
     """Return the words that can complete the last word of a command line, each with its description."""
     try:
-        # The line may start with variable assignments, which the program's name follows.
+        # Skip any variable assignments at the start of the line, and then the program's name.
         _, *before, last = dropwhile(lambda word: "=" in word, shlex.split(line + _CURSOR))
     except ValueError:
         return {}
@@ -98,7 +98,10 @@ def candidates(line: str) -> dict[str, str]:
 
 
 def _following(parser: argparse.ArgumentParser, words: Sequence[str], current: str) -> dict[str, str]:
-    """Return all that ``parser`` accepts after ``words``. ``current`` only decides between options and values."""
+    """Return the words that ``parser`` accepts after ``words``, each with its description.
+
+    ``current``, the word under the cursor, only decides whether options or values are returned.
+    """
     options = parser._option_string_actions
     positionals = [action for action in parser._actions if not action.option_strings]
     expecting: argparse.Action | None = None
@@ -139,6 +142,6 @@ def _values(action: argparse.Action) -> dict[str, str]:
 
 
 def _description(action: argparse.Action) -> str:
-    """Expand a help text. The formatter of argparse would add colours, from Python 3.15 on."""
+    """Expand a help text without argparse's formatter, which adds colours from Python 3.15 on."""
     values = {**vars(action), "choices": ", ".join(map(str, action.choices or ()))}
     return " ".join(((action.help or "") % values).split())

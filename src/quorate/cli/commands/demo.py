@@ -1,7 +1,7 @@
 """``quorate demo NAME``: shows a consistency mechanism with real processes, and checks the result.
 
-Each demo runs in its own session and temporary directory. This process only shows its output, and then removes
-both. So Ctrl-C cannot interrupt a client or the clean-up halfway.
+Each demo runs in its own process session and temporary directory. This process only shows the demo's output, and then
+kills the demo's processes and removes the directory. So Ctrl-C cannot interrupt a client or the clean-up halfway.
 """
 
 import argparse
@@ -41,7 +41,7 @@ _OUTBOX: Final = "outbox"
 _WITH_POSTGRES: Final = ("2pc", "optimistic", _OUTBOX)
 _TIME_LIMIT: Final = 10 * MINUTE
 _SOCKET_ROOM: Final = 64
-"""The bytes for a demo's directory, and for the socket paths of the clusters in it."""
+"""The path length, in bytes, to reserve for a demo's directory and the unix sockets of the clusters in it."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -108,7 +108,7 @@ def _print_json(event: Event) -> None:
 
 
 def _run_one(runner: "_Runner", arguments: argparse.Namespace, name: str, show: Callable[[Event], None]) -> Step:
-    """Run a demo, write its page if one is wanted, and return its failure, or else its last check."""
+    """Run a demo, and write its page if ``--html`` is given. Return the step that failed, or else the last check."""
     own_postgres = name in _WITH_POSTGRES and not arguments.postgres and not _lacking(name)
     events = runner.run(MECHANISMS[name], arguments.postgres if name in _WITH_POSTGRES else "", own_postgres, show)
     if arguments.html and not runner.signal:
@@ -169,7 +169,7 @@ def _narrate(runner: "_Runner", pager: Pager, arguments: argparse.Namespace, lan
 
 
 def _lacking(name: str) -> list[str]:
-    """Return instructions for all that a demo lacks to run on a PostgreSQL server of its own."""
+    """Return installation instructions for anything that is missing to run a demo on its own PostgreSQL server."""
     extras = {"postgres": "psycopg"} | ({"outbox": "confluent_kafka"} if name == _OUTBOX else {})
     lacking = [install_command(extra) for extra, module in extras.items() if not find_spec(module)]
     try:
@@ -201,7 +201,8 @@ class _Runner:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
             if signal.getsignal(number) != signal.SIG_IGN:
                 signal.signal(number, self._interrupt)
-        # Ctrl-Z would stop only this process, and a demo whose processes were stopped would miss its timeouts.
+        # Ignore Ctrl-Z, which would stop only this process. Stopping the demo's processes too would make the demo
+        # exceed its timeouts.
         signal.signal(signal.SIGTSTP, signal.SIG_IGN)
 
     def _interrupt(self, number: int, frame: object) -> None:
@@ -262,7 +263,7 @@ class _Runner:
                 while not self.signal and process.poll() is None and time.monotonic() < deadline:
                     read()
                     self._pager.advance()
-            finally:  # The reader of standard output may have exited.
+            finally:  # Clean up even if printing fails because the reader of standard output has exited.
                 self._kill()
                 status = process.wait()
                 self._group = 0

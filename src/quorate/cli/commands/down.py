@@ -16,7 +16,7 @@ from quorate.cluster.data_dir import wait_until_unlocked
 from quorate.common.time_units import MINUTE, SECOND
 
 _STOP_TIMEOUT = 1 * MINUTE
-"""Much longer than the time after which the supervisor kills its members."""
+"""How long to wait for the cluster to stop. The supervisor kills its members much sooner."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -35,7 +35,7 @@ from quorate.uniform_cluster.producer import UniformCluster
 
 _INCOMPLETE: Final = 3
 _NOISY_LOGGERS: Final = ("mail.log", "quorate.faults.forwarder")
-"""They warn about each login, and about each connection to a process that the search has killed."""
+"""The loggers that warn about each login, and about each connection to a process that the search has killed."""
 _WITHOUT_PROCFS: Final = (
     "warning: this system has no procfs, like macOS, so these checks are off:",
     "- whether an app uses a server of your own, where its writes are repeated, but neither undone nor compared",
@@ -44,7 +44,7 @@ _WITHOUT_PROCFS: Final = (
 )
 _CLUSTER_TIMEOUT: Final = 300.0
 _KAFKA_SETTINGS: Final = {"log.message.timestamp.after.max.ms": str(2 * LATER_MAX * 1000)}
-"""Kafka must accept the records of an app whose clock the search has advanced."""
+"""The settings that make Kafka accept the records of an app whose clock the search has advanced."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -111,7 +111,8 @@ def run(arguments: argparse.Namespace) -> int:
         recording=recording,
         reset=arguments.reset,
     )
-    # A path that cannot be written is found now, and a killed search does not leave an earlier, clean report.
+    # Write placeholder reports first. This detects an unwritable path early. It also ensures that a killed search does
+    # not leave the clean report of an earlier search in place.
     _write_reports(arguments, Result(str(path), error="the search did not finish"))
     if not syscalls.read_procfs("self/stat"):
         for line in _WITHOUT_PROCFS:
@@ -160,12 +161,16 @@ def _known_findings(arguments: argparse.Namespace) -> frozenset[str]:
     if arguments.update_baseline:
         if not arguments.baseline:
             raise UsageError("--update-baseline needs --baseline FILE")
-        known_findings.add(Path(arguments.baseline), ())  # A path that cannot be written is found now.
+        known_findings.add(Path(arguments.baseline), ())  # Add nothing, to detect an unwritable path early.
     return known_findings.read(Path(arguments.baseline)) if arguments.baseline else frozenset()
 
 
 def exit_status(result: Result, *, has_budget: bool) -> int:
-    """Return the status for a result. A budget excuses only the experiments for which it has left no time."""
+    """Return the exit status for a result.
+
+    With a time budget, experiments that were skipped for lack of time do not make the search incomplete. Any other gap
+    in the search still does.
+    """
     if result.findings:
         return 1
     within_budget = replace(result, untried=0) if has_budget else result
@@ -221,7 +226,8 @@ def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescri
             program = mysql.find(mariadb=scenario.wants_mariadb)
             if notice := mysql.fallback_notice(program, scenario.wants_mariadb):
                 report(f"warning: {notice}")
-    # The search has its own proxies. It needs the cluster's only for upstream servers, and its clock for sessions.
+    # The search has its own proxies, so it needs the cluster's fault injection in only two cases: to proxy upstream
+    # servers, and to advance the clock for the sessions of ZooKeeper and Consul.
     faults = bool(upstream or {"zookeeper", "consul"} & set(producer.services))
     return ClusterDescription([producer], faults=faults, timeout=max(_CLUSTER_TIMEOUT, scenario.timeout))
 

@@ -78,7 +78,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     faults.add_parser("heal", help="end all cuts, delays and rules")
     output.add_argument(faults.add_parser("members", help="list the members"))
     for action in faults.choices.values():
-        # A default would replace the value that precedes the action.
+        # Accept --data-dir after the action too. A default here would overwrite a value given before the action.
         running_cluster.add_argument(action, default=argparse.SUPPRESS)
 
 

@@ -1,4 +1,7 @@
-"""``quorate format``: prepares an empty data directory for a founder or a joiner (decision 51)."""
+"""``quorate format``: prepares an empty data directory for a member's first start (decision 51).
+
+The member becomes a *founder*, which begins a new cluster, or a *joiner*, which joins an existing one.
+"""
 
 import argparse
 

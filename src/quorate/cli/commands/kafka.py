@@ -41,7 +41,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default=[],
         help="a setting that replaces the one from the file or the variables (may be repeated)",
     )
-    # `--compose` passes what an image would create (node.kafka.first_start).
+    # `--compose` uses this option to pass the initial state that a container image would create
+    # (node.kafka.first_start).
     parser.add_argument("--first-start", help=argparse.SUPPRESS)
     strict_config.add_argument(parser)
     parser.add_argument(

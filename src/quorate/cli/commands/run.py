@@ -4,7 +4,7 @@ The exit status is that of the command, or 128 plus the number of the signal tha
 ``docker run``, it is 125 if the cluster does not start, 126 if the command cannot be executed, and 127 if it is
 missing. It is 1 if the command succeeds although one of its fault rules never fired.
 
-Signals stay blocked in all threads, and the main thread waits for them. So none can interrupt the clean-up.
+Signals stay blocked in all threads, and the main thread waits for them. So no signal can interrupt the clean-up.
 """
 
 import argparse
@@ -40,7 +40,7 @@ _KEYBOARD: Final = (signal.SIGINT, signal.SIGQUIT)
 _FORWARDED: Final = (*_KEYBOARD, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 _TOPIC: Final = re.compile(r"([\w.-]{1,249})(?::([1-9][0-9]{0,8})(?::([1-9]))?)?", re.ASCII)
 _OTHER_SERVERS: Final = re.compile(r"QUORATE_(KAFKA|ZOOKEEPER|KV|HTTP|CACERT|CERT|CERT_KEY|FAULTS_URL|FAULTS_TOKEN)")
-"""The variables that would direct Quorate's commands to other servers than those of ``QUORATE_DATA_DIR``."""
+"""The variables that would direct Quorate's commands to servers other than those of ``QUORATE_DATA_DIR``."""
 
 
 class _Topic(NamedTuple):
@@ -114,7 +114,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _host_names(data_dir: str) -> dict[str, str]:
-    """Return the IP address for each container's name that can resolve, and report the others."""
+    """Return the IP address for each container name that can be made to resolve, and report the other names."""
     with closing(ControlClient(data_dir)) as control:
         members = control.members()
     names = {name: min(member.named).rpartition(":")[0] for member in members if member.named for name in member.names}
@@ -126,7 +126,10 @@ def _host_names(data_dir: str) -> dict[str, str]:
 
 
 def command(arguments: argparse.Namespace, name: str) -> list[str]:
-    """Return the command's words, or none after reporting that its program is missing. Raises UsageError."""
+    """Return the command line to run. Raises UsageError.
+
+    If the program does not exist, report that and return an empty list.
+    """
     words: list[str] = arguments.words[1:] if arguments.words[:1] == ["--"] else arguments.words
     if not words:
         raise UsageError(f"a command to run is missing, as in quorate {name} -- pytest (see quorate {name} --help)")
@@ -142,7 +145,7 @@ def command(arguments: argparse.Namespace, name: str) -> list[str]:
 
 
 def _command_hint(program: str) -> str:
-    """Return the right form for what only a shell would run."""
+    """Return a hint for a command that is written as if a shell would run it, or "" if no hint applies."""
     if re.match(r"\w+=", program):
         return "; to set a variable, use --env NAME=VALUE"
     if " " in program:
@@ -213,7 +216,7 @@ def prepare(
         variables |= cluster_variables(service_set, service_set.names)
         variables |= service_set.control.describe().faults_api
     if "PGHOST" in variables:
-        # libpq prefers these to PGHOST, so the command would reach another database.
+        # Remove the variables that libpq prefers to PGHOST, because they would lead the command to another database.
         environment = {name: value for name, value in environment.items() if name not in ("PGHOSTADDR", "PGSERVICE")}
     return environment | run_variables.complete(variables, arguments.env)
 
@@ -227,7 +230,8 @@ def _execute(words: list[str], environment: dict[str, str], signals: Collection[
         if add_names:
             add_names()
         die_with_parent()
-        # Only here is the pid known before the command can add a rule.
+        # Send the command's pid to the supervisor. Only here, between fork and exec, is the pid known before the
+        # command can add a fault rule.
         with suppress(QuorateError), closing(ControlClient(environment[discovery.VARIABLE])) as control:
             control.send(messages.TestProcess(os.getpid()))
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)

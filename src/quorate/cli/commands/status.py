@@ -36,7 +36,10 @@ _DEFAULT_PORT = 2181
 _PAUSE = 100 * MILLISECOND
 """The interval between probes of members that are not serving yet."""
 _FIRST_TIMEOUT = 300 * MILLISECOND
-"""The timeout for the likely probes, before all others are tried. Servers log requests they cannot parse."""
+"""The timeout for the probes that most likely match a member's service. The other probes are sent afterwards.
+
+The likely probes go first because servers log the requests that they cannot parse.
+"""
 _NAME_COLUMNS = ("masters", "in-sync")
 """The columns that list names, or count them if they are many. In JSON, they are always text."""
 
@@ -69,13 +72,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Return 0 if the verdict on each service is green, and otherwise 1."""
+    """Return 0 if every service is healthy, and otherwise 1."""
     if not 0 < arguments.timeout <= 3600:
         raise UsageError("the timeout must be a positive number of seconds")
     until = time.monotonic() + arguments.wait
     notified = False
     explicit_members = _parse_members(arguments.members)
-    # The probes for the members of ``quorate up`` bring their own contexts.
+    # The TLS options apply only to explicit addresses. The probes for ``quorate up`` have their own TLS contexts.
     context = tls.context(arguments) if explicit_members else None
     while True:
         try:
@@ -112,7 +115,7 @@ def run(arguments: argparse.Namespace) -> int:
 def _try_clients(
     members: "list[_Member]", verdicts: dict[str, Verdict], timeout: float, context: "ssl.SSLContext | None"
 ) -> None:
-    """Try a client of each member whose service is green, and add the failures to ``verdicts``."""
+    """Act as a client of each member whose service reports no problem, and add the failures to ``verdicts``."""
     tried = [member for member in members if member.port and verdicts[member.service.name].green]
     if not tried:
         return
@@ -208,14 +211,17 @@ class _Member:
             self.service, self.found = service, found
 
     def learn(self) -> None:
-        """Prefer the probes that got a response from now on."""
+        """From now on, prefer the probes that got a response."""
         if self.found:
             responses = self.responses[self.service.name]
             self.likely = [(self.service, index) for index, response in enumerate(responses) if response]
 
     @property
     def complete(self) -> bool:
-        """True once the service is known and its probes have ended. The server may never answer those of others."""
+        """True once the member's service is known and the probes for that service have ended.
+
+        The probes for other services do not count, because the server may never answer them.
+        """
         return bool(self.found) and all(name != self.service.name for name, _ in self.awaited)
 
     @property

@@ -196,7 +196,7 @@ async def _produce(client: KafkaClient, arguments: argparse.Namespace) -> None:
         raise UsageError("--tombstone requires --key")
     if arguments.key_separator == "":
         raise UsageError("--key-separator is empty, expected for example :")
-    # A wrong name is reported before the user types a record.
+    # Look up the topic first, so that a wrong name is reported before the user types a record.
     await client.topic(arguments.topic, offsets=False)
     count = 0
     async for values in _values(arguments):
@@ -212,7 +212,7 @@ async def _produce(client: KafkaClient, arguments: argparse.Namespace) -> None:
 
 
 async def _values(arguments: argparse.Namespace) -> AsyncIterator[list[bytes]]:
-    """Yield the input in lists."""
+    """Yield the values to produce in batches: from the arguments, a file or standard input."""
     if arguments.tombstone:
         yield [b""]
     elif arguments.values:

@@ -107,7 +107,7 @@ def run(arguments: argparse.Namespace) -> int:
     config.check_log()
     if arguments.action == "serve":
         return _serve(config, arguments)
-    # The command's output already contains what recovery would log.
+    # Silence recovery's log, because the command's output already contains the same information.
     logging.getLogger("quorate").addHandler(logging.NullHandler())
     action: Callable[[Coordinator, argparse.Namespace], int] = _ACTIONS[arguments.action]
     with Coordinator(**config.options({"sweep_every": None})) as coordinator:
@@ -227,7 +227,8 @@ def _doctor(config: Config, arguments: argparse.Namespace) -> int:
     logging.getLogger("quorate").addHandler(logging.NullHandler())
     is_new = isinstance(config.decisions, Path) and not config.decisions.exists()
     with tempfile.TemporaryDirectory() as folder:
-        # The programs create a missing log, so that it has their owner.
+        # If the decision log does not exist yet, use a temporary one. The applications must create the real file, so
+        # that their user owns it.
         options = config.options({"decisions": Path(folder, "decisions")} if is_new else {})
         # The coordinator is not started, because that stops at the first misconfigured participant.
         with closing(Coordinator(**options)) as coordinator:

@@ -107,10 +107,10 @@ def run(arguments: argparse.Namespace) -> int:
     on_demand = arguments.listen_fd is not None
     listener = socket.socket(fileno=arguments.listen_fd) if on_demand else console_launcher.listen(host, port)
     token = os.environ.get(console_launcher.TOKEN, "")
-    # Without a token, the console would lend its credentials, or its place in the network, to other users.
+    # A privileged console needs a token. Other users could otherwise use its credentials or its network access.
     privileged = transactions is not None or any(access.secret or access.tls for access in endpoints.values())
     privileged = privileged or arguments.faults or has_upstream
-    # Only the console that `quorate up` starts on loopback may write without one.
+    # Only the console that `quorate up` starts on loopback may write without a token.
     if not token and (privileged or not is_loopback(host) or (arguments.write and not on_demand)):
         token = console_launcher.new_token()
     logs.configure(arguments.log_level, None)
@@ -200,9 +200,10 @@ def _sources(
     members = {
         name: [split_host_port(address) for address in split_addresses(access.addresses.partition("/")[0])]
         for name, access in endpoints.items()
-        # The probes do not log in, so they would report the members of a secured service as unreachable.
+        # Skip secured services. The probes do not log in, so they would report those members as unreachable.
         if name in SERVICES and not access.secret and access.tls is None
-        # An address from ``--consul`` may be that of a client agent, or of Consul itself, and neither has a status.
+        # Skip the addresses from ``--consul``. They may belong to a client agent or to the original Consul, and neither
+        # serves the status that the probes read.
         if name != "consul" or data_dir
     }
     sources = Sources(env, members, transactions=transactions, data_dir=data_dir, faults=faults)

@@ -1,7 +1,7 @@
 """Shows and submits the forms.
 
-Each display of a form has a random input ``once``. A request that repeats an earlier one, as after a double click or a
-browser's retry, gets that one's outcome and changes nothing.
+Each display of a form has an input named ``once`` with a random value. A request that repeats an earlier one, as after
+a double click or a browser's retry, gets the outcome of the earlier request and changes nothing.
 """
 
 import asyncio
@@ -84,7 +84,7 @@ def _parse(body: bytes) -> dict[str, str]:
         fields = dict(parse_qsl(body.decode(), keep_blank_values=True, errors="strict", max_num_fields=_FIELDS_MAX))
     except ValueError:
         fields = {}
-    # Only a URL may have parameters in hexadecimal, which can be any bytes.
+    # Reject fields in hexadecimal. They can hold any bytes, and are allowed only in a URL.
     if not fields.get("once") or any(name.endswith(HEX) for name in fields):
         raise UsageError(_("the request's body is not one of the console's forms in UTF-8"))
     return fields

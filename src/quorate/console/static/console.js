@@ -103,11 +103,12 @@ async function refresh() {
 }
 
 addEventListener("resize", drawPlots);
-// A user who goes back to a form submits it anew, which is not a double click.
+// Change `once` when the user goes back to a form, so that the next submission is not taken for a double click.
 addEventListener("pageshow", ({ persisted }) => {
   if (persisted) for (const once of document.getElementsByName("once")) once.value += Math.random();
 });
-// A reset's preview is of the earlier choice. An invalid input that is hidden would block the form without a message.
+// When the form for an offset reset changes, remove its outdated preview. If the target has changed, also clear the
+// targets' inputs, because a hidden input with an invalid value would block the form without a message.
 addEventListener("input", ({ target: input }) => {
   if (input.form?.id !== "choice") return;
   byId("plan")?.remove();

@@ -25,7 +25,8 @@ addEventListener("click", ({ target }) => {
   const link = target.closest("a[href^='/']");
   if (link) link.href = withToken(link.href);
 });
-// An input may have the name of a property, such as "action". A GET form replaces the query of its action.
+// Use the form's attributes, because an input named "action", for example, hides the property of that name.
+// A GET form replaces the query of its action, so it gets the token as a field instead.
 addEventListener("submit", ({ target: form }) => {
   if (form.matches("[method=post]")) form.setAttribute("action", withToken(form.getAttribute("action")));
 });

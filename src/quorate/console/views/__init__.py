@@ -22,5 +22,5 @@ class Summary(NamedTuple):
 
 
 def health(problems: int, what: str, tone: str = "bad") -> tuple[str, str]:
-    """Return the state and the tone of a ``Summary``. ``what`` has the field ``{count}``."""
+    """Return the state and the tone (colour) of a ``Summary``. ``what`` describes the problems, using ``{count}``."""
     return (what.format(count=f"{problems:,}"), tone) if problems else (_("healthy"), "good")

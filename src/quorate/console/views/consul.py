@@ -17,7 +17,7 @@ _SEVERITY: Final = {status: rank for rank, status in enumerate(STATUSES)}
 
 
 class ServiceRow(NamedTuple):
-    """A service, with the status of its worst instance and the tags of all."""
+    """A service, with the status of its worst instance and the tags of all its instances."""
 
     name: str
     instances: int

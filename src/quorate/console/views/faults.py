@@ -34,7 +34,7 @@ _WAIT_MAX: Final = 25 * SECOND
 _POLL_INTERVAL: Final = 20 * MILLISECOND
 _EVENTS_SHOWN: Final = 40
 _AFTERMATH: Final = 1 * MINUTE
-"""A later change of role is not attributed to the fault."""
+"""A change of role is attributed to a fault only within this time after the fault."""
 
 
 class RoleSpan(NamedTuple):
@@ -120,7 +120,10 @@ async def api(sources: Sources, request: Request, query: Query) -> Response:
 
 
 async def _wait(sources: Sources, query: Query) -> None:
-    """Return when the rule has fired or is gone, or after the timeout. A wait must not hold one of the few threads."""
+    """Return when the rule has fired or is gone, or after the timeout.
+
+    This polls the supervisor, because a blocking wait would occupy one of the few worker threads.
+    """
     id_, timeout, longest = query.required("id"), query.number("timeout"), _WAIT_MAX / SECOND
     if timeout is not None and timeout > longest:
         raise UsageError(f"the timeout is {timeout}, expected at most {longest:g} seconds")

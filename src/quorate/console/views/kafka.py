@@ -13,7 +13,7 @@ from quorate.inspection.errors import InspectionError, NotFoundError
 from quorate.inspection.kafka import Group, Record, Topic
 
 _BYTES_MAX: Final = 4 << 20
-"""The size of the records on one page, which one record may exceed."""
+"""The limit on the total size of the records on one page. A single record may exceed it."""
 _GROUPS_MAX: Final = 200
 """The number of groups whose lag the overview adds up."""
 
@@ -32,7 +32,7 @@ def _health(topics: Sequence[Topic]) -> tuple[str, str]:
 
 
 def total_lag(groups: Iterable[Group]) -> int | None:
-    """Return the lag of the groups that consume any partition, or None if that of one is unknown."""
+    """Return the total lag of the groups that consume any partition, or None if any group's lag is unknown."""
     lags = [group.lag for group in groups if group.offsets]
     return None if None in lags else sum(lag or 0 for lag in lags)
 
@@ -42,7 +42,7 @@ async def summary(sources: Sources) -> Summary:
     everything = await kafka.topics(internal=True)
     found = [topic for topic in everything if not topic.internal]
     sources.plots.rate("throughput", _end_offsets(found))
-    # The topics may be readable although the groups are not, or a coordinator is down.
+    # Show the topics even if the lag is unknown. The user may lack access to the groups, or a coordinator may be down.
     lag = None
     with suppress(InspectionError):
         lag = total_lag(await kafka.groups(limit=_GROUPS_MAX))
@@ -98,7 +98,8 @@ async def records(sources: Sources, query: Query) -> Context:
         raise NotFoundError(_("topic {name} has no partition {partition}", name=topic.name, partition=chosen))
     selected = [partition for partition in topic.partitions if chosen in (None, partition.id)]
     searching = any(map(query.text, ("key", "value", "until")))
-    # A search is not refreshed, so it waits for a slow leader.
+    # Skip the partitions whose leader did not report its offsets in time, except in a search. A search is not
+    # refreshed, so it waits for a slow leader.
     ids = [one.id for one in selected if (one.leader if searching else one.end_offset) is not None]
     tail = not (searching or query.text("offset") or query.text("time"))
     context |= {"unreadable": len(selected) - len(ids), "tail": tail, "searching": searching, "following": None}
@@ -125,7 +126,10 @@ async def records(sources: Sources, query: Query) -> Context:
 
 
 def _filter(query: Query) -> Callable[[Record], bool]:
-    """Return the test for the URL's texts and times. Timestamps need not rise, so a late one ends no search."""
+    """Return a predicate for the records that match the key, the value and the time range in the URL.
+
+    Timestamps can be out of order, so a record after the end of the range does not end the search.
+    """
     key, value = (query.text(name).encode(errors="surrogateescape").lower() for name in ("key", "value"))
     since, until = query.time("time"), query.time("until")
 

@@ -23,7 +23,7 @@ _LEASE: Final = 5 * SECOND
 """A run ends if no page has asked for its events for this long. So it survives a reload, but not a closed page."""
 _POLL_INTERVAL: Final = 100 * MILLISECOND
 _SETUP: Final = "QUORATE_DEMO_SETUP"
-"""The environment variable with a program that takes a demo's name, and installs what that demo needs."""
+"""The environment variable that names a setup program, which takes a demo's name and installs its dependencies."""
 
 _installing = asyncio.Lock()
 
@@ -98,7 +98,7 @@ def _start(name: str, output: int, errors: int) -> "subprocess.Popen[bytes]":
 
 
 def _contents(descriptor: int) -> bytes:
-    """Read a file without moving the offset, which the process that writes it shares."""
+    """Read a file without moving its offset, because the writing process shares that offset."""
     return os.pread(descriptor, os.fstat(descriptor).st_size, 0)
 
 

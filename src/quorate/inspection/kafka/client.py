@@ -84,9 +84,9 @@ class KafkaClient(Connections):
         replication_factor: int | None = None,
         config: Mapping[str, str] | None = None,
     ) -> None:
-        """Create a topic, and wait until the brokers know it. None is the broker's default.
+        """Create a topic, and wait until the brokers know it. Raises AlreadyExistsError.
 
-        Raises AlreadyExistsError.
+        An argument of None selects the broker's default.
         """
         counts = (-1 if count is None else count for count in (partitions, replication_factor))
         if not await topics.create(self, name, next(counts), next(counts), config or {}):
@@ -95,7 +95,7 @@ class KafkaClient(Connections):
     async def alter_topic(
         self, name: str, partitions: int | None = None, config: Mapping[str, str | None] | None = None
     ) -> None:
-        """Change a topic, and wait until the brokers know it. Raises NotFoundError.
+        """Change a topic, and wait until the brokers know of the change. Raises NotFoundError.
 
         Args:
             name: The topic's name.
@@ -105,7 +105,7 @@ class KafkaClient(Connections):
         await topics.alter(self, name, partitions, config or {})
 
     async def delete_topic(self, name: str) -> None:
-        """Delete a topic, and wait until the brokers know it. Raises NotFoundError."""
+        """Delete a topic, and wait until the brokers know of the deletion. Raises NotFoundError."""
         await topics.delete(self, name)
 
     # ---- records
@@ -169,9 +169,10 @@ class KafkaClient(Connections):
         limit: int | None = 1000,
         max_bytes: int | None = 16 << 20,
     ) -> list[Record]:
-        """Return the first records of ``stream``: at most ``limit``, and beyond the first, at most ``max_bytes``.
+        """Return the first records of ``stream``, up to ``limit`` records and a total size of ``max_bytes``.
 
-        With ``last``, the limits keep the newest records. None means no limit.
+        A single record may exceed ``max_bytes``. With ``last``, the limits keep the newest records. None means no
+        limit.
         """
         chunks = self.stream(
             topic,
@@ -267,8 +268,9 @@ class KafkaClient(Connections):
             target: The start or the end of each partition, the offset ``value``, the first record from the time
                 ``value`` on (milliseconds since the Unix epoch), or the committed offset plus ``value``.
             value: The number for ``target``.
-            selection: The partitions by topic, where none means all. The default is all partitions of the topics in
-                which the group has committed an offset, or for a shift, the partitions in which it has.
+            selection: The partitions by topic, where an empty list means all. The default is all partitions of the
+                topics in which the group has committed an offset. For a shift, it is only the partitions with a
+                committed offset.
             dry_run: Only return the changes.
         """
         resets = await groups.plan_reset(self, id, selection or {}, target, value)

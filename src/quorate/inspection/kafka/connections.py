@@ -69,7 +69,7 @@ _NEXT_BROKER_DELAY: Final = 500 * MILLISECOND
 
 
 class RetriableError(UnreachableError):
-    """A request failed in a way that may pass, such as a lost connection or a change of leader."""
+    """A request failed for a reason that may be temporary, such as a lost connection or a change of leader."""
 
 
 class UnsupportedApiError(InspectionError):
@@ -77,7 +77,7 @@ class UnsupportedApiError(InspectionError):
 
 
 def check(result: Message, action: str) -> None:
-    """Raise the exception for the ``error_code`` of ``result``, if any. ``action`` completes "cannot ..."."""
+    """Raise the exception for the ``error_code`` of ``result``, if any. Its message starts with "cannot ``action``"."""
     code = ErrorCode(result["error_code"])
     if code:
         kind = RetriableError if code in RETRIABLE else _ERRORS.get(code, InspectionError)
@@ -86,12 +86,15 @@ def check(result: Message, action: str) -> None:
 
 
 def address_of(broker: Message) -> str:
-    """Return ``host:port`` for a response's fields of these names."""
+    """Return ``host:port`` from the fields ``host`` and ``port`` of a response."""
     return join_host_port(broker["host"], broker["port"])
 
 
 async def gather(work: Iterable[Awaitable[Value]]) -> list[Value]:
-    """Run all to their end, and return their results. Raises the first error, preferring one that is not retriable."""
+    """Wait for all the awaitables, even if some fail, and return their results.
+
+    Raises the first error, preferring one that is not retriable.
+    """
     results = await asyncio.gather(*work, return_exceptions=True)
     errors = [result for result in results if isinstance(result, BaseException)]
     if errors:
@@ -129,7 +132,8 @@ class _BrokerConnection:
         self._env = env
         self._versions: BrokerVersions = {}
         self.closed = False
-        # The connection's own timeout is only a backstop, because it logs a warning.
+        # Give the connection a much longer timeout than the requests have, because it logs a warning when its own
+        # timeout expires.
         self._node = NodeConnection(
             env, split_host_port(address), HELPER, self._on_close, int(timeout * 4000) * MILLISECOND
         )
@@ -213,7 +217,7 @@ class Connections:
         """
         connection = self._open.get(address)
         if connection is None or connection.closed:
-            # Half of the time is left for another broker.
+            # Use half of the timeout, so that time is left to try another broker.
             connection = self._open[address] = _BrokerConnection(address, self._tls, self._login, self._timeout / 2)
         return await connection.request(api, message)
 

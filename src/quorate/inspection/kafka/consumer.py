@@ -37,13 +37,19 @@ class _Cursor:
         self.first = first
         self.end = end
         self.since = since
-        """Records are skipped until one has this timestamp or a later one. ListOffsets may have found a marker."""
+        """Records are skipped until one has this timestamp or a later one.
+
+        The offset from ListOffsets is not enough, because it may be that of a transaction marker.
+        """
         self.position = first if end is None else min(first, end)
         """The offset of the next Fetch."""
         self.fetched: Iterator[Record] = iter(())
         """The records of the last Fetch that were not returned yet. They are decoded on demand."""
         self.shares = 1
-        """Its number of shares of a response. It grows until a batch fits, or each Fetch would serve one partition."""
+        """How many equal shares of a Fetch response this partition requests.
+
+        The number grows until a batch fits. Otherwise, each Fetch would return the records of only one partition.
+        """
 
     @property
     def finished(self) -> bool:
@@ -79,13 +85,17 @@ class Consumer:
             self._cursors.append(_Cursor(partition, first, ends[partition], timestamp))
 
     def remaining(self, positions: Mapping[int, int]) -> int:
-        """Return the number of offsets before the noted ends. A partition without a position counts from its start."""
+        """Return the number of offsets left before the ends that ``seek`` has noted.
+
+        A partition without a position counts from its start.
+        """
         return sum(max((each.end or 0) - positions.get(each.partition, each.first), 0) for each in self._cursors)
 
     async def existing(self) -> AsyncGenerator[list[Record], None]:
-        """Yield the records up to the noted ends. Each partition is in order, and they are merged by timestamp.
+        """Yield lists of records, up to the ends that ``seek`` has noted.
 
-        A list precedes each Fetch, even if it is empty, so that the caller can stop amid aborted transactions.
+        Each partition is in offset order, and partitions are merged by timestamp. A list, possibly empty, is yielded
+        before each Fetch, so that the caller can stop during a long run of aborted transactions.
         """
         heads: list[tuple[int, int, Record, _Cursor]] = []
         empty = list(self._cursors)
@@ -158,7 +168,10 @@ class Consumer:
                 yield chunk
 
     async def _fetch(self, cursors: list[_Cursor], stale: bool = False) -> None:
-        """Fetch from the cursors' leaders, until one of them advances or, if they have no end, for a moment."""
+        """Fetch from the partitions' leaders until at least one cursor advances.
+
+        If the cursors have no end, wait briefly for new records, and return even if none arrive.
+        """
         before = [cursor.position for cursor in cursors]
 
         async def attempt() -> None:
@@ -170,14 +183,15 @@ class Consumer:
                 self._topic = topic
             stale = True
             by_leader: dict[str, list[_Cursor]] = {}
-            # A broker may fill its response with the first partitions, so each must get its turn.
+            # Shuffle the partitions, because a broker may fill its whole response with the first ones.
             for cursor in random.sample(cursors, len(cursors)):
                 address = topics.leader_address(self._connections, self._topic, cursor.partition)
                 by_leader.setdefault(address, []).append(cursor)
             try:
                 await gather(self._fetch_from(address, led) for address, led in by_leader.items())
             except RetriableError:
-                # Fetching again would replace the records that have arrived. The next call meets the error again.
+                # Retry only if no cursor has advanced, because another Fetch would replace the records that have
+                # arrived. If the error persists, the next call gets it again.
                 if before == [cursor.position for cursor in cursors]:
                     raise
             if cursors[0].end is not None and before == [cursor.position for cursor in cursors]:

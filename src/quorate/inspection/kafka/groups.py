@@ -54,7 +54,7 @@ async def describe(connections: Connections, group: str) -> Group:
 
 
 async def describe_if_visible(connections: Connections, group: str) -> Group | None:
-    """Return None for a listed group that has been deleted since, or that the user may not describe."""
+    """Return a listed group, or None if it has since been deleted or the user may not describe it."""
     with suppress(NotFoundError, AccessDeniedError):
         return await connections.retry(lambda: describe(connections, group))
     return None
@@ -130,7 +130,7 @@ async def _committed(connections: Connections, address: str, group: str) -> dict
 async def with_lag(connections: Connections, groups: list[Group]) -> list[Group]:
     """Return the groups with all partitions of their topics, and with the end offsets that the leaders report.
 
-    These are read last, so that no lag is hidden.
+    The end offsets are read last, so that no lag is hidden.
     """
     names = {offset.topic for group in groups for offset in group.offsets}
     found = await connections.retry(lambda: topics.find_all(connections, names)) if names else []

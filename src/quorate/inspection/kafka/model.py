@@ -62,7 +62,10 @@ class Topic:
 
     @property
     def records(self) -> int | None:
-        """The number of retained offsets, or None if unknown. Compaction and transactions leave fewer records."""
+        """The number of retained offsets, or None if it is unknown.
+
+        With compaction or transactions, the topic has fewer records than offsets.
+        """
         total = 0
         for partition in self.partitions:
             if partition.start_offset is None or partition.end_offset is None:

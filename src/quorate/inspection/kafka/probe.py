@@ -84,7 +84,10 @@ async def _transact(connections: Connections) -> None:
 
 
 async def _validate_internal_topics(connections: Connections) -> None:
-    """Make a dry run for each missing topic, with the settings of each broker, because a client may ask any of them."""
+    """Validate the creation of each missing internal topic with a dry run.
+
+    The settings of every broker are tried, because a client may cause any broker to create the topic.
+    """
     existing = {topic.name for topic in await topics.find_all(connections, [each.name for each in _INTERNAL_TOPICS])}
     # This also shows whether each address leads to its broker, because a broker describes only itself.
     brokers = await gather(_settings(connections, broker) for broker in connections.brokers)
@@ -106,7 +109,8 @@ async def _validate(connections: Connections, topic: _InternalTopic, replicas: i
         )
     if result["error_code"] != ErrorCode.TOPIC_ALREADY_EXISTS:
         check(result, f"validate the creation of {topic.name}")
-    # The controller also places replicas on stopped brokers, and a write has no dry run.
+    # Count the running brokers too. The dry run does not show whether a write would succeed, because the controller
+    # also places replicas on stopped brokers.
     if len(connections.brokers) < min(min_isr, replicas):
         raise InspectionError(
             f"{topic.consequence}, because {topic.min_isr_setting} is {min_isr}, but the number of running brokers is"

@@ -35,7 +35,7 @@ class Producer:
         self._connections = connections
         self._lock = asyncio.Lock()
         self._first: _Sequence | None = None
-        """The sequence for a partition that has none. After a failure, it needs a new producer id."""
+        """The sequence with which a partition's first batch is sent. After a failure, a new producer id is needed."""
         self._sequences: dict[tuple[str, str, int], _Sequence] = {}
         """The sequences by topic name, topic id and partition."""
         self._unkeyed = random.getrandbits(31)

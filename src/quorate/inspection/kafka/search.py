@@ -36,9 +36,10 @@ async def scan(consumer: Consumer, matches: Callable[[Record], bool], limit: int
                     found.append(record)
                     size += record.size
             positions |= consumer.passed
-            # Each step first fetches from all partitions. If that counted, a wide topic would leave no time to scan.
+            # Start the time limit only after the first progress. Each step begins by fetching from all partitions,
+            # which could use up the whole time if the topic has many.
             if positions:
                 deadline = min(deadline, loop.time() + _TIME_MAX / SECOND)
-            # One Fetch has many chunks, and other tasks must not wait for all of them.
+            # Yield to the event loop, so that other tasks need not wait for all the chunks of one Fetch.
             await asyncio.sleep(0)
     return SearchResult(found, scanned, positions, 0, None)

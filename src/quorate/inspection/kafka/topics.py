@@ -183,10 +183,13 @@ async def describe_configs(send: Send, kind: int, name: str, subject: str) -> li
 async def _change(
     connections: Connections, api: Api, message: Message, action: str, repeated: ErrorCode, *, needless: bool = False
 ) -> int:
-    """Have the controller create, extend or delete a topic. Return ``repeated`` if there was nothing to do, or 0.
+    """Have the controller create, extend or delete a topic.
 
-    After an attempt with an unknown outcome, ``repeated`` counts as success, unless the change is ``needless``: there
-    was nothing to do before the first attempt either.
+    ``repeated`` is the error code that means that there was nothing to do. Return that code in this case, and 0 after a
+    change.
+
+    After an attempt with an unknown outcome, ``repeated`` counts as success, because that attempt may have made the
+    change. This does not apply if ``needless`` says that there was nothing to do before the first attempt.
     """
     attempted = False
 
@@ -257,7 +260,7 @@ async def alter(connections: Connections, name: str, partitions: int | None, con
         raise UsageError(f"cannot alter topic {name}: the partition count is out of range")
     await connections.retry(lambda: find(connections, name))
     if None in config.values():
-        # A broker accepts the deletion of any name, which would hide a typo.
+        # Check the names here, because a broker accepts the deletion of any name, which would hide a typo.
         known = {setting.name for setting in await connections.retry(lambda: settings(connections, name))}
         for key, value in config.items():
             if value is None and key not in known:

@@ -28,14 +28,14 @@ class DataDir:
         self._loop, self._root = env.loop, config.data_dir
         self._closed = False
         self._reopened: FileDisk | None = None
-        """The journal's disk after a failed write. The first disk keeps the lock."""
+        """The disk on which the journal is reopened after a failed write. The original disk keeps the lock."""
         self._disk = disk = FileDisk(config.data_dir, env.loop) if config.data_dir and not config.dev else None
         self.node_id = config.node_id or str(UUID(bytes=env.secret(16)))
         try:
             if disk is not None:
                 disk.lock()
                 disk.make_folder(FOLDER)
-                # The journal contains ACL tokens.
+                # Make the directory private, because the journal contains ACL tokens.
                 os.chmod(f"{disk.root}/{FOLDER}", 0o700)
                 keyring.save(disk, config)
                 if not config.node_id:

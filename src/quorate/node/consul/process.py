@@ -49,9 +49,9 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 _STOP_TIMEOUT: Final = 30 * SECOND
-"""Longer than an attempt to leave the cluster."""
+"""The time limit for shutdown. It is longer than an attempt to leave the cluster takes."""
 _JOIN_WAIT: Final = 10 * SECOND
-"""The time for which a compose file's client agent delays the tests until it has a server."""
+"""How long a client agent of a compose file waits for a server before it reports its role and lets the tests start."""
 _JOIN_POLL: Final = SECOND // 20
 _NO_SERVER: Final = "this client agent has no server that accepts it. Check the servers, retry_join and its log"
 
@@ -99,7 +99,8 @@ class AgentProcess:
 
                 server.check_config(config)
             elif not (config.internal_tls.verify_outgoing or config.internal_tls.verify_incoming):
-                # With TLS, a joining agent expects the certificate of a server.
+                # Open a port that refers joining agents to the servers. This works only without TLS, because with TLS a
+                # joining agent expects the certificate of a server.
                 referrals = HttpServer(
                     env, lambda request: self.agent.link.refer(request), max_body=4096, max_connections=256
                 )
@@ -132,7 +133,7 @@ class AgentProcess:
                 self.agent.link.leave_as_server = self._server.leave
                 self.agent.server_larger = self._server.larger
                 self.agent.server_stats = self._server.stats
-            # Last, so that a second agent that fails to start leaves the first one's file alone.
+            # Write the PID file last, so that a second agent that fails to start leaves the first one's file alone.
             if config.pid_file:
                 resources.enter_context(pid_file(config.pid_file))
             self.agent.start(None if self._server is None else self._server.route)
@@ -145,7 +146,8 @@ class AgentProcess:
         if not config.server:
             self._report_client(env.now() + (_JOIN_WAIT if container.current() and config.retry_join else 0))
         elif env.manager is not None:
-            # A server reports its role itself, but must not make a unit wait for the other servers.
+            # Report readiness now, so that a systemd unit does not wait for the other servers. The server reports its
+            # role separately.
             env.manager.ready()
 
     def _report_client(self, deadline: int) -> None:
@@ -169,7 +171,10 @@ class AgentProcess:
         return {"node": self._loaded.node_name, "role": "client", "health": health._asdict(), "build": builds.running()}
 
     def _serve_http(self, config: AgentConfig, ports: ExitStack) -> None:
-        """Create the HTTP servers and bind the unix sockets. That replaces their files, so it needs the lock."""
+        """Create the HTTP servers and bind the unix sockets.
+
+        Binding replaces the sockets' files, so the data directory must be locked first.
+        """
         agent, domain = self.agent, config.dns.domain
         names = [config.node_name, f"*.{domain}"]
         route = apply_http_config(config.http, self._route)
@@ -210,7 +215,7 @@ class AgentProcess:
     # ---- reload
 
     def reload(self) -> None:
-        """Read the configuration files again and apply them. Raises UsageError, and then nothing has changed."""
+        """Read the configuration files again and apply them. If this raises UsageError, nothing has changed."""
         loaded, fixed = merge_reloaded(self._loaded, configuration.load(self._loaded.argv))
         config = loaded._replace(node_id=self._data.node_id)
         definitions = parse_definitions(config)

@@ -1,9 +1,10 @@
 """Recovers a cluster that has lost its quorum, from Consul's ``raft/peers.json`` (decision 38).
 
-The listed servers wait for one another without a store. The one with the best log writes it as the snapshot of a new
-cluster, and ``server_membership`` makes the others join that. No old file changes, so a crash only repeats these steps.
-A server removes ``peers.json`` after it has stored its new state, and before its store starts. So the file is left over
-if that state has never served.
+The listed servers wait for one another before they start their stores. The server with the most up-to-date log writes
+that log as the snapshot of a new cluster, and ``server_membership`` makes the others join that cluster. The old files
+are not modified, so after a crash these steps are simply repeated. A server removes ``peers.json`` after it has stored
+its new state, and before its store starts. So if the file exists beside a new state that has never served, it is left
+over from a completed recovery.
 """
 
 import json
@@ -81,7 +82,7 @@ class Recovery:
         self._writing: FileDisk | MemoryDisk | None = None
         self._founding = False
         self._seen: dict[str, Status] = {}
-        """The last status from each address. A server that has become silent may only be cut off."""
+        """The last status from each address. It is kept when a server goes silent, which may be due to a partition."""
         with closing(open_disk(self._raft)) as raft:
             if not raft.exists(_INFO):
                 raft.make_folder("")
@@ -98,7 +99,7 @@ class Recovery:
             log.warning("ignoring %s/%s: this server has no data to recover", self._raft, PEERS)
 
     def rank(self, state: State) -> tuple[int, ...]:
-        """Return ``Status.recovering``."""
+        """Return the rank of this server's log, for ``Status.recovering``. The best log has the highest rank."""
         return self._rank if state.id == self._stored.id else ()
 
     def step(self, membership: ServerMembership) -> None:

@@ -68,7 +68,7 @@ class _Phase(Enum):
     RUNNING = auto()
     """The server is in a cluster, or is looking for one."""
     RETIRING = auto()
-    """The server was removed against its will, or its cluster was replaced. It joins after ``_RETIRE_AFTER``."""
+    """The server was removed without asking, or its cluster was replaced. It rejoins after ``_RETIRE_AFTER``."""
     LEAVING = auto()
     """The server has asked for its removal, and serves until then."""
     LEFT = auto()
@@ -105,8 +105,8 @@ class ServerComponent:
 
     ``config`` must have a ``node_id``. Until the server has a cluster, its API responds "No cluster leader".
     ``sync_agent`` makes the local agent try to register its node now, and calls back after the attempt. The server
-    reports its role only after ``agent_registered``.
-    ``open_disk`` opens its directories if they do not consist of files.
+    reports its role only after ``agent_registered``. ``open_disk`` opens the server's directories if they are not on
+    the real file system.
     """
 
     def __init__(
@@ -191,7 +191,7 @@ class ServerComponent:
         if request.path == ADDRESS_PATH:
             return Response(200, self._membership.status().contact.address.encode())
         if request.path == STATUS_LEADER and not self._agent_registered and self.leader() is not None:
-            # Clients that wait for a leader then expect this server's node.
+            # Register this server's node first, because clients that wait for a leader expect to find the node next.
             return after_barrier(lambda done: self._sync_agent(partial(done, True)), partial(self._serve, request))
         return self._serve(request)
 
@@ -207,7 +207,7 @@ class ServerComponent:
 
     @property
     def _serving(self) -> bool:
-        """Whether the store gets requests. That of a former voter is outdated until it was added again."""
+        """Whether the store gets requests. A former voter's store is outdated until the server is added again."""
         return self._phase in _SERVING and not self._membership.state.former_voter
 
     def larger(self, request: Request, size: int) -> Response | None:
@@ -236,7 +236,7 @@ class ServerComponent:
         return self._store is not None and self._store.host is not None and self._store.host.ready
 
     def _health(self) -> Health:
-        """Return the evidence for ``quorate status``. The role shows whether the rest of the server has started."""
+        """Return the store's health for ``quorate status``. The role shows if the rest of the server has started."""
         host = None if self._store is None else self._store.host
         if host is None:
             return Health("it has not joined a cluster. Start the other servers, and check retry_join and its log")

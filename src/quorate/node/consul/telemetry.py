@@ -119,7 +119,7 @@ class Telemetry:
         if request.argument("format") == "prometheus" or "openmetrics-text" in request.headers.get("accept", ""):
             families = [metrics.gauge(f"consul_{name.replace('.', '_')}", text, value) for name, text, value in gauges]
             return Response(200, metrics.encode([*families, *metrics.process_families(used)]), metrics.CONTENT_TYPE)
-        # Consul 1.8.7 names these without the host, and today's Consul with it.
+        # Report these gauges under both names: Consul 1.8.7 omits the host name, and current versions include it.
         gauges += [(f"{os.uname().nodename}.{one[0]}", *one[1:]) for one in gauges if one[0].startswith("runtime.")]
         return json_response(
             {

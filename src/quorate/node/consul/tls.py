@@ -15,11 +15,10 @@ from quorate.security.tls_settings import NONE, REQUIRED, PemFiles
 
 
 class AgentTls:
-    """The environments ``https`` for the HTTPS port, and ``internal`` for the agent port and connections to it.
+    """The environments in which an agent listens and connects with TLS. Raises UsageError if a file cannot be loaded.
 
-    ``servers`` is for the server port. With ``verify_server_hostname``, it accepts only the certificates of servers.
-
-    Raises UsageError if a file cannot be loaded.
+    ``https`` is for the HTTPS port. ``internal`` is for the agent port and the connections to it. ``servers`` is for
+    the server port; with ``verify_server_hostname``, it accepts only the certificates of servers.
     """
 
     def __init__(self, env: AsyncioEnvironment, config: AgentConfig) -> None:
@@ -64,7 +63,10 @@ class AgentTls:
 
 
 class _Files(PemSource):
-    """Also trusts each file in ``ca_path``. OpenSSL would only find those that are named by their hash."""
+    """A ``PemSource`` that also trusts each file in ``ca_path``.
+
+    The files are loaded one by one, because OpenSSL would find only those that are named by their hash.
+    """
 
     def __init__(self, config: TlsConfig) -> None:
         super().__init__(PemFiles(config.cert_file, config.key_file, config.ca_file))

@@ -49,7 +49,7 @@ class WatchHandlers:
             ended(status == 0, f"exit status {status}: {output.decode(errors='replace')}")
 
         def responded(status: str, output: str) -> None:
-            # The output starts with the URL, and that of a webhook is often a secret.
+            # Strip the URL from the start of the output, because a webhook's URL is often a secret.
             ended(status == PASSING, output.split(": ", 1)[-1])
 
         run: Script | HttpCheck
@@ -66,7 +66,7 @@ class WatchHandlers:
         def secured() -> AsyncioEnvironment:
             return self._env.secured(None, health_check_context({"skip_verify": handler.tls_skip_verify}, ""))
 
-        # Services often ignore requests with the user agent of a health check.
+        # Replace the user agent, because services often ignore requests that look like health checks.
         own = {"Content-Type": ["application/json"], "X-Consul-Index": [index], "User-Agent": ["Consul Watch"]}
         overridden = {name.lower() for name in handler.header}
         headers = {**{name: value for name, value in own.items() if name.lower() not in overridden}, **handler.header}

@@ -38,7 +38,8 @@ def new_id() -> bytes:
 def survey(config: ServerConfig) -> Survey:
     """Read the directories, and change nothing on disk. Raises as ``Survey`` does.
 
-    If the metadata directory is a log directory under another name, ``config`` gets that name for it.
+    If the metadata directory is another path to one of the log directories, ``config.metadata_dir`` is set to the path
+    of that log directory.
     """
     names: dict[str, str] = {}
     for folder in config.log_dirs:
@@ -52,7 +53,7 @@ def survey(config: ServerConfig) -> Survey:
 
 
 def format_directories(config: ServerConfig, plan: FormatPlan) -> list[str]:
-    """Lock the directories, and do as ``format_node`` does. This starts no thread, so the caller may fork later."""
+    """Lock the directories, and format them with ``format_node``. No thread starts, so the caller may fork later."""
     found = survey(config)
     found.require_cluster(plan.cluster_id)
     # `docker compose up` repeats an init container while the node runs, and then there is nothing to write.
@@ -68,10 +69,11 @@ def format_directories(config: ServerConfig, plan: FormatPlan) -> list[str]:
 def format_member(
     config: ServerConfig, cluster: Sequence[ServerConfig], first_id: str, users: Sequence[ScramUser] = ()
 ) -> None:
-    """Format an empty node of ``quorate up``, which has the directories of its whole ``cluster``.
+    """Format an empty node of ``quorate up``, where the directories of the whole ``cluster`` are on this machine.
 
-    If any node has metadata, this one is a joiner. Otherwise all are formatted as founders, with ``users``, and with
-    ``first_id`` unless one has a cluster id. Raises as ``format_node`` does.
+    If any node has metadata, this node is formatted to join the existing cluster. Otherwise all nodes are formatted as
+    founders of a new cluster with ``users``. Its id is ``first_id``, unless a node already has a cluster id. Raises the
+    same errors as ``format_node``.
     """
     nodes = [*map(survey, cluster)]
     cluster_id = max(node.cluster_id for node in nodes) or first_id
@@ -85,13 +87,19 @@ def format_member(
 
 
 def format_as_image(config: ServerConfig, cluster_id: str, users: Sequence[ScramUser]) -> list[str]:
-    """Format as a container image does, which cannot tell a new cluster from a new disk. Raises as ``format_node``."""
+    """Format the directories as a container image does. Raises the same errors as ``format_node``.
+
+    An image cannot distinguish a new cluster from a replaced disk.
+    """
     records = [scram_record(user, secrets.token_bytes(32)) for user in users]
     return format_directories(config, as_image(config, FormatPlan(cluster_id, users=records)))
 
 
 def as_image(config: ServerConfig, plan: FormatPlan) -> FormatPlan:
-    """Make a controller of a dynamic quorum its founder if it is the only bootstrap server, and otherwise a joiner."""
+    """Return ``plan``, adjusted for a controller of a dynamic quorum.
+
+    Such a controller creates the quorum if it is the only bootstrap server. Otherwise it joins the quorum.
+    """
     if not config.is_dynamic_controller:
         return plan
     (host, port), *others = config.voters.values()

@@ -1,19 +1,20 @@
 """Migration back to Apache Kafka: exports a stopped controller's metadata as a snapshot that Apache Kafka can load.
 
 Both metadata logs live in ``__cluster_metadata-0``, Quorate's in the subdirectory ``quorate``. A controller goes
-through these states. One atomic step enters each of them, so the export can be killed at any time, and run again.
+through these states. Each transition is atomic, so the export can be killed at any time and run again.
 
 *Live*
-    Quorate's log has the metadata. Quorate starts, and Apache Kafka refuses (``kraft_import.GUARD``).
+    Quorate's log has the metadata. Quorate starts, and Apache Kafka refuses to start (``kraft_import.GUARD``).
 *Offered*
-    ``quorate/offers`` exists (``kafka_export_offers``). Both refuse. The others may have finished with this offer,
-    so the log must not vote or grow any more. The operator may go back to *live* if no controller is further.
+    ``quorate/offers`` exists (``export_offers``). Neither program starts. The other controllers may have finished
+    their export using this offer, so this controller must not vote or extend its log any more. The operator may go
+    back to *live* if no controller has reached a later state.
 *Decided*
-    The chosen snapshot is staged. Both refuse. Apache Kafka's old files move into ``quorate``, which then moves to
-    ``quorate-OFFSET-EPOCH``, where neither program reads it.
+    The chosen snapshot is staged. Neither program starts. Apache Kafka's old files move into ``quorate``, which then
+    moves to ``quorate-OFFSET-EPOCH``, where neither program reads it.
 *Exported*
-    The snapshot has its real name. Both start, Quorate by an import (``kafka.quorum.initial_state``). Another export
-    changes nothing.
+    The snapshot has its real name. Either program can start; Quorate then imports the snapshot
+    (``kafka.quorum.initial_state``). Another export changes nothing.
 """
 
 import asyncio
@@ -168,7 +169,7 @@ def _read(disk: FileDisk, cluster_id: str, config: ServerConfig) -> tuple[Metada
     sids = [member.sid for member in members]
     nodes = [node_of(sid) for sid in sids]
     if 2 * len(config.voters.keys() & nodes) <= len(nodes):
-        # A minority may lack committed entries.
+        # Require a majority, because a minority of the controllers may lack committed entries.
         raise UsageError(
             f"controller.quorum.voters must name a majority of the controllers {', '.join(map(str, nodes))}"
         )

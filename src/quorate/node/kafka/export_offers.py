@@ -1,11 +1,11 @@
-"""The agreement of stopped controllers on one snapshot for Apache Kafka.
+"""Lets stopped controllers agree on the one snapshot that they all export to Apache Kafka.
 
 A controller's log may end with uncommitted entries, but a snapshot counts as committed. So all controllers must start
-from the same snapshot. Each writes its own as an *offer*, and the operator copies all offers to all controllers. Each
-then chooses by the same rule: the log that a new Paxos leader would have adopted (``epoch_of``).
+from the same snapshot. Each controller writes its own snapshot as an *offer*, and the operator copies all offers to all
+controllers. Each then chooses by the same rule: the log that a new Paxos leader would have adopted (``epoch_of``).
 
-The exported epoch exceeds every epoch that Apache Kafka has used. Broker-only nodes keep its old log and its
-``quorum-state``, and ignore a quorum with a lower epoch.
+The exported epoch exceeds every epoch that Apache Kafka has used, because broker-only nodes keep Apache Kafka's old log
+and ``quorum-state``, and ignore a quorum with a lower epoch.
 """
 
 import re

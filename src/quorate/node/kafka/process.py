@@ -90,7 +90,8 @@ class KafkaProcess:
             if config.controller:
                 export_state.require_no_export(config.metadata_dir)
             for path, identity in found.identities.items():
-                if not identity.directory_id and path not in self._unusable:  # It is from before Kafka 3.7.
+                if not identity.directory_id and path not in self._unusable:
+                    # The directory was formatted before Kafka 3.7, so give it an id.
                     new = MetaProperties(config.node_id, found.cluster_id, directories.new_id())
                     write_identity(path, new, directories.execute, env.wall_ms())
             self._reserves = [
@@ -127,15 +128,15 @@ class KafkaProcess:
             try:
                 check_address(listener.host, listener.port)
             except UsageError as error:
-                # The type decides the exit status.
+                # Keep the type of the exception, because it decides the exit status.
                 raise type(error)(str(config.locate(ConfigError(f"listeners: {error}", config.file)))) from None
         if config.metrics is not None:
             check_address(*config.metrics)
 
     def _release_reserves(self) -> list[DiskReserve]:
-        """Release and return the reserves of the full directories, if the node cannot run without those.
+        """Release and return the reserves of the full directories, if the node cannot run without those directories.
 
-        Otherwise a full directory fails at its next write, and the others serve.
+        If it can, nothing is released: a full directory fails at its next write, and the others keep serving.
         """
         config = self._config
         full = [each for each in self._reserves if each.is_disk_full()]
@@ -226,7 +227,7 @@ class KafkaProcess:
         if not self._serves:
             self._serves = True
             if builds.running() == "interpreted":
-                # pip hides what the installation says about a missing compiler.
+                # Log this here, because pip hides the installation's warning about a missing compiler.
                 log.info("the record loops run interpreted; an installation with a C compiler makes them faster")
             log.info("ready")
         self._on_ready()
@@ -234,7 +235,8 @@ class KafkaProcess:
     def _report_role(self) -> None:
         node = self.node
         serving = "controller" if node.metadata.leader == self._config.node_id else "broker"
-        # The supervisor starts its clients once it has a role, and they would create the topics with other settings.
+        # Report ELECTING until the initial topics exist. The supervisor starts the clients once this node has a role,
+        # and they would create the topics with other settings.
         awaits_topics = node.broker is not None and node.broker.awaits_initial_topics
         role = ELECTING if node.quorum_problem or awaits_topics else serving
         if role != self._role:
@@ -242,7 +244,7 @@ class KafkaProcess:
             self._env.report_role(role)
 
     def _report_election(self, text: str) -> None:
-        # A node that is starting replays the elections of the past.
+        # Report nothing during start-up, when the node replays past elections.
         if self._serves and self._env.manager is not None:
             self._env.manager.election(text)
 
@@ -275,7 +277,8 @@ class KafkaProcess:
 def open_ports(config: ServerConfig) -> Iterator[OpenPort]:
     """Yield the ports that do not require authentication.
 
-    An authorizer that denies anonymous clients by default closes a port. ACLs that grant them access are deliberate.
+    A port is omitted if an authorizer denies anonymous clients by default. ACLs that grant those clients access are
+    assumed to be deliberate.
     """
     super_users, everyone = config.security.authorizer_settings()
     unrestricted = not config.get("authorizer.class.name") or ANONYMOUS in super_users
@@ -300,7 +303,8 @@ def open_ports(config: ServerConfig) -> Iterator[OpenPort]:
 def _socket_options(config: ServerConfig) -> SocketOptions:
     """Return the sizes that differ from Kafka's defaults.
 
-    Kafka's sample file spells its defaults out, and they are smaller than the buffers that the kernel would choose.
+    A value that equals the default is ignored, because Kafka's sample file sets the defaults explicitly, and they are
+    smaller than the buffers that the kernel would choose.
     """
 
     def size(name: str) -> int:

@@ -87,7 +87,8 @@ class Registration:
         """Wait until this empty broker may begin a cluster. Raises ConfigError if it must not."""
         now = asyncio.get_running_loop().time
         deadline = now() + self._settings.connection_timeout_ms / 1000
-        # Ids are unique, so a missing ZooKeeper cannot give one compose file two clusters.
+        # Only broker 1 may start without ZooKeeper. Broker ids are unique, so the brokers of one compose file cannot
+        # form two clusters while ZooKeeper is missing.
         may_start_alone = self._settings.broker_id == 1
         log.info("registering in %s", self._name)
         while True:
@@ -147,7 +148,7 @@ class Registration:
                 await self._changed.wait()
 
     async def _has_remote_server(self) -> bool:
-        """Return whether ZooKeeper's name leads to another host. Then it exists, and may have a broker."""
+        """Return whether ZooKeeper's name resolves to another host. If so, ZooKeeper exists and may have a broker."""
         for host, _ in self._settings.servers:
             if not all(map(names_this_machine, (await resolver.resolve(host)).addresses)):
                 return True
@@ -156,7 +157,8 @@ class Registration:
     async def _hold_lock(self, *, is_empty: bool) -> None:
         """Return if this session holds the lock, with a watch on it. Raises _RetryError or ConfigError."""
         owner, version, lock = await self._read()
-        # Generated ids are all equal, so only its listeners identify a broker that has neither an id nor data.
+        # A broker with neither a configured id nor data is identified by its listeners, because all generated ids are
+        # equal.
         is_anonymous = is_empty and self._settings.broker_id is None
         if owner.id != self._own.id or (is_anonymous and owner.listeners != self._own.listeners):
             raise self._second_broker(
@@ -200,7 +202,10 @@ class Registration:
     # ---- znodes
 
     async def _read(self) -> tuple[_Broker, int, tuple[bytes, Stat] | None]:
-        """Read and watch the znodes. Return the named broker or else this one, its znode's version, and the lock."""
+        """Read and watch the znodes. Return the registered broker, the version of its znode, and the lock.
+
+        If no broker is registered, this broker is returned.
+        """
         paths = [self._settings.chroot + path for path in _APACHE_NODES]
         _, *apache, root, lock = await self._send(
             requests.sync("/"),

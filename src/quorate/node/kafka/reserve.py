@@ -13,7 +13,7 @@ from quorate.runtime.process import syscalls
 FILE: Final = "quorate-reserve"
 _SIZE_MAX: Final = 16 << 20
 _DISK_SHARE: Final = 32
-"""On a small disk, the reserve takes one part in this many."""
+"""On a small disk, the size of the reserve is the size of the disk divided by this number."""
 
 
 class DiskReserve:
@@ -27,7 +27,7 @@ class DiskReserve:
         return min(_SIZE_MAX, shutil.disk_usage(self.folder).total // _DISK_SHARE)
 
     def is_disk_full(self) -> bool:
-        """Return whether the disk lacks room for the reserve and as much again."""
+        """Return whether the free space, including the reserve itself, is less than twice the reserve's size."""
         try:
             held = os.path.getsize(self._path) if os.path.exists(self._path) else 0
             disk = os.statvfs(self.folder)

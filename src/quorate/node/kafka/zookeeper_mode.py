@@ -21,9 +21,10 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 log = logging.getLogger(__name__)
 
 MARKER = "quorate-zookeeper-mode."
-"""With the broker's id, the name of an empty file in the metadata directory. It is created before any data.
+"""The name prefix of an empty file in the metadata directory. The broker's id follows the prefix.
 
-It tells this broker's data from that of a node in KRaft mode, which may be one of several.
+The file is created before any data. It distinguishes this broker's data from that of a node in KRaft mode, which may
+belong to a cluster of several nodes.
 """
 
 
@@ -93,7 +94,7 @@ class _Process:
             self._env.end(1)
 
     async def _claim(self) -> None:
-        # The lock also shows that the directory is writable, before ZooKeeper names this broker.
+        # Lock the directory first. This also proves that it is writable before the broker is registered in ZooKeeper.
         directories.execute(self._config.metadata_dir, ())
         held = directories.lock(self._config.metadata_dir)
         try:

@@ -154,8 +154,9 @@ def _credentials(config: MemberConfig) -> list[tuple[str, bytes]]:
 async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
     """Return a zxid that the member has applied and that covers all writes acknowledged so far.
 
-    A multi is committed after all of them, even if it changes nothing or fails. Opening the session is not enough,
-    because it may be local. Nor is a sync, because a deposed leader may still respond to one.
+    This sends a ``multi`` request, which is committed after all those writes even if it changes nothing or fails.
+    Opening the session is not enough, because the session may be local. A sync is not enough either, because a deposed
+    leader may still respond to one.
     """
     try:
         async with AsyncClient(address, credentials=credentials) as client, asyncio.timeout(_TIMEOUT / SECOND):
@@ -210,7 +211,7 @@ def _download(member: _Member, folder: str) -> int:
                 if not found:
                     raise QuorateError("it has no snapshot")
                 if found != index:
-                    # A newer snapshot has replaced it, so start over.
+                    # A newer snapshot has replaced the one being downloaded, so start over.
                     index = found
                     file.seek(0)
                     os.ftruncate(file.fileno(), 0)

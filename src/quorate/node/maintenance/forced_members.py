@@ -39,7 +39,8 @@ def force(config: MemberConfig) -> str:
         log_prefix, data_prefix = [os.path.join(folder, "") for folder in folders]
         found = Recovery(log_disk, data_disk, log_prefix, data_prefix, config.trust_empty_snapshot)
         file = MemberListFile(data_disk, data_prefix)
-        # An unfinished reconfig may be in the log, where the next leader commits it. The forced list replaces its list.
+        # The log may contain an unfinished reconfig, which the next leader commits. Use the version of that reconfig,
+        # so that the forced list replaces its member list.
         forced = config.ensemble.with_version((config.pending or config.ensemble).version)
         if config.standalone:
             forced = Configuration()

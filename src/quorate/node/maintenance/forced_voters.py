@@ -1,7 +1,7 @@
 """Makes a stopped Kafka controller the only voter of its quorum (``quorate member force``).
 
-It writes a snapshot of everything that the controller has accepted. The snapshot ends with a term of its own, so a
-controller that has committed more is in conflict with it (decision 45).
+It writes a snapshot of everything that the controller has accepted. The snapshot ends with a new leader term, so any
+controller that has committed more entries has a conflicting history (decision 45).
 """
 
 import asyncio
@@ -73,7 +73,11 @@ def _no_metadata(config: ServerConfig) -> UsageError:
 
 
 def _require_stopped(own: PaxosMember, voters: tuple[PaxosMember, ...]) -> None:
-    """Raise UsageError if another voter runs. Those of a copy, which has another address, belong to the original."""
+    """Raise UsageError if another voter is running.
+
+    The check is skipped if this controller's address differs from the stored one. Its data is then a copy, and the
+    other voters belong to the cluster from which it was copied.
+    """
     if any(voter.sid == own.sid and voter.addresses[PEER] != own.addresses[PEER] for voter in voters):
         return
     for voter in voters:

@@ -51,7 +51,7 @@ def format_kafka(config: ServerConfig, cluster_id: str, *, joins: bool) -> str:
             f" was replaced, {restore_advice(config)}"
         )
     cluster_id = cluster_id or found.cluster_id
-    # The refusal of an unformatted node has this placeholder.
+    # Reject the literal "ID", which is the placeholder in the error message of an unformatted node.
     if cluster_id == "ID" or (not cluster_id and (joins or not config.controller)):
         raise UsageError(f"--cluster-id: expected the cluster.id from the {PROPERTIES} of a controller")
     cluster_id = cluster_id or directories.new_cluster_id()
@@ -62,6 +62,6 @@ def format_kafka(config: ServerConfig, cluster_id: str, *, joins: bool) -> str:
     summary = f"formatted {', '.join(paths)} for cluster {cluster_id}"
     if joins or not config.controller:
         return summary
-    # A second founder of a dynamic quorum would begin a cluster of its own.
+    # The other nodes of a dynamic quorum need --join, because with --new-cluster each would begin its own cluster.
     options = f"{'--join' if voters else '--new-cluster'} --cluster-id={shlex.quote(cluster_id)}"
     return f"{summary}; format any other node with `quorate format kafka SERVER.PROPERTIES {options}`"

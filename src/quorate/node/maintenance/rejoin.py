@@ -1,4 +1,9 @@
-"""Sets a stopped node's history aside, so that it takes the others' at its next start (``quorate rejoin``)."""
+"""Sets a stopped node's history aside, so that it adopts that of the other nodes at its next start.
+
+This implements ``quorate rejoin``, which is needed when the logs of a cluster's nodes have diverged (decision 45).
+Files that are *set aside* are moved or renamed, not deleted. A Kafka broker's *positions* are the files that record the
+newest metadata that was applied to each log directory.
+"""
 
 import asyncio
 import os
@@ -37,7 +42,7 @@ def kv(file: str) -> str:
     config = nodeconfig.load(file)
     directory.require_others(config)
     if not directory.has_data(config) and not os.path.lexists(f"{config.data_dir}/{directory.FILE}"):
-        directory.check_owner(config)  # It explains that the directory is not formatted.
+        directory.check_owner(config)  # This raises the error that says that the directory is not formatted.
     with locked(config):
         summary = set_kv_aside(config)
         directory.create(config, joins=True)
@@ -45,13 +50,19 @@ def kv(file: str) -> str:
 
 
 def set_kv_aside(config: nodeconfig.KvConfig) -> str:
-    """Leave the locked directory of a store's member unformatted. Return and raise as ``kv`` does."""
-    # The identity comes first: without it, the member does not start on a part of its files.
+    """Set aside the files in a store member's locked directory, which leaves it unformatted, and return a summary.
+
+    Raises UsageError or StorageError.
+    """
+    # Move the identity file first, so that after an interruption the member cannot start with only some of its files.
     return set_aside(config.data_dir, (directory.FILE, *directory.DATA))
 
 
 def set_zookeeper_aside(folder: str) -> str:
-    """Leave no trace of a history in a locked dataDir or dataLogDir. Return and raise as ``kv`` does."""
+    """Set aside the data and the superblock in a locked dataDir or dataLogDir, and return a summary.
+
+    Raises UsageError or StorageError.
+    """
     return set_aside(folder, (FOLDER, superblock.FILE))
 
 
@@ -65,7 +76,7 @@ def zookeeper(file: str) -> str:
     if config.standalone:
         raise UsageError(f"{file}: a standalone server has no other members whose history it could take")
     switch_to_owner(config.data_dir)
-    # The log goes first: a snapshot without its log can start, but a log without its snapshot cannot.
+    # Move the log first, because a member can start from a snapshot without its log, but not the other way round.
     folders = list({os.path.realpath(folder): folder for folder in (config.data_log_dir, config.data_dir)}.values())
     with closing(asyncio.new_event_loop()) as loop, ExitStack() as disks:
         for folder in folders:
@@ -81,7 +92,10 @@ def zookeeper(file: str) -> str:
 
 
 def kafka_controller(file: str | None) -> str:
-    """Set aside a controller's metadata log, and rejoin its broker if needed. Return and raise as ``kv`` does."""
+    """Set aside a controller's metadata log, rejoin its broker if needed, and return a summary.
+
+    Raises UsageError or StorageError.
+    """
     with stopped_kafka(file, "controller") as config:
         require_no_export(config.metadata_dir)
         log = os.path.basename(member.FOLDER)
@@ -90,7 +104,8 @@ def kafka_controller(file: str | None) -> str:
             if not any(Path(folder).glob(f"set-aside-*/{log}")):
                 raise UsageError(f"{folder}: there is no history to set aside")
             with storage_errors(folder):
-                os.mkdir(f"{folder}/{log}")  # An earlier run may have been interrupted before it left its mark.
+                # Repeat the steps, because an earlier run may have been interrupted after it set the log aside.
+                os.mkdir(f"{folder}/{log}")
         if config.broker and _has_followed(config):
             _rejoin_logs(config)
         summary = set_aside(folder, (log, GUARD))
@@ -100,7 +115,7 @@ def kafka_controller(file: str | None) -> str:
 
 
 def kafka_broker(file: str | None) -> str:
-    """Let a broker accept the controllers' history. Return and raise as ``kv`` does."""
+    """Let a broker accept the controllers' history, and return a summary. Raises UsageError or StorageError."""
     with stopped_kafka(file, "broker") as config:
         return f"the next start takes the controllers' history; rejoined logs: {_rejoin_logs(config)}"
 
@@ -127,7 +142,10 @@ def locked_kafka(config: ServerConfig) -> Iterator[None]:
 
 
 def _awaits_import(folder: str, log: str) -> bool:
-    """Return whether Apache Kafka has metadata here that no history has imported. The node then founds the next one."""
+    """Return whether ``folder`` has metadata of Apache Kafka that none of the set-aside logs has imported.
+
+    The node then begins a new history from that metadata, instead of joining an existing one.
+    """
     with closing(asyncio.new_event_loop()) as loop, ExitStack() as stack:
         paths = (folder, *Path(folder).glob(f"set-aside-*/{log}"))
         theirs, *ours = [stack.enter_context(closing(FileDisk(str(path), loop))) for path in paths]
@@ -163,7 +181,10 @@ def _has_followed(config: ServerConfig) -> bool:
 
 
 def _rejoin_logs(config: ServerConfig) -> int:
-    """Mark all partitions, set the broker's positions aside, and return the number of marks. Raises StorageError."""
+    """Mark all partitions as rejoined, set the broker's positions aside, and return the number of partitions.
+
+    Raises StorageError.
+    """
     marked = 0
     for folder in config.log_dirs:
         with storage_errors(folder):
@@ -171,7 +192,7 @@ def _rejoin_logs(config: ServerConfig) -> int:
                 if path.name != kraft_import.FOLDER and parse_folder(path.name) is not None and path.is_dir():
                     _mark(str(path), REJOINED)
                     marked += 1
-    # The positions come last: until then, they keep the broker from starting with a part of the marks.
+    # Set the positions aside last, because they keep the broker from starting while only some partitions are marked.
     if os.path.exists(f"{config.metadata_dir}/{kraft_import.FOLDER}/{COPY}"):
         set_aside(f"{config.metadata_dir}/{kraft_import.FOLDER}", [COPY])
     set_positions_aside(config.log_dirs)
@@ -179,11 +200,11 @@ def _rejoin_logs(config: ServerConfig) -> int:
 
 
 def set_positions_aside(log_dirs: Iterable[str]) -> None:
-    """Let these locked directories forget their history of the metadata. Raises StorageError."""
+    """Set aside the metadata position of each of these locked directories. Raises StorageError."""
     for folder in log_dirs:
         if os.path.exists(path := Path(folder, METADATA_POSITION)):
             with storage_errors(folder):
-                # Apache Kafka does not start with an unknown subdirectory here.
+                # Rename the file in place, because Apache Kafka does not start with an unknown subdirectory here.
                 os.replace(path, f"{path}.set-aside")
                 sync(folder)
 

@@ -105,7 +105,10 @@ def _atomic_folder(data_dir: str, name: str) -> Iterator[str]:
 
 
 def _zookeeper(file: str, backup: str, times: int) -> str:
-    """Restore a ZooKeeper member. Zxids and versions are bumped ``times`` times, so that no two restores share any."""
+    """Restore a ZooKeeper member.
+
+    ``times`` says how often the zxids and versions are increased, so that no two restores use the same numbers.
+    """
     config = zoocfg.load(file)
     for folder in (config.data_dir, config.data_log_dir):
         _require_empty(os.path.join(folder, FOLDER))

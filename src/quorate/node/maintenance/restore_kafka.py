@@ -1,8 +1,8 @@
 """Gives a stopped Kafka controller the metadata of other nodes (``quorate restore kafka-controller``, decision 51).
 
-The new log continues the history of its source with a term of its own, and has this controller as its only voter. So
-the brokers that have seen no more than the source continue as after a restart of the controller. Any other node is in
-conflict with it (decision 45), and stops with its data intact.
+The new log continues the history of its source with a term of its own, and has this controller as its only voter. A
+broker that has seen no newer metadata than the source therefore continues as if the controller had restarted. Any other
+node is in conflict with the new log (decision 45), and stops with its data intact.
 """
 
 import asyncio
@@ -59,7 +59,8 @@ def restore_controller(config: ServerConfig, paths: Sequence[str]) -> str:
     Empty directories are formatted, and an existing log is set aside.
 
     Raises:
-        UsageError: A path has no metadata, they have two histories or another cluster's, or a controller is running.
+        UsageError: A path has no metadata, the paths have conflicting histories or belong to another cluster, or a
+            controller is running.
         QuorateError: The metadata cannot be read or written.
     """
     if not config.controller:
@@ -84,8 +85,9 @@ def restore_controller(config: ServerConfig, paths: Sequence[str]) -> str:
         directories.execute(f"{folder}/{_STAGED}", [])
         asyncio.run(_write(config, f"{folder}/{_STAGED}", found.identities[config.metadata_dir].directory_id, source))
         if not found.with_partitions:
-            rejoin.set_positions_aside(config.log_dirs)  # An image has founded an empty cluster on the new disk.
-        # The guard keeps this node from founding a cluster if the command is interrupted.
+            # Any positions are those of an empty cluster that a container image has created on the new disk.
+            rejoin.set_positions_aside(config.log_dirs)
+        # The guard file keeps this node from creating a new cluster if the command is interrupted.
         Path(folder, kraft_import.GUARD).touch()
         if os.path.lexists(f"{folder}/{_LOG}"):
             rejoin.set_aside(folder, [_LOG])
@@ -96,9 +98,10 @@ def restore_controller(config: ServerConfig, paths: Sequence[str]) -> str:
 
 
 def restore_copied_folder(config: ServerConfig) -> str:
-    """Restore the only voter if it has no log, and the operator has given it another node's copy, as in Apache Kafka.
+    """Restore the only voter from the metadata that the operator has copied from another node, as in Apache Kafka.
 
-    A node's own copy shows only that it once was a broker. Return the summary or "". Raises as ``restore_controller``.
+    Nothing is restored if the voter has a log, or if the copy is the node's own, which shows only that it once was a
+    broker. Return the summary, or "" in those cases. Raises the same errors as ``restore_controller``.
     """
     path, found = Path(config.metadata_dir, kraft_import.FOLDER, COPY), directories.survey(config)
     if found.unformatted or path.with_name(_LOG).joinpath(journal.FOLDER).exists():
@@ -115,7 +118,10 @@ def _newest(sources: list[_Source]) -> _Source:
 
 
 def _read(path: Path, cluster_id: str) -> list[_Source]:
-    """Return the metadata in a ``metadata.log.dir`` or a part of it. A node that has changed its roles has two."""
+    """Return the sources of metadata in a ``metadata.log.dir``, or in a part of that directory.
+
+    A node that has changed its roles has two sources: a broker's copy and a controller's log.
+    """
     with rejoin.storage_errors(str(path)):
         folders = (path, path / kraft_import.FOLDER)
         copies = [each for each in (path, *(folder / COPY for folder in folders)) if each.is_file()]
@@ -165,7 +171,7 @@ def _require_others_stopped(config: ServerConfig) -> None:
 
 
 async def _write(config: ServerConfig, folder: str, directory: bytes, source: _Source) -> None:
-    """Write a snapshot, and the journal that has the only vote. Raises StorageError."""
+    """Write a snapshot and a journal that make this controller the only voter. Raises StorageError."""
     loop, image = asyncio.get_running_loop(), source.image
 
     async def finish(begin: Callable[[Done], object]) -> None:
@@ -183,6 +189,6 @@ async def _write(config: ServerConfig, folder: str, directory: bytes, source: _S
         terms = appended(source.history.terms, Term(index, int.from_bytes(env.secret(8)), 0, env.wall_ms(), (own.sid,)))
         disk.make_folder(snapshots.FOLDER)
         await finish(lambda done: snapshots.Writer(env, disk, index, (own,), snapshot(image), tuple, done, terms=terms))
-        # Two terms with one ballot would look like a fork.
+        # Store the highest ballot so far, so that it is not reused. Two terms with one ballot would look like a fork.
         ballot = max(term.epoch for term in terms)
         await finish(lambda done: log.write([StorePromise(ballot, 0), Install(index, 0)], done))

@@ -22,7 +22,7 @@ def locked(config: KvConfig) -> Iterator[None]:
 
 
 def format_member(file: str, joins: bool) -> str:
-    """Format the data directory for a founder or a joiner, and return a one-line summary. Raises UsageError."""
+    """Format the data directory for a new or an existing cluster, and return a one-line summary. Raises UsageError."""
     config = nodeconfig.load(file)
     restrict_umask()
     switch_to_owner(config.data_dir)
@@ -33,7 +33,7 @@ def format_member(file: str, joins: bool) -> str:
 def move(file: str) -> str:
     """Accept the addresses in the file, and return a one-line summary. Raises UsageError or CorruptionError."""
     config = nodeconfig.load(file)
-    directory.check_owner(config)  # The lock would create a missing directory.
+    directory.check_owner(config)  # Check first, because locking would create a missing directory.
     with locked(config):
         directory.move(config)
     return f"{config.data_dir}: the next start uses the addresses in {file}"

@@ -1,1 +1,1 @@
-"""The ports that several processes share: HTTP, DNS, and the warning about those without authentication."""
+"""Code for ports that several kinds of server use: HTTP, DNS, and the warning about ports without authentication."""

@@ -11,7 +11,10 @@ from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
 
 _IDLE_TIMEOUT = 150 * SECOND
-"""Longer than the 90 s of Consul's Go client, which loses a PUT if the server closes an idle connection first."""
+"""The time after which an idle connection is closed.
+
+It exceeds the 90 s of Consul's Go client, which loses a PUT if the server closes an idle connection first.
+"""
 _CONNECTIONS_MAX = 20_000
 """Each blocking query has its own connection, and there may be 10,000 of them."""
 _HOSTS_SETTING = "QUORATE_HTTP_HOSTS in the agent's environment"

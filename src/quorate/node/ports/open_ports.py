@@ -12,7 +12,7 @@ log = logging.getLogger(__name__)
 class OpenPort(NamedTuple):
     """A port without authentication.
 
-    ``may`` says what any client can do, and ``closed_by`` which setting prevents it.
+    ``may`` says what any client can do there. ``closed_by`` names the setting that would prevent it.
     """
 
     host: str

@@ -133,8 +133,8 @@ class SentinelProcess:
         self._listeners += _bound(self._config.bind, lambda host: env.listen(host, port, self._clients.accept, backlog))
 
     def _serve_metrics(self, port: int) -> None:
-        # Imported on demand, to keep start-up fast. The HTTP server would import its parser during a request,
-        # which can block the event loop for long enough to cause TILT mode.
+        # Imported on demand, to keep start-up fast. The parser is imported here too, because the HTTP server would
+        # otherwise import it during a request. That can block the event loop for long enough to cause TILT mode.
         from quorate.net.http import parser  # noqa: F401
         from quorate.net.http.origin_check import OriginCheck
         from quorate.net.http.server import HttpServer

@@ -68,7 +68,7 @@ class KvConfig(NamedTuple):
     """The path of the key file, or empty if the cluster has no key."""
     accept_quorum: int = 0
     heartbeat_ms: int = 0
-    """0 derives it from the election timeout."""
+    """The interval between heartbeats, or 0 to derive it from the election timeout."""
     election_timeout_ms: int = ELECTION_TIMEOUT // MILLISECOND
     lease_ms: int = 0
     clock_error_ppm: int = 1000
@@ -77,7 +77,7 @@ class KvConfig(NamedTuple):
     history: int = 10_000
     """The number of revisions that are kept for historical reads and watches."""
     history_mib: int = HISTORY_BYTES >> 20
-    """The size of their replaced and deleted values above which half of them are discarded."""
+    """The size limit for the replaced and deleted values of those revisions. Above it, half of them are discarded."""
     listen: Mapping[str, str] = {}
     tls: TlsConfig | None = None
     hosts: Sequence[str] = ()
@@ -85,7 +85,7 @@ class KvConfig(NamedTuple):
     directory: str = ""
     """The id of the data directory. This field and the following ones do not come from the file."""
     joining: bool = False
-    """Whether the member is a joiner, which never begins a cluster."""
+    """Whether the member may only join an existing cluster, and never begin a new one."""
     moved: bool = False
     """Whether the addresses in ``members`` have priority over those in the log."""
     rejoin: str = ""

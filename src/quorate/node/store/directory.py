@@ -33,7 +33,7 @@ MemberList = dict[str, dict[str, str]]
 
 
 class Identity(NamedTuple):
-    """The facts about a member that its directory has outside the log."""
+    """The facts about a member that are stored in its directory, outside the log."""
 
     member: int
     cluster: str
@@ -41,11 +41,11 @@ class Identity(NamedTuple):
     """The random id of the directory."""
     accept_quorum: int
     listed: MemberList
-    """The members in the last configuration file that was accepted. They tell an outdated file from an edited one."""
+    """The members in the last accepted configuration file, used to distinguish an outdated file from an edited one."""
     has_log: bool
     """True once the directory has held a committed entry."""
     moved: bool = False
-    """True from ``quorate member move`` until the log has all new addresses. The listed ones come first meanwhile."""
+    """True from ``quorate member move`` until the log has all new addresses. Until then, ``listed`` has priority."""
     founder: bool = False
     """True from ``--new-cluster`` or a restore until the member has run with a committed entry."""
 
@@ -92,7 +92,7 @@ def read(config: KvConfig) -> Identity | None:
 
 
 def create(config: KvConfig, *, joins: bool, restored: bool = False) -> None:
-    """Format the directory. A crash leaves it formatted or not, and the call can be repeated in the latter case.
+    """Format the directory. This is atomic: if a crash leaves it unformatted, the call can be repeated.
 
     Args:
         config: The member's settings.
@@ -162,7 +162,11 @@ def check(config: KvConfig) -> Identity:
 
 
 def check_moved(config: KvConfig, logged: Members) -> None:
-    """Raise ConfigError if a moved member would dial a stored address, where the original of a copy may run."""
+    """Raise ConfigError if the file of a moved member omits a member that is in the log.
+
+    The moved member would otherwise connect to the address in the log. If its directory is a copy, the original cluster
+    may still be running there.
+    """
     listed = member_list(config.members)
     for member in logged:
         if str(member.sid) not in listed:

@@ -57,7 +57,7 @@ class StoreComponent:
         config: The member's settings.
         backlog: The queue in which large responses are built.
         report_role: Called with the member's role whenever the leader, the readiness or the members change.
-        open_disk: Opens the data directory, if it does not consist of files.
+        open_disk: Opens the data directory, if it is not on the real file system.
     """
 
     def __init__(
@@ -236,7 +236,8 @@ class KvProcess:
         try:
             self._listeners.append(self._env.listen_locally(path, HttpServer(self._env, self._administration).accept))
         except UsageError as error:
-            # The file system may not support sockets, for example. Reads and writes work without this one.
+            # Only warn, because reads and writes work without this socket. For example, the file system may not support
+            # sockets.
             log.warning("members cannot be changed here with `quorate member`: %s", error)
 
     def stop(self, stopped: Callable[[], None]) -> None:

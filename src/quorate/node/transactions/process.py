@@ -1,8 +1,8 @@
 """The recovery daemon of ``quorate txn serve``. It resolves in-doubt transactions even if no coordinator is running.
 
 It sweeps periodically, and serves ``/metrics`` for Prometheus and ``/health``. It ignores the sweeps of other
-processes, so that its numbers are never older than one round. Several daemons may run, because a sweep that finds
-nothing to do changes nothing.
+processes, so that its numbers are never older than one sweep interval. Several daemons may run, because a sweep that
+finds nothing to do changes nothing.
 """
 
 import asyncio
@@ -91,7 +91,8 @@ class RecoveryDaemon:
             else:
                 self._error = None
                 self._succeeded = time.monotonic()
-            # A failed connection leaves too few objects to trigger a collection, but its TLS context holds a megabyte.
+            # Collect garbage explicitly. A failed connection leaves too few objects to trigger a collection, but its
+            # TLS context holds a megabyte.
             gc.collect()
             await asyncio.sleep(self._sweep_interval)
 

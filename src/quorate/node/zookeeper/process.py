@@ -138,7 +138,9 @@ class MemberProcess:
                 listeners = self._http_port(self._admin, router, self._commands.check_oversize)
                 if config.standalone:
                     listeners.start([Address(host, port)])
-                else:  # Apache's member also goes on without it, so several on one host can have the default port.
+                else:
+                    # As in Apache ZooKeeper, a member keeps running if the admin port is unavailable. So several
+                    # members on one host can be configured with the default port.
                     listeners.move([Address(host, port)], env.resolve)
             if config.metrics_address is not None:
                 host, port = config.metrics_address.bind_host, config.metrics_address.port
@@ -150,7 +152,8 @@ class MemberProcess:
         report_role()
 
     def _advanced(self, duration: int) -> None:
-        # Touch the sessions again: the leader may have advanced last, which discards the touches that it got earlier.
+        # Touch the sessions again after a test has advanced time. The leader may have been the last member to advance,
+        # and advancing discards the touches that it got earlier.
         self.member.server.touch_connected()
 
     def _member_hosts(self) -> set[str]:
@@ -174,7 +177,7 @@ class MemberProcess:
                 hosts: frozenset[str] = frozenset()
                 check_client = None
                 if tls_settings.client_names and config.reconfig_enabled:
-                    # A new server connects before it is listed.
+                    # A fixed list of hosts is not enough, because a new server connects before a reconfig lists it.
                     check_client = partial(check_client_host, tls, self._member_hosts)
                 elif tls_settings.client_names:
                     hosts = frozenset([server.quorum.host for server in config.ensemble.servers])
@@ -274,7 +277,7 @@ def open_dynamic_files(
     folder, name = os.path.split(os.path.abspath(config.file))
     folder = os.path.realpath(folder)
     path = os.path.join(folder, name)
-    # A container often has it in a read-only volume, or mounted as a single file.
+    # In a container, zoo.cfg is often in a read-only volume, or mounted as a single file.
     if not (os.path.isfile(path) and all(os.access(at, os.W_OK) for at in (path, folder))) or os.path.ismount(path):
         log.warning(
             "%s cannot be rewritten, so a reconfig is stored in %s, which Apache ZooKeeper does not read",

@@ -29,7 +29,8 @@ class FileSystem:
     def create(self, path: str, data: bytes, original: str, mode: int) -> Iterator[int]:
         """Write a new file, and yield its descriptor.
 
-        It gets the permissions and owner of ``original``. If that is missing, it gets ``mode``, less the umask.
+        It gets the permissions and owner of ``original``. If ``original`` does not exist, the new file gets ``mode``,
+        less the umask.
         """
         before = None
         with contextlib.suppress(FileNotFoundError):
@@ -77,7 +78,7 @@ def replace(path: str, data: bytes, mode: int = 0o644, files: FileSystem = REAL_
     """
     path = files.resolve(path)
     new = path + NEW
-    # A crash may have left it behind, possibly with another owner.
+    # A crash may have left the temporary file behind, possibly with another owner.
     files.remove(new)
     try:
         with files.create(new, data, path, mode) as descriptor:

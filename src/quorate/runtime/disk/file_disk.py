@@ -168,7 +168,7 @@ class FileDisk:
         """Whether a batch may run on the event loop's thread."""
         self._kernel: KernelSync | None = None
         self._started: dict[int, tuple[str, int, OpenFile]] = {}
-        """The AIO syncs in flight by descriptor: the path, the start time, and the file, which this keeps open."""
+        """The path, start time and file of each running AIO sync, by descriptor. The reference keeps the file open."""
         self._writer = Worker(loop, f"disk {root}")
         self._writer_error: StorageError | None = None
         self._reader = Worker(loop, f"disk {root}, reads")
@@ -385,7 +385,7 @@ class FileDisk:
         if kernel is None:
             return
         kernel.wakeup.clear()
-        # The event may belong to completions that were collected with the previous one.
+        # There may be nothing to collect, if the previous wakeup has already collected these completions.
         if self._take_ended(kernel, 0) and not self._started:
             self._finished(None)
 
@@ -432,7 +432,7 @@ class FileDisk:
             if failed.errno in file_limits.EXHAUSTED:
                 self._loop.call_later(
                     _REOPEN_DELAY / SECOND, self._flush, path, done
-                )  # No sync has been attempted yet.
+                )  # A retry is safe, because no sync has been attempted yet.
             else:
                 self._loop.call_soon(self._flushed, path, done, failed)
             return

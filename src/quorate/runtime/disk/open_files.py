@@ -50,8 +50,9 @@ class OpenFile:
 class OpenFiles:
     """The cache of the files under ``root``, opened with ``flags``.
 
-    Descriptors below ``spare`` do not count towards its capacity. Only one thread may use the cache at a time, but any
-    thread may use a file from it. With ``like``, new files get that owner and those permissions.
+    Files whose descriptor number is below ``spare`` do not count towards its capacity. Only one thread may use the
+    cache at a time, but any thread may use a file from it. If ``like`` is given, new files get its owner and
+    permissions.
     """
 
     def __init__(self, root: str, flags: int, spare: int = 0, like: os.stat_result | None = None) -> None:
@@ -61,7 +62,7 @@ class OpenFiles:
         self._spare = spare
         self._max_open = file_limits.for_files()
         self._counted = 0
-        """The number of cached descriptors from ``spare`` on."""
+        """The number of cached files whose descriptor number is ``spare`` or higher."""
         self._open: OrderedDict[str, OpenFile] = OrderedDict()
         self._below: dict[str, set[str]] = {}
         """The cached paths under each directory, at any depth. The root is not a key."""

@@ -70,7 +70,7 @@ class _Timer:
     def cancel(self) -> None:
         if self._handle is not None:
             self._handle.cancel()
-        # Both form reference cycles, and the garbage collector rarely runs (``runtime.loop``).
+        # Drop both references, because they form cycles and the garbage collector rarely runs (``runtime.loop``).
         self._callback = self._handle = None
 
 

@@ -1,8 +1,8 @@
-"""The network of a container, for a server that runs without one.
+"""Emulates a container's network for a server from a compose file, which runs as an ordinary process.
 
 Each member of a compose file has its own loopback address, so that its configuration works unchanged:
 
-* Whatever address it listens on, it gets its own. It therefore never listens beyond loopback.
+* It listens on its own address, whichever address is configured. It therefore never listens beyond loopback.
 * A published port also listens on 127.0.0.1.
 * The names of the other containers resolve to their addresses, and ``localhost`` is the member itself.
 * Its connections come from its own address, which some protocols announce to their peers.
@@ -73,7 +73,7 @@ class ContainerNetwork(NamedTuple):
 
 
 def current() -> ContainerNetwork | None:
-    """Return the network of this process, or None if it stands for no container."""
+    """Return the emulated network of this process, or None if the process does not replace a container."""
     text = os.environ.get(VARIABLE)
     return _parse(text) if text else None
 
@@ -97,7 +97,7 @@ def address_of(host: str) -> str:
 
 
 class OutsideError(OSError):
-    """A confined server was about to contact something else than a member of its compose file."""
+    """A confined server was about to contact something other than a member of its compose file."""
 
     def __init__(self, target: str) -> None:
         super().__init__(f"{target} is no member of the compose file; if you trust it, pass --compose-allow network")
@@ -112,7 +112,8 @@ def is_confined() -> bool:
 def require_reachable(address: str, port: int) -> None:
     """Raise OutsideError unless this process may contact a result of ``address_of``.
 
-    The port matters, because a program of this machine that listens on all addresses also has those of the members.
+    The port is checked too, because any local program that listens on all addresses can also be reached at the members'
+    addresses.
     """
     network = current()
     if network is not None and network.reachable is not None and (address, port) not in network.reachable:
@@ -138,7 +139,7 @@ def allocate_addresses(count: int, seed: str, required_subnet: str = "") -> list
         raise UsageError(f"expected at most {CONTAINERS_MAX} containers, found {count}")
     preferred = zlib.crc32(os.fsencode(seed))
     numbers = [_SUBNETS[(preferred + attempt) % len(_SUBNETS)] for attempt in range(_TRIES)]
-    # The first subnet is the one that the error asks the user to create.
+    # Try ``_SUBNETS[0]`` last, because the error message asks the user to create that subnet.
     subnets = [f"127.{number >> 8}.{number & 255}" for number in [*numbers, _SUBNETS[0]]]
     for subnet in [required_subnet] if required_subnet else subnets:
         gateway, *addresses = [f"{subnet}.{number}" for number in range(1, count + 2)]

@@ -39,7 +39,10 @@ _CLIENT: Final = 0
 _PATH_MAX: Final = 4096
 _ENDING_POLL: Final = 5 * MILLISECOND
 _ENDING_TIMEOUT: Final = 5 * SECOND
-"""Expiry may need a quorum, from which the test may have cut this process off."""
+"""The longest wait for expiries after time has advanced.
+
+An expiry may never complete, because it may need a quorum that the test has made unreachable.
+"""
 
 
 class Faults:
@@ -213,7 +216,7 @@ class _Proxy:
             self._handler.writing_resumed()
 
     def relay_eof(self) -> bool:
-        return not self.faults.delay and relay_eof(self._handler)  # It must not overtake delayed data.
+        return not self.faults.delay and relay_eof(self._handler)  # The EOF must not overtake delayed data.
 
     def closed(self, reason: str) -> None:
         if self._connection is None:

@@ -1,7 +1,7 @@
 """Accepts the connections of one port.
 
-The event loop's own servers are not used, because libuv accepts only one connection per turn. The turns of a busy
-server are long, so the clients of a failed member would wait for seconds.
+The event loop's own servers are not used, because libuv accepts only one connection per turn (iteration) of the loop.
+The turns of a busy server are long, so clients that reconnect after another member has failed would wait for seconds.
 """
 
 import asyncio
@@ -20,7 +20,10 @@ from quorate.runtime.net.stream import Stream, address_of, describe_error
 _log = logging.getLogger(__name__)
 
 _ACCEPTS_PER_TURN: Final = 32
-"""The TLS handshakes of these connections share a later turn, which must stay far below an election timeout."""
+"""The maximum number of connections that are accepted in one turn of the event loop.
+
+Their TLS handshakes all run in one later turn, which must take far less time than an election timeout.
+"""
 _PAUSE: Final = 100 * MILLISECOND
 """The pause after ``accept`` has failed. The socket stays readable, so the loop would otherwise spin."""
 

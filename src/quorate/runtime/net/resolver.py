@@ -98,7 +98,7 @@ os.register_at_fork(after_in_child=_names.reset)
 
 def _getaddrinfo(host: str) -> Resolved:
     if container.is_confined() and not is_address(host):
-        # The name itself would reach a stranger's name server.
+        # Fail without a lookup, because the lookup itself would send the name to an outside name server.
         return Resolved([], socket.gaierror(socket.EAI_NONAME, str(container.OutsideError(host))))
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)

@@ -27,9 +27,7 @@ _log = logging.getLogger(__name__)
 WRITE_HIGH_WATER = 1 << 20
 WRITE_LOW_WATER = 1 << 18
 SHUTDOWN_TIMEOUT = 30 * SECOND
-"""After a local close, the time that the peer has to read more of the remaining data or, with TLS, to close its
-side.
-"""
+"""How long the peer has after a local close to read more of the remaining data or, with TLS, to close its side."""
 KEEPALIVE = (60, 10, 3)
 """TCP keepalive probes a peer after a minute of silence, and drops it after another half minute."""
 _UNKNOWN_ADDRESS = ("?", 0)
@@ -214,7 +212,7 @@ class Stream(asyncio.BaseProtocol):
     def write_eof(self) -> None:
         """Shut down the sending side after the queued data. This is only for plain TCP, and without ``send_file``."""
         if self._transport is not None and not self._transport.is_closing():
-            with suppress(OSError):  # The next read reports it.
+            with suppress(OSError):  # The next read reports the error.
                 self._transport.write_eof()
 
     def _finish(self, transport: asyncio.Transport) -> None:

@@ -235,7 +235,7 @@ class TlsStream(Stream):
 
     def _notify_close(self) -> None:
         assert self._tls is not None
-        # OpenSSL treats unread records as an error here.
+        # Take the unread records out of the buffer during ``unwrap``, because OpenSSL would treat them as an error.
         unread = self._incoming.read()
         with contextlib.suppress(ssl.SSLError):
             self._tls.unwrap()

@@ -14,7 +14,7 @@ from quorate.runtime.process import syscalls
 log = logging.getLogger(__name__)
 
 Responder = Callable[[bytes, Callable[[bytes | None], None]], None]
-"""Takes a datagram, and a callback for the response or None, which it may call later."""
+"""Takes a datagram and a callback. It passes the response, or None, to the callback, either at once or later."""
 SIZE_MAX = 65_535
 _READ_BATCH = 64
 """The maximum number of datagrams handled per event loop iteration."""

@@ -30,9 +30,9 @@ def variables(library: Path, seconds: int, speed: int = 1) -> dict[str, str]:
         "LD_PRELOAD": f"{library} {os.environ.get('LD_PRELOAD', '')}".strip(),
         "FAKETIME": f"+{seconds}" if speed == 1 else f"+{seconds} x{speed}",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1" if speed == 1 else "0",
-        "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # With it, the timed waits of a JVM return at once.
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # If this fix is on, the timed waits of a JVM return at once.
         "NO_FAKE_STAT": "1",
-        "FAKE_UTIME": "0",  # A gunicorn worker reports its heartbeat as the time of a file.
+        "FAKE_UTIME": "0",  # Keep file times real, because a gunicorn worker reports its heartbeat through one.
     }
 
 
@@ -41,9 +41,10 @@ def has_librdkafka(pids: Iterable[int]) -> bool:
 
 
 class FakeClock:
-    """Private copies of libfaketime in ``folder``, which leave timed waits as they are.
+    """Patched copies of libfaketime in ``folder``, which do not affect timed waits.
 
-    No setting keeps the library from replacing a function, so a copy exports that function under another name.
+    libfaketime has no setting that keeps it from replacing a function. So each copy exports the unwanted replacements
+    under other names.
     """
 
     def __init__(self, library: Path, folder: Path) -> None:
@@ -52,11 +53,12 @@ class FakeClock:
         # Python's time.sleep needs its monotonic deadline unchanged.
         usual = _without(library.read_bytes(), b"clock_nanosleep")
         self._usual.write_bytes(usual)
-        # librdkafka computes deadlines with these two for C11's cnd_timedwait, which uses the true clock.
+        # Do not fake these two functions for librdkafka. It uses them to compute deadlines for C11's cnd_timedwait,
+        # which waits on the real clock.
         self._for_librdkafka.write_bytes(_without(_without(usual, b"gettimeofday"), b"timespec_get"))
 
     def variables(self, pids: Iterable[int], seconds: int, speed: int = 1) -> dict[str, str]:
-        """Return the environment variables that change the clock in the successor of the processes ``pids``.
+        """Return the environment variables that change the clock when the program running as ``pids`` is restarted.
 
         A program with librdkafka keeps the usual speed, because the library's timed waits would never end.
         """
@@ -66,11 +68,14 @@ class FakeClock:
 
 
 def _without(library: bytes, function: bytes) -> bytes:
-    """Rename an export. Only its first letter changes, because the table of symbols shares the ends of names."""
+    """Return the library with an exported function renamed.
+
+    Only the first letter changes, because other symbols may share the end of the name in the string table.
+    """
     return library.replace(function + b"\0", function.capitalize() + b"\0", 1)
 
 
 def remove_remains(pid: int) -> None:
-    """Delete the shared memory that libfaketime creates in the first process of a tree, and that a kill leaves."""
+    """Delete the shared memory that libfaketime creates in the first process of a tree. A kill leaves it behind."""
     for name in (f"faketime_shm_{pid}", f"sem.faketime_sem_{pid}"):
         unlink_shared_memory(name)

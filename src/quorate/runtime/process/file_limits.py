@@ -82,8 +82,8 @@ def open_with_reserve(
 ) -> Value:
     """Return the result of ``open_file``, freeing a descriptor and retrying if none is left.
 
-    ``give_up`` is tried first, and returns whether it closed a file. After that, the reserve is used, except for
-    ``keep`` descriptors. Call ``reserve`` after closing a file.
+    To free one, ``give_up`` is called first, and returns whether it closed a file. After that, the reserve is used,
+    except for ``keep`` descriptors. Call ``reserve`` after closing a file.
     """
     while True:
         try:

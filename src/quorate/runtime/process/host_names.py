@@ -18,7 +18,7 @@ from quorate.runtime.process import syscalls
 _VARIABLE: Final = "QUORATE_HOSTS_FILE"
 _HOSTS: Final = "/etc/hosts"
 _NSCD: Final = "/var/run/nscd/socket"
-"""The C library prefers this daemon, which reads the machine's file."""
+"""The socket of nscd. The C library asks this daemon first, and the daemon reads the machine's own ``/etc/hosts``."""
 
 
 @cache
@@ -41,7 +41,7 @@ def provided(addresses: Mapping[str, str]) -> Iterator[dict[str, str]]:
         return
     lines = [f"{address} {name}" for name, address in addresses.items()]
     for line in Path(_HOSTS).read_text(errors="replace").splitlines():
-        # A resolver would return both addresses of a name that the machine has too.
+        # Remove our names from the machine's entries, because a resolver would otherwise return both addresses.
         lines.append(" ".join(word for word in line.split() if word.lower() not in addresses))
     with tempfile.NamedTemporaryFile("w", prefix="quorate-hosts-") as file:
         os.fchmod(file.fileno(), 0o644)

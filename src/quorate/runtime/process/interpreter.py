@@ -15,7 +15,10 @@ def command(*arguments: str) -> list[str]:
 
 @contextmanager
 def safe_path() -> Iterator[None]:
-    """Give the effect of -P to the children that ``multiprocessing`` starts in the block, with its own command line."""
+    """Apply the effect of -P to the children that ``multiprocessing`` starts inside the block.
+
+    This sets an environment variable, because ``multiprocessing`` builds its own command line.
+    """
     was_set = _SAFE_PATH in os.environ
     os.environ.setdefault(_SAFE_PATH, "1")
     try:

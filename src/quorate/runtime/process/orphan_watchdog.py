@@ -26,7 +26,7 @@ def main(parent: int) -> None:
     """Collect the children until the parent has ended, then signal them."""
     children: dict[int, int] = {}
     while True:
-        # The pipe stays open if a forked copy of the parent has it.
+        # Check the parent's PID, because EOF is not reliable: a forked copy of the parent may keep the pipe open.
         orphaned = os.getppid() != parent
         # A child that has ended is forgotten within half a second, long before the system reuses its PID.
         if select.select([0], [], [], 0 if orphaned else 0.5)[0]:

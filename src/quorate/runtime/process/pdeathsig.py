@@ -14,7 +14,7 @@ from quorate.runtime.process import interpreter, orphan_watchdog, syscalls
 
 
 def die_with_parent(number: signal.Signals = signal.SIGKILL) -> Callable[[], None]:
-    """Return a ``preexec_fn`` that has the child sent the signal ``number`` when this process ends.
+    """Return a ``preexec_fn`` that makes the child receive the signal ``number`` when this process ends.
 
     Start the child from the main thread, because Linux sends the signal when the starting thread ends.
     """
@@ -45,7 +45,7 @@ class _Watchdog:
             stdin=reader,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
-            # Signals for the parent's process group must not reach it.
+            # Signals for the parent's process group must not reach the watchdog.
             start_new_session=True,
         )
 

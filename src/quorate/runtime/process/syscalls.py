@@ -146,7 +146,7 @@ def fdatasync(fd: int) -> None:
 
 
 def allocate(fd: int, size: int) -> None:
-    """Make a file without data take ``size`` bytes of its disk. Raises OSError."""
+    """Reserve ``size`` bytes of disk space for a file that has no data. Raises OSError."""
     if hasattr(os, "posix_fallocate"):
         _os.posix_fallocate(fd, 0, size)
     elif os.fstat(fd).st_size < size:
@@ -253,7 +253,7 @@ class Wakeup:
             return  # a full pipe is readable already
 
     def clear(self) -> None:
-        """Consume the wakeups so far. After very many, a pipe stays readable once more."""
+        """Consume the pending wakeups. If there are very many, a pipe stays readable until the next call."""
         try:
             os.read(self.descriptor, 8 if _EVENTFD else 1 << 16)
         except BlockingIOError:
@@ -420,7 +420,7 @@ def overwrite_arguments(values: Collection[bytes]) -> None:
 
 
 def set_process_title(title: str) -> None:
-    """Replace the command line in the process list, cut to its length. Do nothing if that is impossible."""
+    """Replace the command line in the process list, if possible. The title is cut to the original length."""
     with contextlib.suppress(OSError, ValueError), open("/proc/self/mem", "r+b", 0) as memory:
         at, end = _argument_addresses()
         os.pwrite(memory.fileno(), os.fsencode(title)[: end - at - 1].ljust(end - at, b"\0"), at)
@@ -494,7 +494,7 @@ def has_namespaces() -> bool:
 def mount_privately(source: str, target: str) -> None:
     """Put one file in the place of another, for this forked child and its descendants. Raises OSError.
 
-    Root gets no user namespace, in which it would lose its rights over other users.
+    No user namespace is created for root, because root would lose its rights over other users there.
     """
     unshare, mount = _c_function("unshare"), _c_function("mount")
     user, group = os.geteuid(), os.getegid()
@@ -597,7 +597,10 @@ def has_socket(pid: int, inode: int) -> bool:
 
 
 def kill_if(pid: int, condition: Callable[[], bool]) -> None:
-    """Send SIGKILL if ``condition`` is true. With pidfd_open(2), a process that gets the id afterwards is safe."""
+    """Send SIGKILL if ``condition`` is true.
+
+    Where pidfd_open(2) is available, the signal cannot reach another process that reuses the PID after the check.
+    """
     try:
         descriptor = _os.pidfd_open(pid)
     except (AttributeError, OSError):

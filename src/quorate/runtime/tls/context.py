@@ -145,7 +145,10 @@ class Tls:
 
 
 class ReloadableContext(ssl.SSLContext):
-    """A proxy for ``current``, which is replaced on reload. A listener keeps the context that it started with."""
+    """A proxy for the context ``current``, which is replaced on reload.
+
+    The proxy is needed because a listener keeps the context object that it started with.
+    """
 
     make: Callable[[], ssl.SSLContext]
     current: ssl.SSLContext
@@ -246,11 +249,12 @@ def client_context(authority: str = "", certificate: str = "", key: str = "", pa
     path = authority
     try:
         context = ssl.create_default_context(cafile=authority or None)
-        # Python 3.13 changed both defaults. Strict checks reject CAs that the originals and the servers accept.
+        # Set both flags explicitly, because Python 3.13 changed their defaults. Its strict checks reject CAs that the
+        # originals and Quorate's servers accept.
         context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
         if certificate:
             path = certificate
-            # Given a function, OpenSSL does not prompt on the terminal.
+            # Pass the password as a function, so that OpenSSL does not prompt on the terminal.
             context.load_cert_chain(certificate, key or None, lambda: password)
     except OSError as error:
         raise load_error(error, path) from None
@@ -277,7 +281,7 @@ def _load_weak(source: Source, context: ssl.SSLContext) -> None:
 
 def _set_security_level(context: ssl.SSLContext, level: int) -> None:
     ciphers = [each["name"] for each in context.get_ciphers()]
-    with suppress(ssl.SSLError):  # There may be only the ciphers of TLS 1.3.
+    with suppress(ssl.SSLError):  # This fails if the context has only TLS 1.3 ciphers.
         context.set_ciphers(":".join([*ciphers, f"@SECLEVEL={level}"]))
 
 

@@ -1,7 +1,8 @@
-"""``quorate tool``: the scripts of Kafka's and ZooKeeper's images that health checks and init containers call.
+"""``quorate tool``: replacements for the scripts in the container images of Kafka and ZooKeeper.
 
-Each tool has the original's options, output and exit statuses, for the subset that docs/guides/containers.md lists. The
-work is done by ``quorate.inspection``. ``deploy/image/command.sh`` gives the tools their names in the images.
+These are the scripts that health checks and init containers call. Each tool has the original's options, output and exit
+statuses, for the subset that docs/guides/containers.md lists. The work is done by ``quorate.inspection``.
+``deploy/image/command.sh`` gives the tools their names in the images.
 """
 
 import argparse

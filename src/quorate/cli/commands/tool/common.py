@@ -40,7 +40,7 @@ class _StoreOnce(argparse.Action):
 
 
 class Parser(argparse.ArgumentParser):
-    """A parser that raises UsageError, also for the original's options that the tool does not carry out."""
+    """A parser that raises UsageError for invalid arguments, and for unsupported options of the original tool."""
 
     def __init__(self, prog: str, **options: Any) -> None:
         super().__init__(prog, **options)
@@ -59,14 +59,14 @@ class Parser(argparse.ArgumentParser):
         self.set_defaults(zookeeper=None)
 
     def add_actions(self, *names: str) -> None:
-        """Add options of which exactly one is required. ``action`` is its name."""
+        """Add options of which exactly one is required. The name of the chosen one is stored as ``action``."""
         actions = self.add_mutually_exclusive_group(required=True)
         for name in names:
             actions.add_argument(f"--{name}", dest="action", action="store_const", const=name)
 
 
 def only_with(arguments: argparse.Namespace, actions: Sequence[str], *options: str) -> None:
-    """Raise UsageError if one of the options is set, but the action is not one of these."""
+    """Raise UsageError if one of ``options`` is set, but the chosen action is not in ``actions``."""
     for option in options:
         value = getattr(arguments, option.replace("-", "_"))
         if arguments.action not in actions and value is not None and value is not False:

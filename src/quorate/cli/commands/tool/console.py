@@ -19,11 +19,14 @@ from quorate.kafka.protocol.compression import NAMES
 
 _PRINTED: Final = ("timestamp", "partition", "offset", "headers", "key", "value")
 _NOT_TUNING: Final = ("group.id", "auto.offset.reset", "isolation.level", "compression.type", "partitioner.class")
-"""The settings in a client's file that would change what is read or written."""
+"""The client settings that are rejected rather than ignored, because they would change what is read or written."""
 
 
 def _parse(parser: Parser, words: Sequence[str], option: str, defaults: Mapping[str, str]) -> argparse.Namespace:
-    """Add the common options, and parse. ``properties`` has the defaults, overridden by ``option``."""
+    """Add the common options, and parse ``words``.
+
+    In the result, ``properties`` has the ``defaults``, overridden by the values given with ``option``.
+    """
     parser.add_argument("--topic", required=True)
     parser.add_argument(
         option, "--property", dest="pairs", type=pair, action="append", metavar="NAME=VALUE", help=", ".join(defaults)

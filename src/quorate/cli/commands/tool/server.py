@@ -26,7 +26,10 @@ _VOTER = re.compile(r"([0-9]{1,9})@(?:\[([^\]]+)\]|([^:]+)):([0-9]{1,5}):(.*)")
 
 
 def _is_replaced(file: str) -> bool:
-    """Return whether the variables take the place of a file, because only the originals' images contain it."""
+    """Return whether ``file`` is missing here, and is one that only the original container images contain.
+
+    The environment variables then take the place of the file.
+    """
     suffix = f"/{os.path.normpath(file)}"
     return not os.path.exists(file) and any(f"/{path}".endswith(suffix) for path in variables.UNREAD_FILES)
 
@@ -80,7 +83,7 @@ def _format(arguments: argparse.Namespace) -> None:
         )
     cluster_id = found.cluster_id or arguments.cluster_id
     if cluster_id != arguments.cluster_id:
-        # Kafka before 3.7 went on too, and the scripts of that time pass a random id at each start.
+        # Only warn, because Kafka before 3.7 also continued, and scripts for it pass a random id at each start.
         write(f"WARN: the cluster id stays {cluster_id}, and is not {arguments.cluster_id}", error=True)
     for path in found.failures:
         write(f"I/O error trying to read log directory {path}. Ignoring...")

@@ -115,7 +115,7 @@ async def _create(client: KafkaClient, arguments: argparse.Namespace) -> None:
 
 
 async def _partitions(client: KafkaClient, name: str) -> list[Message]:
-    """Return a topic's partitions. Unlike Metadata, this request reports the eligible leader replicas."""
+    """Return a topic's partitions from DescribeTopicPartitions, because Metadata lacks the eligible leader replicas."""
     found: list[Message] = []
     message: Message = {"topics": [{"name": name}]}
     while True:
