@@ -12,7 +12,7 @@ CLUSTER, LOG, MODE, LEADER, TERM, MEMBERS = "cluster id", "log", "mode", "leader
 KAFKA_REQUEST: Final = b"\0\x12\0\3\0\0\0\1\xff\xff\0\x0fquorate-status\x021\0"
 """The ApiVersions v3 request that asks a Kafka node for its health.
 
-Only a request with this client software name gets the health, which is returned as the name of a feature.
+The node returns its health, as the name of a feature, only if the request has exactly these bytes.
 """
 UNSUPPORTED_REQUEST: Final = "unsupported request: "
 """In a broker's log, this precedes an explanation that ``quorate run`` and the fixtures show to the user."""

@@ -409,8 +409,8 @@ class Broker:
 
     def _confirmed(self, done: Callable[[int], None], time: int) -> None:
         if self._full:
-            # Start the replicas with an empty change. They start with the first metadata change after the registration.
-            # That is usually the unfencing, but a broker with a full disk stays fenced.
+            # The replicas start with the first metadata change after the registration, which is usually the unfencing.
+            # A broker with a full disk stays fenced, so start them with an empty change.
             self.replicas.metadata_changed(self._node.metadata.image, MetadataDelta())
         self.replicas.when_settled(partial(done, time))
 

@@ -64,8 +64,8 @@ def format_node(
     found = Survey(disks, config, {})
     found.require_cluster(cluster_id)
     if found.with_partitions and not found.identities:
-        # Refuse this only if no directory is formatted. Otherwise the unformatted one is a new disk to which partitions
-        # were moved, and the broker checks their topic ids.
+        # Partitions in an unformatted directory are refused only if no directory is formatted. Otherwise they count as
+        # moved to a new disk, and the broker checks their topic ids.
         raise UsageError(
             f"{found.with_partitions[0]}/{PROPERTIES} is missing, so the cluster of the partitions in this folder"
             " is unknown: restore the file, or move the partitions away"

@@ -124,7 +124,7 @@ def _new_event_loop() -> asyncio.AbstractEventLoop:
     try:
         import uvloop
     except ImportError:
-        # uvloop is one of the servers' packages. Only the outbox relay and the recovery daemon can start without them.
+        # The servers require uvloop. Only the outbox relay and the recovery daemon can start without it.
         return asyncio.new_event_loop()
     return uvloop.new_event_loop()
 

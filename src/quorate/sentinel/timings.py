@@ -142,7 +142,7 @@ paused while one sentinel is unreachable.
 RESIGN_AFTER: Final = 5 * SECOND  # As long as LINK_TIMEOUT_MAX, so that one more connection is tried.
 """A leader resigns if a server that it needs has been silent for down-after-milliseconds plus this time."""
 OVERRULE_AFTER: Final = 1200 * MILLISECOND  # Exceeds two group polls, in which followers also report on the replicas.
-"""If a quorum sees the master as down for this long, the leader may replace it even though it can still reach it."""
+"""If a quorum sees the master as down for this long, the leader may fail over even if it can reach the master."""
 RECONNECT_TIME: Final = 4 * SECOND  # Several ping-periods, which bound the pause between two attempts.
 """The time that sentinels get to reconnect to the master after they can reach a replica again.
 

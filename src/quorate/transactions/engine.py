@@ -356,7 +356,7 @@ class Engine:
         return (yield from self._losses.witnesses(self.participants, self.by))
 
     def _clock(self) -> Flow[float]:
-        """Return the time of the slowest database clock, plus ``GRACE``.
+        """Return the earliest time that any responding database reports, plus ``GRACE``.
 
         Return 0 if no database responds, or this host's time if no participant is a database.
         """

@@ -185,7 +185,7 @@ class ZnodeWriteSet:
         if not self._read and not self._writes:
             return None
         # A multi cannot check that a znode is absent. So create the znode, which fails if it exists, and delete it
-        # again.
+        # again. This is not needed if the transaction's first write to that znode creates it.
         first: dict[str, str] = {}
         for write in self._writes:
             first.setdefault(write.path, write.kind)

@@ -36,9 +36,9 @@ _DEFAULT_PORT = 2181
 _PAUSE = 100 * MILLISECOND
 """The interval between probes of members that are not serving yet."""
 _FIRST_TIMEOUT = 300 * MILLISECOND
-"""The timeout for the probes that most likely match a member's service. The other probes are sent afterwards.
+"""The timeout for the probes that most likely match a member's service.
 
-The likely probes go first because servers log the requests that they cannot parse.
+The other probes are sent only if these return no status, because servers log the requests that they cannot parse.
 """
 _NAME_COLUMNS = ("masters", "in-sync")
 """The columns that list names, or count them if they are many. In JSON, they are always text."""

@@ -39,7 +39,7 @@ _SAFE_NAME: Final = re.compile(
     r"|enforce_gtid_consistency|expire_logs_days|(general|slow_query|back)_log|event_scheduler|external_locking)"
 )
 _SAFE_VALUE: Final = re.compile(r"([\w,=+:-]|(?<=,) (?=\w))*|\d+\.\d+")
-"""Matches the safe values, which can neither name a path outside the data directory nor add an option in a script."""
+"""Matches only values that can neither name a path outside the data directory nor add an option in a shell script."""
 _SET_NAMES: Final = re.compile(r"(?i)set (names \w+( collate \w+)?|collation_connection ?= ?\w+);?")
 _ZONE: Final = re.compile(r"(?!SYSTEM)[A-Z][\w/+-]*")
 _USE: Final = re.compile(r"(?im)^\s*use\s+`?(?!mysql\b)([\w-]+)")

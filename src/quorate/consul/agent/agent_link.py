@@ -165,9 +165,12 @@ class AgentLink:
         return pending
 
     def _send_when_started(self, request: Request, pending: Pending, deadline: int) -> None:
-        """Send a request. As in Consul, hold it while the local server is starting, but only until ``deadline``."""
+        """Send a request.
+
+        If the local server is starting and cannot serve the request yet, retry until ``deadline``, as Consul does.
+        """
         may_wait = self.pool.starting and self._env.now() < deadline
-        # A request for a session waits for the agent to join, because a session needs its node's ``serfHealth``.
+        # Creating a session waits for the agent to join, because a session needs its node's ``serfHealth``.
         if not (may_wait and request.path == _CREATE_SESSION):
             found = self._upstream(request)
             if isinstance(found, Pending):

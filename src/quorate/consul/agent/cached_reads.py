@@ -85,8 +85,8 @@ class CachedReads:
         refreshed = _REFRESHED.fullmatch(request.path) is not None
         if refreshed:
             limits = _AgeLimits(_LAG if self._pool.healthy else _FOREVER, _FOREVER)
-        # With background refresh, a blocking query bypasses the cache, even if it then fails. After a cached response,
-        # its client would repeat the request at once.
+        # On the ``_REFRESHED`` paths, a blocking query never gets a cached response, even if no server responds.
+        # Its client would take that response for a success, and repeat the query at once.
         if known is not None and (known.permissions != permissions or (refreshed and request.argument("index"))):
             known = None
         if known is not None and self._age_of(known) < limits.max_age:

@@ -43,7 +43,11 @@ class _Call:
 
 
 class Failover:
-    """Sends a client's requests. Without a server, they wait, and fail once there has been none for ``hold`` ns."""
+    """Sends a client's requests to the current server.
+
+    If there is no current server but the pool expects one, requests wait. They fail once the pool has had no server
+    for ``hold`` ns.
+    """
 
     def __init__(self, env: Environment, pool: ServerPool, hold: int) -> None:
         self._env = env

@@ -30,8 +30,8 @@ def merge_reloaded(running: AgentConfig, loaded: AgentConfig) -> tuple[AgentConf
     fixed: list[str] = []
     reloadable = _RELOADABLE
     before, after = running.internal_tls, loaded.internal_tls
-    # A reload cannot turn TLS on or off for a server's open ports, and it cannot turn verification off. Keep the old
-    # certificate and CA where the new settings would require that.
+    # A reload cannot turn TLS on or off for a server's open ports, or change ``verify_incoming`` and
+    # ``verify_outgoing`` of ``internal_tls``. Ignore a change of the certificate or CA that conflicts with these.
     loses_ca = (before.verify_incoming or before.verify_outgoing) and not (after.ca_file or after.ca_path)
     if loses_ca:
         reloadable -= {"internal_tls.ca_file", "internal_tls.ca_path", "internal_tls.verify_server_hostname"}

@@ -325,11 +325,13 @@ class ServerPool:
             joined(error)
 
     def _may_adopt(self, server: Server) -> bool:
-        """Return whether the agent may switch to this server's cluster, because its own has stopped responding.
+        """Return whether the agent may switch to this server's cluster.
+
+        Except for the local server or an explicit ``join``, all other servers of the agent's cluster must have failed.
 
         As in Consul, an agent reconnects to the addresses of its servers, and ``retry_join`` counts only at the start.
-        A join address may have been reassigned to another cluster, so a majority of the join addresses must lead to the
-        same cluster.
+        A join address may have been reassigned to another cluster, so a server at a new address is accepted only if a
+        majority of the join addresses lead to its cluster.
         """
         if not server.cluster:
             return False

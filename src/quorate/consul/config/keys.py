@@ -28,7 +28,7 @@ class Key(NamedTuple):
         reason: Why the key is not supported, or empty if it is.
         refused: Whether the key is an error instead of a warning.
         in_effect: The value that describes what Quorate does anyway. It causes no warning and no error. If it is None,
-            the empty values (false, 0, "", []) are accepted in that way.
+            the empty values (false, 0, "", []) cause no warning or error.
     """
 
     kind: str

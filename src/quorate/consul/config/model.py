@@ -228,7 +228,7 @@ class AgentConfig(NamedTuple):
     enable_script_checks: bool = False
     """Whether checks from the HTTP API may run programs."""
     check_update_interval: float = 300.0
-    """How long the agent may delay sending a check whose output alone has changed. 0 sends it at once."""
+    """The average delay before the agent sends a check whose output alone has changed. 0 sends it at once."""
     check_output_max_size: int = 4096
     discard_check_output: bool = False
     enable_agent_tls_for_checks: bool = False

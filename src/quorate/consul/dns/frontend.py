@@ -76,8 +76,8 @@ class DnsFrontend:
             else:
                 finish(None if result is None else result.response)
 
-        # ``on_result`` receives this function as an argument. If it referred to it by name, each query would leave a
-        # reference cycle.
+        # Pass this function to ``on_result`` as an argument. If the two functions referred to each other by name, each
+        # query would leave a reference cycle.
         def look_up_again(resolved: list[bytes]) -> None:
             self._look_up(settings, Lookup(query, tcp, resolved), partial(on_result, None))
 

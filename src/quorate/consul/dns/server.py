@@ -313,7 +313,7 @@ class _Resolution:
         nodes, instances = backend.search("address", address)
         nodes = [node for node in nodes if node.address == address and allows("node", node.name)]
         if nodes:
-            # Prefer a registered node to one that only stands for an address, and so has no record.
+            # Prefer a registered node. A node that only stands for an address has no record, so its ``created`` is 0.
             return self._node_name(min(nodes, key=lambda node: (not node.created, node.name)))
         services = [one.service for one in instances if allows("service", one.service) and allows("node", one.node)]
         return _name(f"{min(services)}.{SERVICE}.{backend.datacenter}.{self._settings.domain}") if services else None

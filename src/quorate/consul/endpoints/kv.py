@@ -183,7 +183,10 @@ def _no_conflict(request: Request, *names: str) -> None:
 
 
 def _skipping_folders(store: MvccStore, prefix: bytes, end: bytes, separator: bytes) -> list[StoredItem]:
-    """Return the items with a prefix, but only the first few of each folder, as ``_keys`` needs only its name."""
+    """Return the items with a prefix, but only the first few of each folder.
+
+    The others are not needed, because ``_keys`` reduces all items of a folder to the folder's name.
+    """
     items, following = store.range(prefix, end, store.revision, _PAGE_SIZE)
     while following:
         last = items[-1].key

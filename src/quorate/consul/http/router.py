@@ -102,8 +102,9 @@ def _indented(response: Response) -> Response:
 class Router:
     """Dispatches by path. A path that ends in a slash matches as a prefix, and the longest match wins.
 
-    On a server, requests wait for the read ``barrier``, so that they are not authorized or handled with outdated data.
-    The exceptions are a read with ``?stale``, and a read of ``/v1/agent``, which an agent also serves without a leader.
+    On a server, a request that depends on replicated state waits for the read ``barrier`` (see ``Endpoint.barrier``),
+    so that it is not authorized or handled with outdated data. Two kinds of read may still see outdated data: a read
+    with ``?stale``, and a read of ``/v1/agent``, which an agent also serves without a leader.
     """
 
     def __init__(

@@ -54,7 +54,7 @@ class Autopilot:
         self._registry = registry
         self._agents = agents
         self._missing_since: dict[str, int] = {}
-        """The unreachable voters, each with the time at which this server, as the leader, first missed it."""
+        """The unreachable voters, each with the time since which it has been unreachable. Only the leader has any."""
         self._reaping = False
         self._membership = membership
         self._host = host

@@ -80,7 +80,7 @@ class OperatorEndpoints:
         }
 
     def also_removing(self, force_leave: Endpoint) -> Endpoint:
-        """Wrap the ``FORCE_LEAVE`` endpoint so that it also removes the node as a voter, unless it responds."""
+        """Wrap the ``FORCE_LEAVE`` endpoint so that it also removes an unresponsive server from the voters."""
 
         def handle(request: Request, name: str) -> Response | Pending:
             running = self._membership.statuses()

@@ -64,7 +64,10 @@ _TAILS_MAX_BYTES: Final = 1 << 20
 LINGER_MAX: Final = 10 * MILLISECOND
 """The maximum delay of a fetch."""
 _BURST: Final = 200 * MILLISECOND
-"""The size of ``FetchLinger``'s token bucket: after a quiet period, this much time's quota is sent without delay."""
+"""The size of ``FetchLinger``'s token bucket, as a duration.
+
+After a quiet period, the broker sends without delay as many responses as the rate limit allows in this time.
+"""
 
 _Results = dict[tuple[PartitionReplica, FetchPartition], FetchedPartition]
 """The results that the fetches of one round share. A result is shared only if it has no error and needs no file."""
@@ -257,9 +260,10 @@ class DelayedFetch:
         request.force_complete = self.on_expiration
 
     def needs_deadline(self) -> bool:
-        """Return whether the fetch must be added to the purgatory, which would keep it in memory.
+        """Return whether the fetch must be added to the purgatory.
 
-        The result is False if the fetch is complete, or if it only collects authorization errors.
+        The result is False if the fetch is complete, or if it only collects authorization errors. The purgatory would
+        keep such a fetch in memory for no reason.
         """
         return not self.completed and (not self._must_respond or self._request.has_rights)
 

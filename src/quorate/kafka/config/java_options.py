@@ -10,7 +10,10 @@ from quorate.security import jaas
 
 JAAS_FILE: Final = "java.security.auth.login.config"
 TRUST_STORE: Final = "javax.net.ssl.trustStore"
-"""The property for the default trust store. Append ``Password`` or ``Type`` to get the two related properties."""
+"""The property that names the trust store for listeners without one of their own.
+
+Append ``Password`` or ``Type`` to get the two related properties.
+"""
 FILES: Final = (JAAS_FILE, TRUST_STORE)
 """The supported properties that name a file."""
 SUPPORTED: Final = frozenset((JAAS_FILE, TRUST_STORE, f"{TRUST_STORE}Password", f"{TRUST_STORE}Type"))

@@ -311,9 +311,9 @@ def _add_single_node(found: dict[str, Setting]) -> None:
 
 
 def _map_controller(found: dict[str, Setting], name: str) -> None:
-    """Map an added controller listener to PLAINTEXT, if all other listeners use PLAINTEXT.
+    """Map an added controller listener to PLAINTEXT, if the user's protocol map has only PLAINTEXT entries.
 
-    If any listener uses SSL or SASL, the user must choose the protocol, because PLAINTEXT would bypass that security.
+    If any entry has SSL or SASL, the user must choose the protocol, because PLAINTEXT would bypass that security.
     """
     if PROTOCOL_MAP not in found:
         return

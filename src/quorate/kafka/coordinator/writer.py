@@ -1,8 +1,8 @@
 """Appends a coordinator's records to one partition of its internal topic.
 
 All writes that ``write_batcher`` releases together go into one batch, so a busy coordinator puts little load on its
-replicas. A write takes effect when all in-sync replicas have it. Then
-``committed`` changes the state, in log order, and ``callback`` reports the result to the client.
+replicas. A write takes effect when all in-sync replicas have it. Then ``committed`` changes the state, in log order,
+and ``callback`` reports the result to the client.
 
 If replication times out, the client gets an error. But the record stays in the log, and takes effect if it is committed
 later. So this coordinator's state is always what the next coordinator will read.

@@ -40,7 +40,7 @@ UNEXPECTED: Final = "quorate-unexpected"
 DAMAGED: Final = ".damaged"
 """The suffix of a file that is *set aside*: its records are removed from the log, but kept on disk."""
 TAIL: Final = ".tail" + DAMAGED
-"""The suffix of a log's tail that was set aside after a crash or a failover.
+"""The suffix of a log's tail that was set aside, if a crash or a failover explains its removal.
 
 Such records were not synced, or were not known to be committed.
 """

@@ -63,7 +63,7 @@ _UNBOUNDED: Final = 1 << 63
 
 
 class CheckpointedState(NamedTuple):
-    """A log's entries in the directory's checkpoints, which have no checksums. The manifest takes precedence."""
+    """A log's entries in the directory's checkpoint files. Those have no checksums, so the manifest has priority."""
 
     clean: bool
     """Whether the log was closed cleanly in this directory."""

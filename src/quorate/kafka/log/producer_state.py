@@ -501,8 +501,9 @@ def unpack_producers(
 ) -> Generator[None, None, ProducerStateManager | None]:
     """Decode the ``.snapshot`` file for ``offset`` in steps. Return None if the file is damaged.
 
-    Expired producers are dropped, except for the ``PRODUCERS_RETAINED`` most recent. Without ``safeguards``, the result
-    has only what Kafka would read: no expired producer at all, and only the last batch of each other producer.
+    An expired producer is dropped, unless it is among the log's ``PRODUCERS_RETAINED`` most recent producers. Without
+    ``safeguards``, the result has only what Kafka would read: no expired producer at all, and only the last batch of
+    each other producer.
     """
     if len(content) < _HEAD.size:
         return None

@@ -1,8 +1,8 @@
 """The rules that Quorate's Kafka clients share: request versions, retries, and the partition of a key.
 
-The clients are
-``quorate.inspection.kafka`` and the Kafka participant of ``quorate.transactions``. They also share ``sasl_client``.
-Each has its own sockets, because the first runs on an event loop and the second must also work without one.
+The clients are ``quorate.inspection.kafka`` and the Kafka participant of ``quorate.transactions``. They also share
+``sasl_client``. Each has its own sockets, because the first runs on an event loop and the second must also work without
+one.
 """
 
 import struct

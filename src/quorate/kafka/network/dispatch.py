@@ -50,7 +50,8 @@ Features = dict[str, tuple[int, int]]
 def _drop_repeated_partitions(message: Message) -> None:
     """Drop duplicate partitions from a request.
 
-    A partition takes only four bytes in the request, but the response has all its producers, or its offset's metadata.
+    A partition takes only four bytes in the request, but its response entry can be large. The entry lists all of the
+    partition's producers, or the metadata of its committed offset.
     """
     seen: dict[Hashable, set[int]] = {}
     for group in message.get("groups") or [message]:

@@ -388,7 +388,7 @@ class SocketServer:
         self.run = run
         self.arrivals = TimeSlicer(env)
         self.serving = True
-        """Whether requests are run. Until a broker can serve, it holds every request except ``quorate status``."""
+        """Whether requests are run. Until a broker can serve, all requests wait except the ``quorate status`` probe."""
         self.authorizer: Authorizer | None = None
         """The authorizer for requests. Without one, every request is allowed."""
         self._security = config.security

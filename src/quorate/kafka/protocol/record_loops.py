@@ -477,7 +477,7 @@ class RetainedRecords:
     def add(self, records: RecordCursor, newest: OffsetMap | None, base_offset: i64, tombstones: bool) -> bool:
         """Read one step of ``records``. Keep each record that is the newest for its key, or all if ``newest`` is None.
 
-        Unless ``tombstones`` is true, records with a null value are dropped. Return ``end_step()``.
+        If ``newest`` is given and ``tombstones`` is false, also drop records with a null value. Return ``end_step()``.
         """
         while records.next():
             if newest is not None and (

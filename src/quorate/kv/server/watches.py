@@ -26,7 +26,7 @@ Changes outside the watch's range count towards ``CATCH_UP_ITEMS``. A revision i
 TURN_ITEMS = 10_000
 """The number of changes that all watches together read from the history in one turn.
 
-Each kilobyte of data counts as one more change.
+Each kilobyte of delivered values counts as one more change.
 """
 
 Deliver = Callable[[int, Sequence[StoredItem]], bool]

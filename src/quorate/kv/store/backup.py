@@ -9,8 +9,8 @@ from quorate.kv.store.state_machine import KvStateMachine
 SKIPPED: Final = 1 << 40
 """The amount by which a restore advances revisions, versions and lease ids.
 
-It exceeds the number that a cluster issues between a backup and its end. JSON numbers have 53 bits, so a store can be
-restored about 8,000 times.
+It is more than the old cluster can have used up after the backup was taken. JSON numbers have 53 bits, so a store can
+be restored about 8,000 times.
 """
 
 

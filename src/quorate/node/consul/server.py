@@ -68,7 +68,7 @@ class _Phase(Enum):
     RUNNING = auto()
     """The server is in a cluster, or is looking for one."""
     RETIRING = auto()
-    """The server was removed without asking, or its cluster was replaced. It rejoins after ``_RETIRE_AFTER``."""
+    """The server was removed involuntarily, or its cluster was replaced. It rejoins after ``_RETIRE_AFTER``."""
     LEAVING = auto()
     """The server has asked for its removal, and serves until then."""
     LEFT = auto()

@@ -104,7 +104,8 @@ def kafka_controller(file: str | None) -> str:
             if not any(Path(folder).glob(f"set-aside-*/{log}")):
                 raise UsageError(f"{folder}: there is no history to set aside")
             with storage_errors(folder):
-                # Repeat the steps, because an earlier run may have been interrupted after it set the log aside.
+                # An earlier run may have been interrupted after it set the log aside. Create an empty log directory, so
+                # that the steps below can be repeated.
                 os.mkdir(f"{folder}/{log}")
         if config.broker and _has_followed(config):
             _rejoin_logs(config)

@@ -107,7 +107,7 @@ def _atomic_folder(data_dir: str, name: str) -> Iterator[str]:
 def _zookeeper(file: str, backup: str, times: int) -> str:
     """Restore a ZooKeeper member.
 
-    ``times`` says how often the zxids and versions are increased, so that no two restores use the same numbers.
+    The increase of the zxids and versions is applied ``times`` times, so that no two restores use the same numbers.
     """
     config = zoocfg.load(file)
     for folder in (config.data_dir, config.data_log_dir):

@@ -81,8 +81,8 @@ class _Http2Check:
         if self._received > _RECEIVED_MAX:
             self._finish(f"the server sent more than {_RECEIVED_MAX} bytes, expected a short response")
             return
-        # Feed h2 pieces that are too short to complete more than one frame. If one frame fails, as a PING after GOAWAY
-        # does, h2 drops all events from the same piece, which could lose a complete response.
+        # Pass the data to h2 in pieces so short that each completes at most one frame. If a frame fails, as a PING
+        # after GOAWAY does, h2 drops all events from the same piece, which could lose a complete response.
         for start in range(0, len(data), _FRAME_HEADER_SIZE):
             if self._feed(data[start : start + _FRAME_HEADER_SIZE]):
                 return

@@ -16,7 +16,7 @@ from quorate.registry.state.records import Node
 
 LOCALHOST: Final = "127.0.0.1"
 _PREFIX: Final = "addr-"
-"""The prefix of these nodes' names.
+"""The name prefix of a node that stands for an address.
 
 "ip-" or "host-" could collide with an agent's node: cloud providers use them in host names, and an agent's node is
 named after its host by default.

@@ -276,7 +276,8 @@ class Transaction:
                 if data != stored or was != now:
                     puts.append(RowOperation(PUT, name, 0, data, record_parents(after)))
                 if len(data) > len(stored):
-                    # Double the limit for a status override or a new check, which must fit even if the record is full.
+                    # Double the limit if the health or the status override changes, so that even a full record has
+                    # room for the override or for a new failing check.
                     is_status = before is not None and _statuses(before) != _statuses(after)
                     _require_size(len(name) + len(data), 2 * RECORD_MAX if is_status else RECORD_MAX)
             elif before is not None:

@@ -139,7 +139,7 @@ def allocate_addresses(count: int, seed: str, required_subnet: str = "") -> list
         raise UsageError(f"expected at most {CONTAINERS_MAX} containers, found {count}")
     preferred = zlib.crc32(os.fsencode(seed))
     numbers = [_SUBNETS[(preferred + attempt) % len(_SUBNETS)] for attempt in range(_TRIES)]
-    # Try ``_SUBNETS[0]`` last, because the error message asks the user to create that subnet.
+    # Always try ``_SUBNETS[0]`` too, because the error message asks the user to create that subnet.
     subnets = [f"127.{number >> 8}.{number & 255}" for number in [*numbers, _SUBNETS[0]]]
     for subnet in [required_subnet] if required_subnet else subnets:
         gateway, *addresses = [f"{subnet}.{number}" for number in range(1, count + 2)]

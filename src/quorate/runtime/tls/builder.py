@@ -84,8 +84,8 @@ def restricted(context: ssl.SSLContext, protocols: Sequence[str], suites: Sequen
     allowed = list(protocols)
     if suites:
         others = [openssl_suite(suite) for suite in suites if suite not in SUITES_1_3]
-        # Python cannot select TLS 1.3 suites. So make a server pick its preferred suite, and check the negotiated suite
-        # after the handshake.
+        # Python cannot select TLS 1.3 suites. If OpenSSL's preferred suite is allowed, make a server pick it, and check
+        # the negotiated suite after the handshake. Otherwise disable TLS 1.3.
         if _PREFERRED_1_3 in suites:
             context.options |= ssl.OP_CIPHER_SERVER_PREFERENCE
             context.sslobject_class = type("_Restricted", (_Restricted,), {"suites": frozenset(suites)})

@@ -168,8 +168,8 @@ class LossCheck:
             return failed
         evidence = {name: one.value for name, one in named.items() if isinstance(one, Done)}
         yield from self._restore_witnessed(evidence, server.created, by)
-        # Do not mark a participant as compared while it has a prepared branch from before the server changed. That
-        # branch's coordinator may still commit it under a lost decision, and then die.
+        # Do not mark a participant as compared while it has a prepared branch that began before a sweep noticed the
+        # server's change. That branch's coordinator may still commit it under a lost decision, and then die.
         server.compared += [
             name
             for name, (_, outcomes) in evidence.items()

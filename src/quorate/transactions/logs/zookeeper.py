@@ -370,7 +370,7 @@ class ZooKeeperLog:
         yield from self._in_batches("forget", [[delete(one)] for one in reversed(self._folders(gtids))], alone=True)
 
     def _write_horizon(self, deadline: float, archived: float) -> Flow[None]:
-        """Raise the horizon's two times to at least these values. The znode always gets a new version."""
+        """Raise both timestamps in the horizon's znode to at least these values. It always gets a new version."""
         while True:
             stored = yield from self._see_horizon()
             value = f"{max(stored.deadline, deadline)!r} {max(stored.archived, archived)!r}".encode()

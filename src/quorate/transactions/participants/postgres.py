@@ -479,7 +479,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             if undo:
                 yield from self._execute(begun.session, "rollback", "rollback")
             return None
-        # Release the lock only if it is still held. Otherwise PostgreSQL writes a warning to the server's log.
+        # Release the lock only if it is still held, because a needless release writes a warning to the server's log.
         held = ""
         if begun.stage is not Stage.ACTIVE:
             held = f" from pg_locks where {_holds(branch)} and pid = pg_backend_pid()"

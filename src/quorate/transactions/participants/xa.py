@@ -329,7 +329,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
                 self._release(branch)
                 return
         if begun is not None and begun.committing:
-            # The one-phase commit was already sent, so the branch can be prepared only if MariaDB has crashed. Commit
+            # A one-phase commit was attempted, which leaves the branch prepared only if MariaDB has crashed. Commit
             # it in that case, because other sessions may have seen its commit before the crash.
             self._drop(branch)
             yield from self._finish(branch, "COMMIT")

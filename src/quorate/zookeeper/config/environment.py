@@ -214,7 +214,8 @@ _BITNAMI_CONF = "/opt/bitnami/zookeeper/conf"
 _CONFLUENT_FILE = "/etc/kafka/zookeeper.properties"
 """The configuration file that Confluent's image generates from its variables.
 
-A container without those variables can still read the file through its own command.
+If the file exists without those variables, it is meant for a custom container command. ``_mounted_file`` then raises
+an error instead of ignoring the file, unless there is also a zoo.cfg.
 """
 
 

@@ -7,7 +7,7 @@ is in one of three classes:
 - supported: see the table at the end of this module;
 - known to Apache but unsupported (``unsupported_keys``): a warning says what happens instead, or it is an error if
   ignoring the key would be unsafe;
-- unknown to Apache, which ignores it: a warning, or an error if it is a misspelled security setting.
+- unknown to Apache, which ignores it: a warning, or an error if it is a misspelling of a key that protects a port.
 
 A key may have the ``zookeeper.`` prefix of its Java property. Errors and warnings name the file and the line.
 
@@ -69,7 +69,7 @@ _PROTECTIONS = (
     "sslQuorum", "enforce.auth.enabled", "sessionRequireClientSASLAuth", "quorum.auth.enableSasl",
     "quorum.auth.serverRequireSasl", "quorum.auth.learnerRequireSasl",
 )  # fmt: skip
-"""The security settings. If one is missing, the member still starts, but leaves a port unprotected."""
+"""The settings that are checked for misspellings, because a member would start without them and leave a port open."""
 _MISSPELLED = 0.88
 """The similarity from which an unknown key counts as a misspelling."""
 _MEMBER_KEYS = ("server.", "group.", "weight.")

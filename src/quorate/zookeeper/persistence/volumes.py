@@ -41,7 +41,7 @@ class Pairing:
         Such a log must not be treated as the continuation of the snapshot.
         """
         self.log_missing = self.other_log and not covered
-        """Whether the most recently used ``dataLogDir`` is absent although no snapshot covers its log."""
+        """Whether the most recently used ``dataLogDir`` is absent, and is needed because no snapshot covers its log."""
         write = Write(_TEMPORARY, 0, [text])
         self.steps: list[Step] = [
             (disk, [Remove(_TEMPORARY), write, Sync(_TEMPORARY), Rename(_TEMPORARY, PATH), Sync(FOLDER)])

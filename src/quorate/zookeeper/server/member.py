@@ -92,9 +92,9 @@ from quorate.zookeeper.tree.data_tree import DataTree
 log = getLogger(__name__)
 
 _APPLY_BYTES = 256 << 10
-"""The maximum bytes of transactions that a learner applies in one drain while it is not serving yet.
+"""The bytes of its transaction backlog that a learner applies in one drain while it is not serving yet.
 
-The limit lets the learner keep answering pings.
+Working in slices lets the learner keep answering pings. See ``_next_slice``.
 """
 
 PACKET_MAX = 64 << 20

@@ -21,7 +21,7 @@ from quorate.kafka.protocol import ErrorCode, Message
 def init_producer_id(request: Request, image: MetadataImage, handler: Handler) -> None:
     """Authorize InitProducerId: WRITE on the transactional id.
 
-    A producer without a transactional id needs IDEMPOTENT_WRITE on the cluster, or WRITE on any topic.
+    A producer without a transactional id needs IDEMPOTENT_WRITE on the cluster, or WRITE on at least one topic.
     """
     name = request.message["transactional_id"]
     if name is not None:

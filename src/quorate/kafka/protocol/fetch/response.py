@@ -21,8 +21,8 @@ class FilePart(Protocol):
 class FetchedPartition:
     """One partition of a Fetch response.
 
-    The object caches its encoding. After its first response it must not change, and may be reused only in the same
-    version.
+    The object caches its encoding. Once it has been used in a response, it must not change, and it may be reused only
+    in responses of the same API version.
 
     Attributes:
         records: The batches, or their place in a file.

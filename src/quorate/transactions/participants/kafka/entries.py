@@ -22,7 +22,7 @@ from quorate.transactions.protocol.decision_log import Register
 
 VERSION = 1
 REWIND_WINDOW = 1 * HOUR
-"""The time for which an entry keeps offsets that were committed again after Kafka had aborted them.
+"""The time for which an entry keeps offsets that were committed again because Kafka may have aborted them.
 
 It is far longer than ``max.poll.interval.ms``, within which a consumer that started from the old offsets must commit.
 """

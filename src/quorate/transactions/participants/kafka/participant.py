@@ -1,7 +1,8 @@
 """Kafka as a participant. An open Kafka transaction is the prepared branch, and EndTxn finishes it from any process.
 
 The decision log has an *entry* for each transactional id, which names the branch that is using the id (``entries``). If
-Kafka aborts a branch after the decision to commit, the events are published again from the entry.
+Kafka aborts a branch after the decision to commit, the events are published again from the entry, unless they were too
+large to keep there.
 
 Safety rests on these rules (decision 41 in docs/internals/decisions):
 
@@ -394,11 +395,11 @@ class KafkaParticipant(LogBackedParticipant):
         active.partitions = keys
 
     def _republished_offsets(self, offsets: Sequence[Offset]) -> Flow[list[IdEntry]]:
-        """Return the entries whose offsets for these partitions were committed again after Kafka had aborted them.
+        """Return the entries whose offsets for these partitions were committed again in a new Kafka transaction.
 
         Partitions whose consumer is in ``_in_order`` are skipped.
 
-        Raises VotedNoError if a branch with such offsets is unfinished.
+        Raises VotedNoError if an unfinished branch has offsets of the remaining partitions.
         """
         keys = {offset.key for offset in offsets if self._in_order.get(offset.key) != offset.group}
         if not keys:

@@ -1,8 +1,8 @@
 """The witness records of a Kafka participant. They show which branches committed, even if decisions are lost.
 
 Kafka has no place for the name of a transaction. The names are in the decision log (``entries``), but a log inside a
-database can lose them in a failover. So with such a log, each branch also writes its transaction id to a topic that
-Quorate owns. This *witness* record is part of the branch's Kafka transaction, so recovery can use it to find lost
+database can lose them in a failover. So with such a log, each branch also writes its global transaction id to a topic
+that Quorate owns. This *witness* record is part of the branch's Kafka transaction, so recovery can use it to find lost
 decisions (``database_log.losses``). The topic's retention deletes these records.
 """
 
