@@ -104,6 +104,21 @@ def with_a_partial_copy() -> Nodes:
     return nodes
 
 
+@pytest.mark.parametrize("seed", [2, 8, 10])
+def test_broker_is_ready_if_an_empty_replica_joins_the_isr_before_its_repair(seed: int) -> None:
+    nodes = start_cluster(1, brokers=3, seed=seed, min_insync_replicas=3)
+    create(Client(nodes, 2), "t", num_partitions=3, replication_factor=3)
+    nodes.advance(1)
+    for node in (2, 3, 4):
+        nodes.stop(node)
+    nodes.mount(3, {})
+    nodes.mount(4, {})
+    for node in (2, 3, 4):
+        nodes.start(node)
+    nodes.advance(6)
+    assert problems(nodes) == ""
+
+
 def test_broker_is_ready_once_it_has_copied_what_it_has_lost() -> None:
     nodes = with_a_partial_copy()
     nodes.network.heal()

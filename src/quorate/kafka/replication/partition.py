@@ -109,8 +109,7 @@ class Partition:
         self.state, self._alive = state, alive
         changed = before is None or state.leader_epoch != before.leader_epoch
         log = self._log
-        if log.lost and not (log.damaged or state.recovering) and self.broker in state.isr + state.elr:
-            log.caught_up()
+        self._check_caught_up()
         if changed:
             self.leader_epoch, self.leading = state.leader_epoch, False
             self._leader_high_watermark = 0
@@ -126,6 +125,12 @@ class Partition:
             self._leader_state.adopt(now, state)
         self._advance_recovery(now)
         return changed
+
+    def _check_caught_up(self) -> None:
+        """Clear the log's ``lost`` flag if the log is repaired, and the metadata shows that it has all records."""
+        state, log = self.state, self._log
+        if log.lost and state and not (log.damaged or state.recovering) and self.broker in state.isr + state.elr:
+            log.caught_up()
 
     def _begin_to_lead(self, now: int, state: PartitionState) -> None:
         self._recovery, self._counted, self.leading = None, True, True
@@ -465,6 +470,8 @@ class Partition:
             return self._truncate_to(FollowerAction.TRUNCATE, self._common_end(diverging))
         self._leader_high_watermark = high_watermark
         self._follow()
+        # A replica with nothing to copy can join the ISR before its repair, so no further metadata may arrive.
+        self._check_caught_up()
         return FollowerAction.APPEND, log_start
 
     def _on_damaged_fetch_response(
