@@ -35,6 +35,18 @@ class OperatedStore(OperatedService, Store):
         for replica in replicas:
             format_store(self.root / f"{replica}.toml")
 
+    def give_up(self, *replicas: int) -> None:
+        super().give_up(*replicas)
+        kept = [replica for replica in REPLICAS if replica not in replicas]
+        if len(kept) == 1:
+            self.stop(*kept)
+            self.restore_from(kept[0], *replicas, *kept)
+
+    def restore_from(self, survivor: int, *replicas: int) -> None:
+        for replica in replicas:
+            arguments = ["restore", "kv", f"{self.root}/{replica}.toml", f"{self.folder(survivor)}/data"]
+            subprocess.run([sys.executable, "-m", "quorate", *arguments], check=True, timeout=TIMEOUT_S)
+
     def unmount(self, *replicas: int) -> None:
         super().empty(*replicas)
 
@@ -84,9 +96,7 @@ def empty_on_two_while_one_runs(store: OperatedStore) -> None:
     table = subprocess.run(status, capture_output=True, text=True, timeout=TIMEOUT_S).stdout
     assert re.search(r"not serving +[1-9]", table), "the runbook chooses the survivor by this number"
     store.kill_all()
-    for replica in (1, 2):
-        arguments = ["restore", "kv", f"{store.root}/{replica}.toml", f"{store.folder(3)}/data"]
-        subprocess.run([sys.executable, "-m", "quorate", *arguments], check=True, timeout=TIMEOUT_S)
+    store.restore_from(3, 1, 2)
     store.follow(3, "restore [^`]*")
     assert list(store.folder(3).glob("data/set-aside-1/journal/*"))
     store.recover()
@@ -191,6 +201,8 @@ def test_member_with_a_full_disk_stops_and_returns(store: OperatedStore) -> None
     store.restore(*REPLICAS)
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", store.folder(3)], check=True)
     try:
+        assert not store.starts(3)
+        store.follow(3, "format [^`]* --join")
         store.start(*REPLICAS)
 
         def has_stopped() -> bool:

@@ -24,10 +24,15 @@ SHORT = {
     "kafka-static": "unmount 1 second; start 1; repair",
 }
 ROWS = (
-    "restore 1; repair; kill 2; kill 3; restore 1; start 1; repair; restore 1; restore 2; repair; "
+    "restore 1; repair; outage; restore 1; start 1; repair; restore 1; restore 2; repair; "
+    "kill 2; write; kill 3; restore 1; start 1; repair; "
     "kill 1; kill 2; kill 3; start 1; kill 1; start 2; kill 2; start 3; kill 3; repair"
 )
-"""The rows of the matrix with old snapshots while an intact member can connect, and with members that start alone."""
+"""The rows of the matrix with old snapshots, and with members that start alone.
+
+A member that is down may miss entries that are not items, such as a new leader's first. The model tracks only items, so
+the ``write`` tells it that member 2 is behind, and can begin a second history together with the restored member.
+"""
 SEQUENCES = [
     *[(cluster, ROWS) for cluster in ("store", "consul", "zookeeper", "kafka-static")],
     ("store", "wipe 1; repair; wipe 2; repair; wipe 3; repair; wipe 1; wipe 2; repair"),
