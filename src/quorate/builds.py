@@ -25,7 +25,7 @@ VARIABLE = "QUORATE_BUILD"
 """The environment variable that names the fastest build that a process may use."""
 PACKAGE = os.path.dirname(__file__)
 FOLDER = os.path.join("_compiled", EXTENSION_SUFFIXES[0].split(".")[1])
-"""The folder in the package that has the compiled code for this Python and platform."""
+"""The package's subfolder that contains the compiled code for this Python and platform."""
 _NEEDED_PACKAGES = ("fastcrc", "librt", "mypy_extensions", "xxhash")
 """The packages that compiled code imports. An installation without extras has the code, but not these packages."""
 

@@ -129,7 +129,7 @@ def _end_rules(cluster: "Cluster") -> str | None:
 
     try:
         return cluster._end_rules()
-    except ClusterError as error:  # An exception in a hook would end the whole run.
+    except ClusterError as error:  # Return the error, because an exception in a hook would end the whole run.
         return str(error)
 
 

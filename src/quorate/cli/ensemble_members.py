@@ -84,7 +84,10 @@ async def _change(
 
 
 async def _require_following(client: ZooKeeperClient, joining: ServerSpec, configuration: Configuration) -> None:
-    """Check that the new member has the ensemble's state. A voter that is not running weakens the quorum."""
+    """Check that the new member has the ensemble's state.
+
+    The member must already be running, because adding a voter that is down would weaken the quorum.
+    """
     address = _client_address(client, joining)
     if address is None:
         return
@@ -101,7 +104,7 @@ async def _require_following(client: ZooKeeperClient, joining: ServerSpec, confi
 
 
 def _client_address(client: ZooKeeperClient, server: ServerSpec) -> Address | None:
-    """Return the address at which this client can reach the server, if its line has one."""
+    """Return the address at which this client can reach the server, if its configuration line has one."""
     address = server.secure if client.secure else server.client
     return address if address is None or address.bind_host else Address(server.quorum.host, address.port)
 

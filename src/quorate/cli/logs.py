@@ -25,7 +25,7 @@ def add_argument(parser: argparse.ArgumentParser) -> None:
 
 def configure(level: str, my_id: int | None) -> None:
     """Log events of ``level`` and above, tagged with the member ID ``my_id`` unless it is None."""
-    # WARNING and CRITICAL are too long for the column.
+    # Shorten the level names WARNING and CRITICAL, which are too long for the column.
     logging.addLevelName(logging.WARNING, "WARN")
     logging.addLevelName(logging.CRITICAL, "FATAL")
     # The format has no thread or process names, so skip looking them up.

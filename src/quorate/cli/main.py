@@ -51,7 +51,10 @@ def exit_status(command: Callable[[], int]) -> int:
 
 
 def _flush_errors() -> None:
-    """Drop the messages that a closed standard error did not take. Python would otherwise exit with status 120."""
+    """Drop the messages that could not be written because standard error is closed.
+
+    Python would otherwise exit with status 120.
+    """
     try:
         if sys.stderr:
             sys.stderr.flush()

@@ -53,7 +53,7 @@ def print_result(arguments: argparse.Namespace, text: object, value: Mapping[str
 
 
 def print_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-    """Print a table. None is shown as "-", and a list with commas."""
+    """Print a table. None is shown as "-", and the items of a list are separated by commas."""
 
     def cell(value: object) -> str:
         text = ",".join(map(str, value)) if isinstance(value, list) else "" if value is None else str(value)
@@ -63,7 +63,7 @@ def print_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> None
 
 
 def print_rows(as_json: bool, header: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-    """Print a table, or each row as a JSON object whose names are the header."""
+    """Print a table, or each row as a JSON object whose keys are the column names."""
     if not as_json:
         print_table(header, rows)
         return

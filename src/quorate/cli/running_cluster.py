@@ -29,7 +29,7 @@ def add_argument(parser: argparse._ActionsContainer, default: str | None = None)
 
 
 def add_target_arguments(parser: argparse.ArgumentParser, what: str, endpoint: str, variable: str, step: str) -> None:
-    """Add the options that ``target`` reads, and ``--timeout``. ``what`` and ``step`` are words for their help."""
+    """Add the options that ``target`` reads, and ``--timeout``. ``what`` and ``step`` appear in the help texts."""
     parser.add_argument(
         "--address",
         metavar="HOST:PORT[,…]",

@@ -336,7 +336,10 @@ def settings(arguments: argparse.Namespace, started: Collection[str]) -> dict[st
 
 
 def setting(item: str, position: int, example: str = "kafka") -> tuple[str, str, str]:
-    """Return the service, key and value of one ``--set``. Raises UsageError, which may name the service ``example``."""
+    """Return the service, key and value of one ``--set``.
+
+    Raises UsageError. If ``item`` names no known service, the message may suggest the service ``example``.
+    """
     match = _SETTING.fullmatch(item)
     if match is None:
         raise UsageError(

@@ -66,7 +66,7 @@ class Child:
         self.process: Process | None = None
         self.role = DOWN
         self.reported_role = STARTING
-        """The role that it last reported."""
+        """The role that the child last reported."""
         self.served = False
         """True once the current process has been serving."""
         self.heard_at = 0.0

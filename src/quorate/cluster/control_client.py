@@ -130,7 +130,7 @@ class ControlClient:
         return [each for each in logged if service in (None, each.service) and each.time >= (since or 0)]
 
     def never_fired(self, rules: Iterable[Mapping[str, Any]]) -> str | None:
-        """Return a message about the described rules that never fired, or None if all did. Raises ClusterError."""
+        """Return a message about those of ``rules`` that never fired, or None if all fired. Raises ClusterError."""
         failures = [never_fired(row, self.requests(row["service"])) for row in rules if not row["fired"]]
         return "\n".join(failures) or None
 

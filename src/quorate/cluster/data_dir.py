@@ -292,7 +292,8 @@ class DataFolder:
             # Generate all files before writing any, because some depend on what other members have written.
             for name, service in SERVICES.items():
                 if (self.options.temporary or service.optional) and name not in started:
-                    # These files would only record changed ports, which no later start needs here.
+                    # Skip a service that is not started. Its files would only record changed ports, and no later start
+                    # needs that record for a temporary cluster or an optional service.
                     continue
                 for number in range(1, len(self.ports[name]) + 1):
                     folder = self.member(name, number)
@@ -470,7 +471,8 @@ def _recorded(marker: str) -> _Marker:
         if layout == LAYOUT:
             members = {**found.get("members", {})}
             for service, number in (name.split("/") for name in members):
-                if service not in SERVICES or not number.isdigit():  # The names become paths.
+                # Validate the names, because they are used in paths.
+                if service not in SERVICES or not number.isdigit():
                     raise ValueError(members)
             return _Marker(_checked(found["ports"]), list(found["started"]), members)
     except FileNotFoundError:

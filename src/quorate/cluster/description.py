@@ -43,7 +43,7 @@ class ClusterDescription(NamedTuple):
     faults: bool = True
     """Whether faults of the network, the clock and single requests may be injected, and data may be reset."""
     safeguards: bool = False
-    """Whether the members may protect their clients more than the originals do."""
+    """Whether the members may use Quorate's safeguards, which protect clients more than the originals do."""
     log_level: str = "info"
     timeout: float = math.inf
     """The seconds after which the start fails, unless all members are serving."""

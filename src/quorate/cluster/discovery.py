@@ -77,7 +77,8 @@ def find(data_dir: str | None = None) -> RunningCluster:
     others = running()
     folders = ", ".join(other.data_dir for other in others)
     if os.path.exists(os.path.join(DEFAULT_DATA_DIR, MARKER)):
-        # The user is in a project with its own cluster, and does not expect to change the data of another one.
+        # Do not fall back to another cluster. The user is in a project with its own cluster, and does not expect to
+        # change the data of a different one.
         hint = f"name another with --data-dir (running: {folders})" if others else "name another with --data-dir"
         raise NotRunningError(
             f"no `quorate up` of yours runs with the data folder {DEFAULT_DATA_DIR}; start it, or {hint}"
@@ -118,7 +119,7 @@ def recorded(data_dir: str) -> Iterator[None]:
         os.makedirs(record, 0o700, exist_ok=True)
         target = os.path.realpath(data_dir)
         for entry in os.scandir(record):
-            # A supervisor that was killed has left its link behind.
+            # Remove stale links, which a supervisor leaves behind if it is killed.
             with suppress(OSError):
                 if not os.path.exists(entry.path) or os.readlink(entry.path) == target:
                     os.unlink(entry.path)
@@ -141,7 +142,7 @@ def _query(data_dir: str) -> RunningCluster | None:
         with closing(ControlClient(data_dir)) as control:
             found = control.describe()
             without_clients = [member for member in control.members() if not member.address]
-        # A copy of a running cluster's directory names the control socket of the original.
+        # Ignore a copy of a running cluster's directory, which still names that cluster's control socket.
         if not os.path.samefile(found.data_dir, data_dir):
             return None
     except SupervisorTimeoutError:

@@ -130,7 +130,7 @@ class _Server:
             waker.setblocking(False)
             signal.signal(signal.SIGCHLD, lambda *_: None)
             signal.set_wakeup_fd(waker.fileno(), warn_on_full_buffer=False)
-            signal.pthread_sigmask(signal.SIG_SETMASK, [])  # the mask is inherited
+            signal.pthread_sigmask(signal.SIG_SETMASK, [])  # Unblock any signals that the parent had blocked.
             self._selector.register(wake, selectors.EVENT_READ, partial(wake.recv, _READ_BYTES))
             self._selector.register(self._client, selectors.EVENT_READ, self._accept)
             while self._accepting or self._jobs:
@@ -192,7 +192,7 @@ class _Server:
     def _preload(self, services: list[str]) -> None:
         for name in services:
             if name in (*DATABASES, "http"):
-                continue  # None of its processes is forked.
+                continue  # This service's processes are not forked, so preloading would not help.
             if launcher.preload(launcher.REDIS_PROXY if name == "redis" else SERVICES[name].command[1]):
                 for module in (
                     "runtime.net.faults",
@@ -227,4 +227,4 @@ class _Server:
 
 if __name__ == "__main__":
     _Server(socket.socket(fileno=int(sys.argv[1])), int(sys.argv[2])).run()
-    os._exit(0)  # The client waits, and finalizing all the modules is slow.
+    os._exit(0)  # Exit at once, because the client is waiting and finalizing all the modules is slow.

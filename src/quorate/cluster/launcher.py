@@ -4,8 +4,8 @@ Importing a server takes most of its start time. So the supervisor imports it on
 The member is then reset to the state that exec would give it: its own process group, standard streams, signal handlers
 and name in ``ps``, and only the descriptors that it is meant to have. ``random`` and OpenSSL reseed after a fork.
 
-Other programs are executed. So are the servers if the supervisor has threads, or on a system without procfs: macOS's
-system libraries do not support a fork without exec.
+Other programs are started with exec. Quorate's servers are also started with exec if the supervisor has threads, or if
+the system has no procfs. This covers macOS, whose system libraries do not support a fork without exec.
 """
 
 import contextlib
@@ -195,7 +195,7 @@ def _run(module: str, arguments: Sequence[str]) -> NoReturn:
 
 def _flush() -> None:
     for stream in (sys.stdout, sys.stderr):
-        with contextlib.suppress(AttributeError, OSError, ValueError):  # it is missing or closed
+        with contextlib.suppress(AttributeError, OSError, ValueError):  # The stream is missing or closed.
             stream.flush()
 
 
@@ -219,7 +219,8 @@ class Proxied:
         return status
 
     def send_signal(self, number: int, /) -> None:
-        # A server that shuts down still needs its connections, to update its replicas.
+        # Do not send SIGTERM to the proxy. A server that is shutting down still needs its connections to update its
+        # replicas.
         if number != signal.SIGTERM:
             self._proxy.send_signal(number)
         self._server.send_signal(number)

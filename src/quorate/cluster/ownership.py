@@ -145,7 +145,8 @@ def _tracked_files(work_tree: Path, folder: Path) -> list[str]:
     except OSError:
         return []
     names = os.fsdecode(listed.stdout).split("\0")[:-1]
-    # Whether ``Data`` is the folder ``data`` depends on the file system.
+    # The pattern ignores case, so keep only the files that really are in the folder. Whether ``Data`` and ``data`` are
+    # the same folder depends on the file system.
     depth = len(folder.relative_to(work_tree).parts)
     return [name for name in names if _is_same(work_tree.joinpath(*name.split("/")[:depth]), folder)]
 

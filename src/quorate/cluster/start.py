@@ -33,7 +33,8 @@ def run(description: ClusterDescription, ready: Ready, *, repeat_table: bool = F
     """
     with ExitStack() as stack:
         if description.temporary:
-            # For a path such as new/../old/., makedirs would not report that the directory exists.
+            # Resolve the path first. For a path such as new/../old/., makedirs would not report that the directory
+            # exists.
             description = description._replace(data_dir=os.path.realpath(description.data_dir))
             stack.enter_context(_temporary(description.data_dir))
             if not description.fsync:

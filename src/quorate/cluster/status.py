@@ -172,7 +172,7 @@ class Prober:
             except self.would_block:
                 return
             except OSError as error:
-                # A server that closes the connection before it has read the whole request resets it.
+                # The connection is reset if the server closes it before reading the whole request.
                 self.finish(pending_probe, pending_probe.received, error.strerror or str(error))
                 return
             pending_probe.received += data

@@ -148,7 +148,7 @@ class Supervisor:
         self._selector.register(wake, selectors.EVENT_READ, lambda _: _drain(wake))
         previous = {number: signal.signal(number, lambda *_: self._stop()) for number in STOP_SIGNALS}
         previous[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, self._on_sigchld)
-        signal.pthread_sigmask(signal.SIG_SETMASK, [])  # the mask is inherited
+        signal.pthread_sigmask(signal.SIG_SETMASK, [])  # Unblock all signals, because the signal mask is inherited.
         old_waker = signal.set_wakeup_fd(waker.fileno(), warn_on_full_buffer=False)
         # Use a temporary directory, because the path of a unix socket must be short.
         folder = tempfile.TemporaryDirectory(prefix="quorate-", dir=syscalls.socket_folder_parent())
@@ -398,7 +398,7 @@ class Supervisor:
         running = [child for child in self._children if child.process is not None]
         for child in running:
             _signal(child, signal.SIGTERM if self._stop_seconds else signal.SIGKILL)
-            _signal(child, signal.SIGCONT)  # it may have been paused
+            _signal(child, signal.SIGCONT)  # The child may have been paused.
         again = time.monotonic() + _RESEND_INTERVAL / SECOND
         while any(child.process is not None and child.process.poll() is None for child in running):
             now = time.monotonic()

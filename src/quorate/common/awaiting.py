@@ -30,7 +30,10 @@ class Calls:
         return coroutine
 
     def not_awaited(self) -> str:
-        """Describe the calls that were not awaited, or return "". Those that have not started will never run."""
+        """Describe the calls that were not awaited, or return "".
+
+        Calls that have not started are closed, so that they never run.
+        """
         found = []
         for coroutine, call, ends in self._calls:
             state = getcoroutinestate(coroutine)

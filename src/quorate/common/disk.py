@@ -108,7 +108,7 @@ class File(Protocol):
 
     @property
     def scarce(self) -> bool:
-        """Whether descriptors were running low when it was opened. A caller should keep few such handles."""
+        """Whether descriptors were running low when the file was opened. A caller should keep few such handles."""
 
     def read(self, offset: int, length: int, done: ReadDone) -> None:
         """Read asynchronously, and call ``done`` on the event loop with the bytes or the error.

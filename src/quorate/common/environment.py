@@ -123,7 +123,7 @@ class Environment(Protocol):
     def call_soon(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` after the events that are already pending.
 
-        Drivers use this to drain a core once per batch.
+        Drivers use this to collect a protocol core's output once per batch of events.
         """
 
     def next_period(self, period: int, phase: int = 0) -> int:

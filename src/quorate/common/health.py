@@ -67,5 +67,8 @@ class Health(NamedTuple):
 
 
 def history_view(origin: int, term: int) -> dict[str, str]:
-    """Return the part of a view that names a log and its last term (``consensus.terms``). An unknown id is 0."""
+    """Return the part of a view that names a log and its last term (``consensus.terms``).
+
+    An id of 0 means unknown, and is left out.
+    """
     return {key: f"{value:016x}" for key, value in ((LOG, origin), (TERM, term)) if value}

@@ -61,9 +61,9 @@ def exposition() -> bytes:
 class Watchdog:
     """Fails the requests that an internal error may have left without a response.
 
-    An exception in a timer or a completion callback does not identify the request that waited for it. So every request
-    that was in flight at that moment, and still is ``GRACE`` later, gets an error. Without internal errors, a watchdog
-    does nothing.
+    An exception in a timer or a completion callback does not identify the request that waited for it. So the watchdog
+    fails every request that was in flight at that moment and is still in flight ``GRACE`` later. Without internal
+    errors, a watchdog does nothing.
 
     Args:
         pending: Returns one function per in-flight request, which fails that request unless it has been completed.

@@ -23,7 +23,7 @@ class Family(NamedTuple):
     kind: str
     text: str
     samples: Iterable[tuple[str, Number]]
-    """Pairs of the text that follows the name (a suffix such as ``_sum``, and :func:`labels`) and the value."""
+    """(text, value) pairs. The text follows the metric's name, and may hold a suffix (``_sum``) and :func:`labels`."""
 
 
 def gauge(name: str, text: str, value: Number) -> Family:

@@ -7,5 +7,5 @@ Resolve = Callable[[str, Callable[[list[str]], None]], None]
 
 
 def no_dns(name: str, done: Callable[[list[str]], None]) -> None:
-    """The ``Resolve`` of a network in which every host is its own address."""
+    """A ``Resolve`` for a network without DNS. It returns the host's name as its address."""
     done([name])

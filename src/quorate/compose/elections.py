@@ -33,7 +33,7 @@ def stored(data_dir: str) -> list[Election]:
         try:
             found += _read(file.parent)
         except FileNotFoundError:
-            continue  # A start was interrupted while it replaced the files.
+            continue  # An earlier start was interrupted while it was replacing the files.
         except (OSError, ValueError) as error:
             raise UsageError(f"{file.parent} cannot be read, so Redis's master is unknown: {error}") from None
     return found

@@ -58,7 +58,10 @@ class Network:
             self._hosts.setdefault(name.lower(), self._address(replica))
 
     def view(self, replica: ServiceReplica) -> ContainerNetwork:
-        """Return the network as a container sees it. Call ``add_names`` for all of them first. Raises ConfigError."""
+        """Return the network as a container sees it.
+
+        Call ``add_names`` for all containers first. Raises ConfigError.
+        """
         keys, hosts = replica.definition.keys, dict(self._hosts)
         for link in keys.get("links") or ():
             service, _, alias = link.lower().partition(":")

@@ -3,9 +3,9 @@
 Many containers start with a few lines of shell that write a configuration file and then start the server. This module
 evaluates such lines on the container's ``Files``, which are in memory. It starts no process and writes no file.
 
-A script either has the effect that it has in ``/bin/sh``, or raises UnsupportedError. ``test_shell.py`` compares the
-two on random scripts. Do not extend the subset, because users can always mount a finished configuration. Two rules
-keep it small:
+A script either has the effect that it has in ``/bin/sh``, or raises UnsupportedError. ``test_shell.py`` compares this
+module with ``/bin/sh`` on random scripts. Do not extend the supported subset of the shell language, because users can
+always mount a finished configuration. Two rules keep the subset small:
 
 * Outside a condition, no command may fail. So ``set -e`` changes nothing.
 * A command that is not evaluated is assumed to succeed, so ``&&`` continues. Nothing else may use its status, and
@@ -455,7 +455,7 @@ class Shell:
             return (
                 self._execute(arguments[arguments.index("--") :], piped) if "--" in arguments else _Result.unknown(name)
             )
-        # The project's own script has priority, because it may replace one of the image.
+        # The project's own script has priority, because it may replace one of the image's scripts.
         for path in filter(self._files.is_file, [first] if "/" in first else [f"{each}/{first}" for each in _PATH]):
             options = re.findall(r"\A#!.* (-\w+)", self._read(path))
             name, arguments = "sh", [*options, path, *arguments]
@@ -475,7 +475,7 @@ class Shell:
 
     def _call(self, path: str, arguments: list[str], piped: str) -> _Result:
         if arguments == ["random-uuid"]:
-            return _Result()  # The cluster chooses its own id.
+            return _Result()  # Print nothing, because the cluster chooses its own id.
         if path == "/etc/confluent/docker/run":
             # Evaluate the two scripts that `run` calls first, because many compose files append commands to them.
             self._source("/etc/confluent/docker/configure; /etc/confluent/docker/ensure", is_inline=True)

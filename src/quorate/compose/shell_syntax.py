@@ -29,7 +29,7 @@ class UnsupportedError(Exception):
         super().__init__(what)
         self.line = line
         self.file_line: Origin | None = None
-        """The position of ``line`` on this machine, if the script is a file."""
+        """The file and line on this machine that correspond to ``line``, if the script is a file."""
 
     def config_error(self, command: Origin, way_out: str) -> ConfigError:
         """Return the error for the user. ``command`` is the line that has or calls the script."""

@@ -16,7 +16,7 @@ _ASSIGNMENT: Final = re.compile(
     r"""(?m)^[ \t]*(?:export +)?([\w.-]+) *(?:([=:]) *|\r?$)(?:'([^']*)'|"((?:\\.|[^"\\])*)"|(.*))"""
 )
 _MAX_VALUES: Final = 200_000
-"""The limit for one file. With aliases, a few lines of YAML can stand for billions of values."""
+"""The maximum number of values in one file. With aliases, a few lines of YAML can stand for billions of values."""
 
 
 class Origin(NamedTuple):

@@ -15,7 +15,7 @@
 ``history``
     keeps the samples of the plots, and the last results of slow queries;
 ``writer``, ``writer_targets``
-    count the acknowledged and the lost writes for the Faults view;
+    implement the *writer*, a test client on the Faults page that counts its acknowledged and lost writes;
 ``experiments``, ``explanation``
     suggest faults to inject, and explain what they did to the writer;
 ``local_catalog``
@@ -23,5 +23,6 @@
 ``server``
     is the process of ``quorate ui``.
 
-Only the writer of the Faults view uses the services between requests. An open page refreshes itself every two seconds.
+Except for the writer, the console contacts the services only to answer a browser's request. An open page refreshes
+itself every two seconds.
 """

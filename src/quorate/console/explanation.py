@@ -1,8 +1,8 @@
 """Explains the result of a ``writer.Writer``: why writes were lost, or why the service was unavailable.
 
-The inputs are the writer's acknowledgements, its read-backs and the supervisor's events. A loss is attributed to a
-recorded fault only if the member and the time both match. Times are in seconds since the Unix epoch. This module does
-no I/O.
+The inputs are the writer's acknowledged writes, its *read-backs* (reads that check for lost writes) and the
+supervisor's events. A loss is attributed to a recorded fault only if the member and the time both match. Times are in
+seconds since the Unix epoch. This module does no I/O.
 """
 
 import time
@@ -66,7 +66,7 @@ class Run(NamedTuple):
     until: float
     verified: int
     verified_until: float
-    """The start of the newest write that a read-back has looked for."""
+    """The start time of the newest write that a read-back has looked for."""
     losses: Sequence[Loss]
     outages: Sequence[tuple[float, float]]
     unavailable: bool

@@ -82,7 +82,10 @@ def _size(count: int) -> str:
 
 
 def _time(milliseconds: float) -> str:
-    """Format a Unix time in UTC. A producer may have written any number."""
+    """Format a Unix time in UTC.
+
+    A time that is out of range is shown as a number, because a Kafka producer can set any timestamp.
+    """
     try:
         return datetime.fromtimestamp(milliseconds / 1000, UTC).isoformat(" ", "milliseconds").removesuffix("+00:00")
     except (OverflowError, OSError, ValueError):

@@ -63,7 +63,7 @@ class Section(NamedTuple):
     views: dict[str, str]
     """The view of each path, as ``module.function`` in the package ``views``. Its template has the function's name."""
     forms: tuple[str, ...] = ()
-    """The paths of its ``forms``."""
+    """The paths of this entry's forms (see the package ``forms``)."""
 
 
 def _editor(folder: str) -> tuple[str, ...]:
@@ -266,7 +266,7 @@ def _render(template: str, context: dict[str, Any]) -> bytes:
 
 @cache
 def _static_files() -> dict[str, Response]:
-    """Return the response for each static file by path. No request ever names a file to open."""
+    """Return the response for each static file by path. A request's path is never used to open a file."""
 
     def walk(folder: Traversable, path: str) -> Iterator[tuple[str, Response]]:
         for entry in folder.iterdir():

@@ -51,11 +51,11 @@ class Sources:
         data_dir: The data directory of the ``quorate up`` that runs the members, or "".
         faults: Whether the user may inject faults into that cluster.
         on_node: Whether a Consul server serves the console.
-        writers: The clients of the forms, or None if the console is read-only. They wait out an election, while a view
-            should report it at once.
+        writers: The clients of the forms, or None if the console is read-only. The forms have their own clients because
+            they wait until a leader election ends, whereas a view should report the election at once.
         connect: Returns new clients of the same services.
-        jobs: The latest writer of the Faults view, by the attribute that has its service's client, and the latest
-            run of each demo.
+        jobs: The latest run of each demo, and the latest ``writer.Writer`` of each service. A writer's key is the name
+            of the attribute that holds the service's client.
         lessons: Returns the description of each demo, by its name.
     """
 

@@ -1,4 +1,4 @@
-"""The writer of the Faults view: it writes numbers to one service, and counts those that the service loses.
+"""The *writer*: a test client on the Faults page that writes numbers to a service, and counts those that are lost.
 
 The writer periodically reads its data back. A write is lost if it was acknowledged before a read-back began, and that
 read-back lacks it. Each read-back reads all writes, so it also detects the loss of a write that an earlier read-back
@@ -36,7 +36,10 @@ _SLOW_AFTER: Final = 500 * MILLISECOND
 """A write that takes this long counts as an outage, because some clients wait for a leader instead of failing."""
 _NAME: Final = re.compile(rf"{PREFIX}(\d{{10}})-[0-9a-f]{{8}}")
 _ABANDONED_AFTER: Final = 1 * HOUR
-"""Data of this age was left by a console that was killed. Newer data may belong to another console."""
+"""The age at which data is assumed to be left over from a killed console.
+
+Newer data may belong to another console that is still running.
+"""
 
 
 class _Write(NamedTuple):
@@ -69,7 +72,7 @@ class Writer:
         self.started, self.ended = time.time(), 0.0
         self._outages: list[tuple[float, float]] = []
         self._waiting_since = 0.0
-        """The start of the first write since the last acknowledgement, or 0."""
+        """The start time of the first write since the last acknowledgement, or 0."""
         self._markers = itertools.count(1)
         self._until = time.monotonic() + _RUN_TIME / SECOND
         self._task = asyncio.create_task(self._run())
@@ -183,7 +186,7 @@ class Writer:
         try:
             found = await self.target.read_back(marker)
         except NotFoundError:
-            await self._create()  # The set is gone, as after a reset. The next read-back counts the loss.
+            await self._create()  # The target is gone, as after a reset. The next read-back counts the loss.
             raise
         if marker not in found:
             raise InspectionError(_("the response came from a member that is behind"))

@@ -1,4 +1,4 @@
-"""The targets of the Faults view's ``writer``: a topic, a znode, a prefix of keys, or a Redis set."""
+"""The places to which the test client ``writer.Writer`` writes: a topic, a znode, a prefix of keys, or a Redis set."""
 
 import time
 from abc import ABC, abstractmethod
@@ -77,7 +77,7 @@ class KafkaTarget(Target):
         await self._producer.create_topic(self.name, 1, config=unlimited)
 
     async def _leader(self, client: KafkaClient) -> str:
-        client.switch_broker()  # A partitioned broker still names the former leader.
+        client.switch_broker()  # Ask another broker, because one that is cut off still names the former leader.
         return leader_address(client, await client.topic(self.name, offsets=False), 0)
 
     async def _produce(self, client: KafkaClient, value: str, acks: int) -> str:

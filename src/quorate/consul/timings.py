@@ -13,10 +13,16 @@ HEARTBEAT_INTERVAL: Final = 2 * SECOND  # Balances the servers' load per agent a
 SERF_TTL: Final = 8 * SECOND  # Four heartbeats, so that an agent can try every server four times.
 """An agent that has reached no server for this long counts as failed."""
 HEDGE_DELAY: Final = 1 * SECOND  # Half of HEARTBEAT_INTERVAL.
-"""The time after which a heartbeat also goes to all other servers, so that one failed server cannot fail the agent."""
+"""The time after which a heartbeat also goes to all other servers.
+
+Otherwise, the failure of one server could make a healthy agent count as failed.
+"""
 HEARTBEAT_TIMEOUT: Final = 4 * SECOND  # Half of SERF_TTL, so that a heartbeat that hangs is sent again in time.
 REBALANCE_INTERVAL: Final = 2 * MINUTE  # Consul's clientRPCMinReuseDuration.
-"""An agent moves to another server after one to two times this long, so that a restarted server gets its share."""
+"""An agent moves to another server after one to two times this long.
+
+This gives a restarted server its share of the agents.
+"""
 RECONNECT_TIMEOUT: Final = 3 * DAY  # Consul's reconnect_timeout.
 """The default time for which a failed agent's node stays in the catalog."""
 TOMBSTONE_RETENTION: Final = 1 * DAY  # Serf's TombstoneTimeout, for which an agent that has left stays listed.

@@ -48,7 +48,7 @@ class Topic:
         self.demo.wait_for(in_sync, "the replicas")
 
     def show(self) -> tuple[int, list[int]]:
-        """Print the partition's state. Return the number of acknowledged records, and the log ends."""
+        """Print the partition's state. Return the number of acknowledged records, and each replica's log end offset."""
         acknowledged = sum(future.succeeded() for future in self.futures)
         partition, ends = self.kafka.partition(self.name), self.kafka.log_end_offsets(self.name)
         self.state.show_logs(self.kafka.leader_of(self.name))

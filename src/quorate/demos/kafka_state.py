@@ -8,7 +8,7 @@ from quorate.demos.replica_log import ReplicaLog
 from quorate.testing import KafkaService, Member
 
 _BATCH = Struct(">qii7xi")
-"""The start of a record batch: its first offset, its length, its leader epoch, and its last offset's delta."""
+"""The header of a record batch: its first offset, its length, its leader epoch, and its last offset's delta."""
 _OFFSET_AND_LENGTH_BYTES = 12
 
 
@@ -22,7 +22,7 @@ class KafkaState:
     def show_logs(self, leader: Member) -> None:
         """Report the changes in the files. New records appear as a Produce on the leader, or a Fetch on a follower."""
         demo = self._demo
-        # The leader is read last, so it has all that its followers have fetched.
+        # The leader is read last, so that its log has every record that its followers have fetched.
         readings = [(broker, self._on_disk(broker)) for broker in sorted(self._logs, key=leader.__eq__)]
         for broker, found in reversed(readings):
             log = self._logs[broker]

@@ -66,7 +66,7 @@ class Demo:
     _parts: int = 0
 
     def part(self, title: str) -> None:
-        """Begin the next of the three parts."""
+        """Begin the next of the demo's three parts."""
         self._parts += 1
         self._step("part", {language: f"{self._parts}. {text}" for language, text in phrase(title).items()})
 
@@ -81,7 +81,7 @@ class Demo:
     def message(
         self, source: "str | Member", target: "str | Member", text: str, /, *, lost: bool = False, **values: object
     ) -> None:
-        """Print a message from one node to another. The page shows its name, if ``text`` begins with one."""
+        """Print a message from one node to another. The page shows the message's name, if ``text`` begins with one."""
         self._step("lost" if lost else "message", phrase(text, **values), source, target)
 
     def node(
@@ -171,9 +171,9 @@ class Demo:
 
         Args:
             service: The service.
-            events: Regular expressions, and the template for the first that is found. The named groups are its values.
-                The group ``to`` is the number or name of the node that receives a message, which may be ``Lost``.
-                No line is printed twice.
+            events: Maps regular expressions to templates. A line gets the template of the first matching expression.
+                The named groups are the template's values. The group ``to`` is the number or name of the node that
+                receives a message. A ``Lost`` template marks a message that does not arrive. No line is printed twice.
             until: Texts that the logs must contain. The block ends when all of them have appeared.
             history: Whether to begin with the members' start, instead of now.
             names: Texts to replace in the log lines before the search, such as addresses.

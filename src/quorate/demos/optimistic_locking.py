@@ -1,4 +1,4 @@
-"""Optimistic locking: a write names the version that it has read, and is repeated if that version is outdated."""
+"""Optimistic locking: a write carries the version that the client has read. If that is outdated, the client retries."""
 
 import itertools
 from collections.abc import Callable

@@ -7,7 +7,7 @@ from quorate.kv.client import DeadlineExceededError
 from quorate.kv.client.sync import Client
 from quorate.testing import Cluster, Kv
 
-# These lines are in the members' debug logs. A ballot is the round and the member that proposes it.
+# These lines are in the members' debug logs. A ballot consists of a round number and the proposing member's number.
 SENT = r"to member (?P<to>\d): {} ballot (?P<ballot>[\d.]+)"
 ELECTION = {
     SENT.format("Prepare"): "Prepare   ballot {ballot}: will you follow me?",

@@ -39,7 +39,7 @@ def send_word(address: str, word: bytes) -> str:
 class _LiveDisk(FileDisk):
     """A read-only view of a running member's files, which shows only the first ``_LOG_BYTES`` of each.
 
-    It ignores the repairs that a log's reader submits.
+    All writes are ignored, because the code that reads a log may try to repair it.
     """
 
     def submit(self, operations: Sequence[Operation], done: Done) -> None: ...

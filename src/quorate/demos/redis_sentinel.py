@@ -84,7 +84,7 @@ def run(demo: Demo) -> None:
     with deployment() as (sentinels, client):
         state = SentinelState(demo, sentinels)
         state.show()
-        # These writes are old enough to be on the replicas.
+        # Wait until both replicas have this first batch, which stands for older writes.
         execute_confirmed(orders(client, 0), replicas=2, timeout=TIMEOUT / SECOND)
         demo.message(sentinels.master, "client", "OK: {count} writes are acknowledged", count=BATCH)
         state.show()

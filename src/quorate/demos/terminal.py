@@ -10,7 +10,7 @@ EXPLANATION: Final = "\f"
 
 
 def styled(text: str, style: str) -> str:
-    """Return ``text`` in one of the styles. The pager removes them unless the terminal takes colors."""
+    """Return ``text`` in one of the styles. The pager removes the styles unless the terminal supports colors."""
     return f"\x1b[{style}m{text}\x1b[0m"
 
 

@@ -1,7 +1,8 @@
 """The catalog by application, as Eureka clients fetch it: in full, or as a delta with a hash code of the whole.
 
-Like Eureka's ``ResponseCache``, it builds each response once for all clients until the next change. An instance is
-encoded once while it is unchanged, and so is each block of the two large lists (``listing``).
+Like Eureka's ``ResponseCache``, this module builds each response once for all clients until the next change. It also
+caches the encoding of each instance, and of each block of the full list and the delta (see ``listing``), until that
+instance or block changes.
 """
 
 import json
@@ -37,7 +38,10 @@ BodyCallback = Callable[[bytes], None]
 
 
 class _EncodedInstance:
-    """An instance as a list shows it, with its cached encodings. An empty ``action`` is the one in the record."""
+    """An instance as a list shows it, with its cached encodings.
+
+    If ``action`` is empty, the action type in the instance's record is used.
+    """
 
     def __init__(self, instance: Instance, node: Node, action: str = "", evicted_ms: int = 0) -> None:
         self.instance = instance
@@ -244,7 +248,7 @@ class Applications:
             assert old is not None, "a change must have an old or a new record"
             entry = _EncodedInstance(old.instance, old.node, DELETED, self._env.wall_ms())
         elif before is None or SOURCE in after.extra:
-            # A record from Eureka stores its own action type, and any other is shown as added.
+            # A record from Eureka stores its own action type, and a record from any other API is shown as added.
             entry = self._encoded[key]
         else:
             entry = _EncodedInstance(after, self._encoded[key].node, MODIFIED)
@@ -271,7 +275,8 @@ class Applications:
         for instance in self._catalog.on_node(name):
             old, node = self._encoded.get(instance.key), self._catalog.node_of(instance)
             if old is not None and (old.node.health, old.node.address) != (node.health, node.address):
-                # The change must be in the deltas too, or clients see it only after a wrong hash code.
+                # Add the change to the delta too. Otherwise, clients would see it only when a mismatch of the hash code
+                # makes them fetch the full list.
                 self._changed(instance.key, instance, instance)
 
 

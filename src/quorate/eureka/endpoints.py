@@ -118,7 +118,11 @@ class EurekaEndpoints:
         self._peers.stop()
 
     def __call__(self, request: Request) -> Result:
-        """Serve a read from this member's copy, as Eureka does. Anything else needs a current copy."""
+        """Serve a request.
+
+        As in Eureka, a read uses this member's copy of the catalog even if it is stale. Any other request waits until
+        the copy is current.
+        """
         if request.method in ("GET", "OPTIONS"):
             return self._authorized(request)
         failure = partial(self._error, request, 503)
@@ -176,7 +180,7 @@ class EurekaEndpoints:
     # ---- reads
 
     def _cached(self, endpoint: Endpoint) -> Endpoint:
-        """Return the endpoint behind the response cache, or unchanged if the safeguards are on."""
+        """Wrap the endpoint in the response cache, or return it unchanged if the safeguards are on."""
 
         def cached(call: _Call) -> Result:
             return self.cache.get(self._env.now(), (call.request.path, call.format), partial(endpoint, call))

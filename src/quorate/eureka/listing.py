@@ -1,4 +1,4 @@
-"""Encodes lists of applications in blocks, so that a change encodes and compresses only its own block again.
+"""Encodes lists of applications in blocks, so that only a changed block must be encoded and compressed again.
 
 A compressed block refers to no earlier data and ends at a byte boundary, so the blocks add up to one deflate stream
 (RFC 1951). A gzip member for each block would be simpler, but some clients stop reading after the first member.
@@ -101,7 +101,7 @@ class Listing:
             self._regroup(start, start + 2)
 
     def _change(self, position: Position) -> tuple[int, _Block, int]:
-        """Discard the encodings of a position's block. Return its number, the block, and the offset in it."""
+        """Discard the encodings of a position's block. Return (block number, block, offset in the block)."""
         number = bisect_right(self._blocks, position, 1, key=lambda block: block.positions[0]) - 1
         block = self._blocks[number]
         block.pieces = {}

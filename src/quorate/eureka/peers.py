@@ -1,7 +1,8 @@
-"""Replicates changes to peer Eureka servers, so that clients can use either kind during a rolling migration.
+"""Replicates changes to peer Eureka servers, so that clients can use Eureka or Quorate during a rolling migration.
 
 The member that owns an instance sends the instance's changes, and sends heartbeats while the instance is alive. Changes
-from a peer are not sent back: an instance whose client talks to a peer is marked until the client talks to a member.
+from a peer are not sent back. For that purpose, an instance is marked when its client talks to a peer, and the mark is
+removed when the client talks to a member.
 
 If a peer is unreachable or a member fails, the missed changes are soon repaired. The response to a heartbeat shows that
 the peer's copy is missing or outdated, and a registration follows.

@@ -19,9 +19,10 @@ _Key = tuple[str, Format]
 
 
 class ResponseCache:
-    """Repeats each response until the interval ends. As in Eureka, the first read of a list is current.
+    """Repeats each response until the cache's update interval ends.
 
-    So is every read of a list that does not fit into ``BYTES_MAX``.
+    As in Eureka, the first read of a list returns current data. A list that does not fit into ``BYTES_MAX`` is not
+    cached, so it is always current.
     """
 
     def __init__(self) -> None:

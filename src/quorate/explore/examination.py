@@ -270,8 +270,9 @@ class Examination:
             return
         await runner.let_consumers_commit()
         await self._restart(Later())
-        # Do not advance the clock if the wrong keys would simply expire, because that would hide the bug. If only the
-        # user's check has failed in a race, such a key may be the reason too.
+        # Do not advance the clock if the wrong keys would simply expire, because that would hide the bug. The same
+        # applies to a race in which only the user's check has failed, because an expiring key may have caused that
+        # failure.
         changes = outcome.difference.changes if outcome.difference else ()
         expiring = [change.entry.ttl is not None and change.kind is not ChangeKind.MISSING for change in changes]
         time_may_hide = all(expiring) if changes else outcome.race

@@ -27,7 +27,7 @@ _EVERYTHING: Final = "*"
 _GENERATED: Final = re.compile(
     r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|(?<![^\W_])(?!v\d\b)[^\W_\d]*\d[^\W_]*", re.I
 )
-"""A UUID, or a word with a digit that is not the version of an API."""
+"""A UUID, or a word that contains a digit. An API version such as ``v2`` does not match."""
 _UNNAMED_KEYS: Final = re.compile(
     r"KEYS|SCAN|DBSIZE|RANDOMKEY|SORT(_RO)?|Z(UNION|INTER|DIFF)STORE|GEORADIUS(BYMEMBER)?"
 )

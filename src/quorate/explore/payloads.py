@@ -62,7 +62,7 @@ def _decode(data: bytes) -> object:
         with suppress(ValueError, RecursionError):
             return json.loads(data)
     elif data.startswith(_PICKLE_HEADERS):
-        with suppress(Exception):  # The module documents that malformed input may raise any exception.
+        with suppress(Exception):  # ``pickle`` documents that malformed input may raise any exception.
             return _InertUnpickler(io.BytesIO(data)).load()
     elif data.startswith(_ZLIB_AND_GZIP_HEADERS):
         with suppress(zlib.error):
@@ -71,8 +71,8 @@ def _decode(data: bytes) -> object:
         with suppress(ValueError, TypeError, OverflowError):
             return msgpack.unpackb(data, raw=True, strict_map_key=False, timestamp=3)  # 3 returns datetimes.
     elif _BASE64.fullmatch(data):
-        # A random token can be valid base64 whose bytes happen to be valid msgpack, so msgpack is accepted only with
-        # padding.
+        # A random token can be valid base64 whose bytes happen to be valid msgpack, so msgpack is accepted only if the
+        # base64 text ends with padding ("=").
         inner = base64.b64decode(data)
         if inner[0] not in _MSGPACK_CONTAINERS or inner.startswith(_PICKLE_HEADERS) or data.endswith(b"="):
             return _decode(inner)

@@ -70,7 +70,7 @@ async def survey(runners: Sequence[Runner], oracle: Oracle) -> Survey:
         # otherwise be attributed to the actions.
         if runner is runners[-1] and profile.recovering_apps:
             if share:
-                await runner.watch_for_late_work()  # A restart would cancel any delayed work.
+                await runner.watch_for_late_work()  # Watch first, because a restart would cancel delayed work.
             start = await record_restarts(runner, restarts)
         elif not share and profile.is_synchronous:
             # This runner has nothing to record, so it uses the time to start its second copies.

@@ -69,7 +69,7 @@ class Profile:
     synchronous_actions: frozenset[str] = frozenset()
     """The recorded requests that have never caused any work after their responses."""
     ambient: frozenset[Point] = frozenset()
-    """The statements that most recorded requests send: see ``workload.kinds``."""
+    """The statements that most recorded requests send: see ``recorded.kinds``."""
 
 
 @dataclass(eq=False)

@@ -128,7 +128,8 @@ class Scheduler:
         """Complete the result, also if the search was interrupted."""
         result = self._result
         for examination, outcome in self._unconfirmed:
-            latest = examination.verdict()  # The oracle may have learned the noise since then.
+            # Judge the run again, because the oracle may meanwhile have learned that the difference is noise.
+            latest = examination.verdict()
             result.add(outcome if latest.verdict is Verdict.WRONG and not result.finding_for(latest) else latest)
         for suspicion in self._suspicions:
             if suspicion.confirmed is None:

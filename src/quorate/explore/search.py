@@ -80,7 +80,7 @@ class Search:
         self._apps: Mapping[str, plan.AppTraits] = {}
 
     def end_recording(self) -> bool:
-        """End the recording of the user's requests, so that the search begins. Return whether there was one."""
+        """End the recording of the user's requests, so that the search begins. Return whether it was running."""
         was_recording, self._is_recording_user = self._is_recording_user, False
         return was_recording
 

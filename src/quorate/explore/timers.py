@@ -1,4 +1,4 @@
-"""Finds work that a timer starts, such as a scheduled runner, so that faults can be injected into it too.
+"""Finds work that a timer starts, such as a scheduled job, so that faults can be injected into it too.
 
 The search runs an action, and restarts the apps with their clocks set forward. Most schedulers look for due work at
 startup, or poll for it. Some sleep for a minute first, so the search restarts the apps once more with a clock that runs
@@ -150,7 +150,7 @@ async def learn_housekeeping(runners: Sequence[Runner], noise: Noise, survey: Su
 
 
 def _has_other_result(noise: Noise, survey: Survey, data: Sequence[DataEntry]) -> bool:
-    """Return whether a run of the first action has left other numbers of entries than its recording."""
+    """Return whether a run of the first action has left more or fewer entries than its recording has."""
     return not _written_by_actions(noise, survey).isdisjoint(noise.uneven(survey.writes[0].after, data))
 
 

@@ -13,8 +13,11 @@ SETTLE: Final = 0.03
 It spans two samples of the idle clock, and covers the 5 ms for which Kafka's producers collect records.
 """
 QUIET_MIN: Final = 0.2
-"""The shortest silence after which background work counts as finished, or a competitor as blocked. It is twice the
-100 ms after which Kafka's clients and redis-py's lock try again. The sleeps that the recordings show are added."""
+"""The shortest silence after which background work counts as finished, or a competitor counts as blocked.
+
+It is twice the 100 ms after which Kafka's clients and redis-py's lock try again. The search extends this silence by the
+sleeps that it has measured in the recordings.
+"""
 SLEEP_MARGIN: Final = 1.25
 """The factor by which a sleep may be longer than the one that was measured. Kafka's clients add 20 % of jitter."""
 WOKEN_WITHIN: Final = 0.1
@@ -50,8 +53,11 @@ timeout, which is often 10 s, because a timeout would look like a failure caused
 GRACE_PERIOD: Final = 10.0
 """The time between SIGTERM and SIGKILL, as in ``docker stop``."""
 LEASE: Final = 5 * 3600
-"""The seconds by which the clocks advance so that leases expire. The longest default that we know is graphile-worker's,
-with four hours. Two such steps stay below the 24 hours for which idempotency keys are usually kept."""
+"""The seconds by which the clocks advance so that leases expire.
+
+The longest default lease that we know is that of graphile-worker, which lasts four hours. Even if the clocks advance
+twice, less time passes than the 24 hours for which idempotency keys are usually kept.
+"""
 SLOW_TIMER: Final = 65.0
 """The longest sleep of a scheduler for which experiments wait in real time. It covers a cron that ticks each minute."""
 FAST_CLOCK: Final = 30

@@ -42,4 +42,4 @@ FIELDS: Final = (
 HELPER: Final = "quorate-helper"
 """The client name of Quorate's own helpers and probes, whose requests are not the application's."""
 NO_OP_PATH: Final = b"/quorate-no-op"
-"""The path of the HTTP requests that must have no effect."""
+"""The URL path of an HTTP no-op, which is a request that must have no effect."""

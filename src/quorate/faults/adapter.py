@@ -21,7 +21,7 @@ R = TypeVar("R", bound=Request)
 class Adapter(ABC, Generic[R]):
     """Parses the protocol of one connection. By default, each message starts with its length in four bytes.
 
-    The methods normally receive a whole message, including its length or header. They receive only its start if:
+    The methods normally receive a whole message, including its length or header. They receive only its first bytes if:
 
     - the message is larger than 16 MiB,
     - the server sends a part of the message from a file,
@@ -52,7 +52,7 @@ class Adapter(ABC, Generic[R]):
     def interim(self, buffer: bytearray) -> bytes:
         """Return an interim response, such as ``100 Continue``, if the client needs one to finish its request.
 
-        The server cannot send it, because the interceptor is still holding the incomplete request.
+        The server cannot send this response, because the interceptor is still holding the incomplete request.
         """
         return b""
 
@@ -105,7 +105,10 @@ class Adapter(ABC, Generic[R]):
         """Return the error that replaces the server's response, or None to close the connection."""
 
     def end_session(self, session: str, request: R) -> tuple[bytes, bytes]:
-        """Return a request that ends one of ``Request.sessions``, and its id. It is sent just before ``request``."""
+        """Return a request that ends one of ``Request.sessions``, and the id of this new request.
+
+        The new request is sent just before ``request``.
+        """
         raise NotImplementedError
 
     def can_fail(self, request: R, name: str) -> bool:
@@ -122,7 +125,7 @@ class Protocol:
     """A service's adapters, and the names that its rules may use."""
 
     adapters: Callable[[], Callable[[], AnyAdapter]]
-    """Returns a factory of adapters. These share what they learn from the servers."""
+    """Returns a factory of adapters. The adapters of one factory share what they learn from the servers."""
     operations: Collection[str]
     further_operations: Pattern[str] | None = None
     """A pattern for operations that cannot be listed in advance, such as the commands of Redis modules."""
@@ -131,9 +134,9 @@ class Protocol:
     selectors_of: Callable[[str], Sequence[str]]
     """Returns the selectors that can match an operation."""
     retriable: Mapping[str, str]
-    """By operation, an error after which a client should try again."""
+    """Maps each operation to an error after which a client should try again."""
     permanent: Mapping[str, str]
-    """By operation, an error after which a client should not try again."""
+    """Maps each operation to an error after which a client should not try again."""
     refusals: Mapping[str, str] = field(default_factory=dict)
     """The error that ``kinds.failure_for`` injects, by operation. For other operations, it closes the connection."""
     expirable: Collection[str] = ()

@@ -1,6 +1,6 @@
 """The bytes of a request and of its response, from which a report can later show the values.
 
-They are kept only for a policy with ``keeps_values``, and are never logged. Nothing is decoded here, because few
+The bytes are kept only for a policy with ``keeps_values``, and are never logged. Nothing is decoded here, because few
 requests ever appear in a report.
 """
 
@@ -30,13 +30,13 @@ class Execution:
     bind: bytes = b""
     """The body of its Bind message or COM_STMT_EXECUTE. A simple Query has none."""
     rows: list[bytes] = field(default_factory=list)
-    """The bodies of its first rows."""
+    """The message bodies of the first rows of its result."""
     tag: bytes = b""
 
 
 @dataclass(slots=True, repr=False)
 class Capture:
-    """The start of a request and of its response. A request to an SQL database has ``executions`` instead."""
+    """The first bytes of a request and of its response. A request to an SQL database has ``executions`` instead."""
 
     sent: bytes = b""
     received: bytes = b""

@@ -64,14 +64,14 @@ class Sender:
                 _note(self._of_process, session, request)
 
     def expirable(self, request: Request) -> Sequence[str]:
-        """Return the sessions that ``expire`` would end at a request."""
+        """Return the sessions that ``expire`` would end if it were injected into ``request``."""
         if request.sessions or not self.adapter.detached_sessions:
             return () if request.ends_sessions else request.sessions
         alive = [session for session in self._sessions if session in self._of_process]
         return (alive or list(self._of_process))[-1:]
 
     def expire(self, request: Request) -> Sessions:
-        """Forget the ``expirable`` sessions, and return each with the request."""
+        """Forget the ``expirable`` sessions, and return a dict that maps each of them to ``request``."""
         sessions = self.expirable(request)
         for session in sessions:
             self._of_process.pop(session, None)

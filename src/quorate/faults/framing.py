@@ -25,7 +25,10 @@ class InputBudget:
         self._held: dict[object, int] = {}
 
     def reserve(self, owner: object, size: int) -> bool:
-        """Replace the reservation of a connection. Return False, and reserve nothing, if there is no room."""
+        """Reserve ``size`` bytes for a connection, in place of its previous reservation.
+
+        Return False, and reserve nothing, if there is no room.
+        """
         self.release(owner)
         if size > _UNCOUNTED_BYTES:
             if sum(self._held.values()) + size > _BUDGET:

@@ -23,7 +23,7 @@ from quorate.faults.protocols import postgres_wire as wire
 from quorate.faults.protocols.postgres import PostgresRequest
 from quorate.faults.protocols.sql import analyze
 
-if TYPE_CHECKING:  # A search without MySQL does not wait for the import of sqlglot.
+if TYPE_CHECKING:  # A real import would load sqlglot, and so delay a search that does not use MySQL.
     from quorate.faults.protocols.mysql import MySqlRequest
 
 _NOT_IN_SIMPLE_RESPONSE: Final = b"12nAS"
@@ -34,10 +34,13 @@ They are ParseComplete, BindComplete and NoData, and the two notifications that 
 
 
 class HoldCommit(Hold):
-    """Holds the commit of a request that ``is_transaction``. The policy must return it for the response too.
+    """Holds the commit of a request whose ``is_transaction`` is true.
+
+    The policy must return this fault from both ``arrived`` and ``responded``.
 
     Args:
-        on_executed: Called once the server has executed the statements, with whether they may have changed a row.
+        on_executed: Called once the server has executed the statements. Its argument says whether they may have changed
+            a row.
     """
 
     def __init__(self, on_executed: Callable[[bool], None]) -> None:

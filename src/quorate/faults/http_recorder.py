@@ -1,4 +1,7 @@
-"""An HTTP service that records its calls. It stands for a payment provider, a webhook or any other outside service."""
+"""An HTTP service that records its calls.
+
+It stands in for a payment provider, a webhook or any other outside service.
+"""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -30,7 +33,7 @@ class HttpCall(NamedTuple):
     body: bytes
     """The body of the request."""
     status: int
-    """The status of the service's response, which a fault may have kept from the client."""
+    """The status of the service's response. If a fault was injected, the client may not have received it."""
 
     @property
     def write(self) -> bool:

@@ -33,7 +33,7 @@ class Injector(FaultPolicy):
         self._budget = InputBudget()
         self._sessions: ProcessSessions = {}
         self._deferred: dict[Exchange, Rule] = {}
-        """The rules that have matched a request, and act at its response."""
+        """The rules that have matched a request, and will inject their faults when its response arrives."""
         hook.changed = self._update
         self._update(hook.state)
 
@@ -73,7 +73,7 @@ class Injector(FaultPolicy):
         rule = self._deferred.pop(exchange, None)
         if rule is None:
             return None
-        if exchange.action:  # It was confirmed on arrival.
+        if exchange.action:  # ``arrived`` has already called ``confirm`` for this rule.
             return self._fault(rule, exchange)
         if outcome.error and exchange.request.write:
             refund(rule, "the server rejected the request")
@@ -105,7 +105,7 @@ class Injector(FaultPolicy):
 
     def kill(self, sender: Sender, rule: Rule) -> None:
         """Kill a client, and let all members know."""
-        with suppress(OSError):  # Without the record, the sessions last until their timeouts.
+        with suppress(OSError):  # If the file cannot be written, the client's sessions last until they time out.
             open(self._death_record(sender), "wb").close()
         sender.kill(rule)
 

@@ -28,11 +28,11 @@ from quorate.runtime.net.stream import WRITE_HIGH_WATER, Stream, relay_eof
 
 _WINDOW_TICK: Final = 20 * MILLISECOND
 _WINDOW_QUIET_TICKS: Final = 3
-"""After a lost response, the connection is closed once it has been idle for so many ticks, and no write is pending."""
+"""After a lost response, the connection is closed once it has been idle for this many ticks with no write pending."""
 _WINDOW_TICKS_MAX: Final = 100
 """The most ticks to wait before closing, in case the client keeps sending or a write blocks."""
 _LEAVE_TIMEOUT: Final = 60 * SECOND
-"""The time for which the server's side of a killed client's connection may stay open, to end its sessions."""
+"""How long the connection to the server may stay open after a client is killed, so that its sessions can be ended."""
 
 
 class State(Enum):
@@ -111,7 +111,7 @@ class Interceptor:
         self._forward(b"")
 
     def _forward(self, first: bytes) -> None:
-        """Give the handler ``first``, and then the buffered requests until one has to wait."""
+        """Pass the bytes in ``first`` to the handler, and then the buffered requests until one has to wait."""
         pieces, requests = [first] if first else [], self._requests
         self._budget.release(self)
         while requests.buffer and self._state in _FORWARDING:
@@ -164,7 +164,7 @@ class Interceptor:
         return message
 
     def _forget_body(self) -> None:
-        """Stop buffering a request to which the server responds before its end, usually to refuse it."""
+        """Stop buffering an incomplete request, because the server has already responded, usually with a refusal."""
         self._budget.release(self)
         data, starts = self._requests.take_start()
         self._passed = 0
@@ -179,7 +179,7 @@ class Interceptor:
         self._expect_own(b"").then = self.proceed
 
     def _expect_own(self, id_: bytes) -> Exchange:
-        """Await the response to a request that the client has not sent, in order to discard it."""
+        """Await the response to one of the interceptor's own requests. That response will be discarded."""
         exchange = Exchange(self.adapter.service, Request("", {}, id_, has_response=False), self._sender)
         self._pending.setdefault(id_, deque()).append(exchange)
         return exchange
@@ -299,7 +299,7 @@ class Interceptor:
     # ---- The steps of faults
 
     def wait(self) -> None:
-        """Keep further requests from the handler until ``proceed``."""
+        """Pass no more requests to the handler until ``proceed`` is called."""
         self._state = State.WAITING
 
     def stop_reading(self) -> None:
@@ -307,7 +307,7 @@ class Interceptor:
         self._pause("fault")
 
     def proceed(self, first: bytes = b"") -> None:
-        """Give the handler ``first``, and the requests that have waited."""
+        """Pass the bytes in ``first`` to the handler, and then the requests that have waited."""
         if self._state is State.WAITING:
             self._state = State.OPEN
         if self._state in _FORWARDING:

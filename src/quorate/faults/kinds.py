@@ -18,7 +18,7 @@ from quorate.faults.rules import RequestRules, Rule
 
 
 class RuleContext(Protocol):
-    """The part of the ``injector`` that the faults of rules need."""
+    """The part of the ``injector`` that a ``RuleFault`` uses."""
 
     rules: RequestRules
 
@@ -47,7 +47,7 @@ class RuleFault(Fault):
 
     @classmethod
     def can_hit(cls, rule: Rule, exchange: Exchange) -> bool:
-        """Return whether a request that the rule selects can get this fault."""
+        """Return whether this fault can be injected into a request that matches the rule."""
         return True
 
 

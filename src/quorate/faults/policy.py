@@ -35,7 +35,7 @@ class Exchange:
     marked: bool = False
     """Whether a no-op was sent for this request. The response to the no-op then completes the exchange."""
     stopped_by: "Fault | None" = None
-    """The fault that has kept the request from the server, and acts at the response to the no-op."""
+    """The fault that replaced the request with a no-op. It is injected when the server responds to the no-op."""
     then: Callable[[], None] | None = None
     """The interceptor's next step after the response."""
 
@@ -85,7 +85,7 @@ class FaultPolicy:
         return None
 
     def responded(self, exchange: Exchange, outcome: RequestOutcome) -> Fault | None:
-        """Return the fault that hits an executed request before the client gets the response.
+        """Return the fault to inject after the request is executed, but before the client gets the response.
 
         A request that has no response, such as Produce with acks=0, counts as answered when it is passed on. It can
         get a fault here only if ``arrived`` has returned ``AwaitResponse``.

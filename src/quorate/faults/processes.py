@@ -20,7 +20,7 @@ _DEPTH_MAX: Final = 256
 """The maximum number of ancestors to follow. PIDs that are reused during the walk could otherwise form a cycle."""
 
 _recent: Final[deque[int]] = deque(maxlen=4)
-"""The latest senders, which probably open the next connection too."""
+"""The PIDs of the latest clients. They are checked first, because one of them probably opens the next connection."""
 
 
 def pid_of(peer: _Address, local: _Address) -> int:
@@ -33,7 +33,7 @@ def pid_of(peer: _Address, local: _Address) -> int:
         return 0
     newest_first = chain.from_iterable(reversed(listing()) for listing in (lambda: _recent, syscalls.process_ids))
     pid = next((pid for pid in newest_first if syscalls.has_socket(pid, inode)), 0)
-    # A forked child has copies of its parent's sockets.
+    # Choose the oldest ancestor that has the socket, because a forked child has copies of its parent's sockets.
     while pid and syscalls.has_socket(parent := _stat(pid, 1), inode):
         pid = parent
     if pid and pid not in _recent:
@@ -82,6 +82,6 @@ def _ancestors(pid: int) -> list[int]:
 
 
 def _stat(pid: int, index: int) -> int:
-    """Return a field of proc_pid_stat(5), counted from the state, or 0 if the process has ended."""
+    """Return a field of proc_pid_stat(5), or 0 if the process has ended. Index 0 is the field ``state``."""
     fields = syscalls.read_procfs(f"{pid}/stat").rpartition(")")[2].split()
     return int(fields[index]) if fields else 0

@@ -41,7 +41,7 @@ _ROUTES_MAX: Final = 256
 
 
 class Proxy:
-    """One listener for the given servers of each service, and one for each server that they announce."""
+    """A proxy with one listener for each service, and another for each address that the servers announce."""
 
     def __init__(self, env: AsyncioEnvironment, policy: FaultPolicy) -> None:
         self._env, self._policy = env, policy
@@ -53,7 +53,7 @@ class Proxy:
         self._forwarders: WeakSet[Forwarder] = WeakSet()
 
     def listen(self, service: str, servers: Sequence[Address], port: int = 0, host: str = _HOST) -> Address:
-        """Relay the connections to ``port`` to the first of ``servers`` that accepts them."""
+        """Listen on ``port``, and relay each connection to the first of ``servers`` that accepts it."""
         make: Callable[[], Rewriter] = Rewriter
         if service == "kafka":
             from quorate.faults.announcements.kafka import KafkaRewriter
@@ -104,8 +104,8 @@ class Proxy:
 def main(arguments: Sequence[str]) -> int:
     """Run the proxy until a stop signal, and return the exit status."""
     service, listeners, *addresses = arguments
-    # A proxy that reports no role shares its server's log. It logs only errors, so that the last line still shows why
-    # the server failed to start.
+    # A proxy that does not report its role to the supervisor shares its server's log. It logs only errors, so that the
+    # last line still shows why the server failed to start.
     level = logging.INFO if SOCKET in os.environ else logging.ERROR
     logging.basicConfig(level=level, format="%(asctime)s %(levelname)-5s %(name)s: %(message)s")
 

@@ -70,4 +70,4 @@ class RequestOutcome(NamedTuple):
 
 
 SUCCESS: Final = {effect: RequestOutcome(effect=effect) for effect in (False, True)}
-"""The usual outcomes by their ``effect``, so that a request need not build its own."""
+"""The two successful outcomes, by ``effect``. They are shared, so that a request need not build its own."""

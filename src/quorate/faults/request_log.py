@@ -136,7 +136,7 @@ def _rows(path: str) -> list[list[Any]]:
 
 
 def read(folder: str, members: Sequence[str], since: Mapping[str, float]) -> list[LoggedRequest]:
-    """Return the members' requests in order. ``since`` has the earliest time by service."""
+    """Return the members' requests in order of arrival. ``since`` maps a service to the earliest time to include."""
     requests: dict[tuple[str, int], LoggedRequest] = {}
     for member in members:
         for number, *row in _rows(path_of(folder, member)):

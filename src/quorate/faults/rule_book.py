@@ -21,9 +21,10 @@ _LISTED_MAX: Final = 20
 
 
 class RuleBook:
-    """The rules for the running ``services``, with their counters in ``folder``. Some may be ``upstream``.
+    """The rules for the running ``services``, with their counters in ``folder``.
 
-    ``owner`` is the process that started the cluster for its tests, or 0.
+    ``upstream`` names the services whose servers Quorate has not started. ``owner`` is the process that started the
+    cluster for its tests, or 0.
     """
 
     def __init__(self, folder: str, services: Iterable[str], upstream: Collection[str] = (), owner: int = 0) -> None:

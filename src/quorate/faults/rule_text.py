@@ -14,7 +14,10 @@ _WIDTH: Final = 160
 
 
 def never_fired(rule: Mapping[str, Any], requests: Iterable[LoggedRequest]) -> str:
-    """Return the message for a rule as ``RuleBook`` describes it, with the requests that come nearest to matching."""
+    """Return the message for a rule that never fired, with the requests that came nearest to matching it.
+
+    ``rule`` is a description from ``RuleBook``.
+    """
     counts: Counter[str] = Counter()
     distances: dict[str, tuple[bool, float]] = {}
     for request in requests:

@@ -68,7 +68,7 @@ class RequestRules:
         self._delays: dict[Callable[[], None], tuple[Rule, asyncio.TimerHandle]] = {}
 
     def update(self, active: Sequence[Rule]) -> None:
-        """Replace the rules, and release the requests that ended rules still delay."""
+        """Replace the rules, and release the requests that are still delayed by a rule that has ended."""
         self.active = active
         for release, (rule, _) in list(self._delays.items()):
             if rule not in active:

@@ -18,7 +18,7 @@ from quorate.inspection.errors import AccessDeniedError, NotFoundError
 
 
 class ClientTarget(NamedTuple):
-    """A serving member. ``credentials`` are those of ``Service.credentials``, and ``timeout`` is in seconds."""
+    """A serving member to probe. ``credentials`` come from ``Service.credentials``. ``timeout`` is in seconds."""
 
     service: str
     role: str
@@ -135,7 +135,8 @@ async def _postgres(target: ClientTarget) -> None:
     try:
         await asyncio.to_thread(execute, target.address, target.credentials, write, target.timeout)
     except NotFoundError as error:
-        raise AccessDeniedError(str(error)) from None  # A missing psql says nothing about the server.
+        # Raise AccessDeniedError, so that a missing psql does not count as a failure of the server.
+        raise AccessDeniedError(str(error)) from None
 
 
 async def _mysql(target: ClientTarget) -> None:
@@ -146,7 +147,8 @@ async def _mysql(target: ClientTarget) -> None:
     try:
         await asyncio.to_thread(check_writable, target.address, target.credentials, target.timeout)
     except MissingExtraError as error:
-        raise AccessDeniedError(str(error)) from None  # A missing driver says nothing about the server.
+        # Raise AccessDeniedError, so that a missing driver does not count as a failure of the server.
+        raise AccessDeniedError(str(error)) from None
 
 
 _PROBES: Final = {

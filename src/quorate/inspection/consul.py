@@ -100,7 +100,7 @@ class ConsulInspector:
         return require_registry(response).json() is True
 
     async def delete(self, key: str, index: int) -> bool:
-        """Delete a key, or return False if it has another modify index."""
+        """Delete a key, or return False if its modify index is not ``index``."""
         return require_registry(await self._request("DELETE", _key_path(key), {"cas": index})).json() is True
 
     async def delete_prefix(self, prefix: str) -> None:
@@ -108,7 +108,7 @@ class ConsulInspector:
         require_registry(await self._request("DELETE", _key_path(prefix), {"recurse": ""}))
 
     async def write_nothing(self) -> None:
-        """Commit a log entry that changes nothing: the end of a session that does not exist."""
+        """Commit a log entry that changes nothing, by destroying a session that does not exist."""
         await self.destroy_session(str(UUID(int=0)))
 
     async def destroy_session(self, session: str) -> None:

@@ -17,7 +17,7 @@ from quorate.sentinel.protocol.master_health import Blocker, MasterHealth, parse
 
 _DOWN: Final = frozenset(("s_down", "o_down", "disconnected"))
 _ASSESSED_MAX: Final = 200
-"""The number of masters whose replicas are read from a sentinel that lacks SENTINEL HEALTH."""
+"""The maximum number of masters whose replicas are read from a sentinel that lacks SENTINEL HEALTH."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -331,7 +331,7 @@ class ZooKeeperClient:
                 raise UsageError("a recursive delete cannot check a version")
             if self._full(path) == "/":
                 raise UsageError("the root znode cannot be deleted")
-            # A session's requests are executed in order, so children go before their parents.
+            # A session's requests are executed in order, so children are deleted before their parents.
             found = (await self.descendants(path, limit=None))[::-1]
             for at in range(0, len(found), _PIPELINE):
                 await asyncio.gather(*map(delete_descendant, found[at : at + _PIPELINE]))
@@ -384,7 +384,7 @@ class ZooKeeperClient:
 
 
 async def four_letter_word(host: str, port: int, word: bytes, tls: ssl.SSLContext | None, timeout_s: float) -> str:
-    """Return the start of one server's response to a word such as ``srvr``. Raises UnreachableError."""
+    """Return the first bytes of one server's response to a command such as ``srvr``. Raises UnreachableError."""
     try:
         async with asyncio.timeout(timeout_s):
             reader, writer = await asyncio.open_connection(host, port, ssl=tls)

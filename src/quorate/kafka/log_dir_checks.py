@@ -34,7 +34,7 @@ Disks = Callable[[str], LogDisk]
 
 
 class Survey:
-    """The findings in a node's directories. The constructor reads them.
+    """A summary of the contents of a node's directories. The constructor reads the directories.
 
     Attributes:
         identities: The ``meta.properties`` of each formatted directory, by path.
@@ -43,8 +43,8 @@ class Survey:
         failures: The reason for each directory that cannot be used.
         has_metadata: Whether a controller's metadata directory contains more than what formatting creates.
         with_partitions: The directories that hold a partition.
-        positions: The metadata position of each directory that has one, by path. It is the default one if a directory
-            has partitions of an unknown history.
+        positions: The metadata position of each directory that has one, by path. A directory that has partitions but no
+            stored position gets the default ``MetadataPosition``, unless all its partitions are marked ``REJOINED``.
 
     Args:
         unusable: Log directories that the process could not lock, with the reasons.

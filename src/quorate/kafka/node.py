@@ -163,7 +163,7 @@ class KafkaNode:
         return readiness._replace(cluster_problems=[*readiness.cluster_problems, *partitions])
 
     def _metadata_failed(self, reason: str) -> None:
-        """Stop at once. During a controlled shutdown, the broker would keep serving with outdated metadata."""
+        """Stop at once, because a controlled shutdown would keep the broker serving with outdated metadata."""
         if self.broker is not None and self.broker.lifecycle is not None:
             self.broker.lifecycle.stop()
         self._failed(reason)
@@ -271,7 +271,7 @@ class Broker:
             self.dispatcher.add(handlers)
         sasl = SaslServerAuthenticator(env, config, config.listeners, metadata.image)
         self.dispatcher.add(sasl.handlers())
-        if sasl.max_bytes:  # It has an entry for each SASL listener.
+        if sasl.max_bytes:  # ``max_bytes`` is empty unless there is a SASL listener.
             self.dispatcher.check = sasl.check
 
         def health(request: Request) -> Health | None:
@@ -309,7 +309,7 @@ class Broker:
         return -1 if self.lifecycle is None else self.lifecycle.epoch
 
     def set_full(self, full: bool) -> None:
-        """Begin or end the wait for disk space. It must begin before ``start``.
+        """Begin or end the wait for disk space. The wait can only begin before ``start`` is called.
 
         Meanwhile the broker stays fenced, so the cluster treats it as stopped. It still deletes records and topics.
         """

@@ -51,8 +51,8 @@ def partition_problems(image: MetadataImage, topics: TopicConfigs) -> list[str]:
 def restoring_problem(replicas: ReplicaManager) -> str:
     """Return why the broker is not ready because of its logs, or an empty string.
 
-    The broker waits only for leaders that are already serving. So it cannot block a rollout that starts the next broker
-    only after this one is ready.
+    A broker that has lost partitions waits only for copies from leaders that are already serving. So the wait cannot
+    block a rollout that starts the next broker only after this one is ready.
     """
     if not replicas.opened:
         return "it is opening its partitions. Wait for that"

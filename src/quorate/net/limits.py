@@ -7,7 +7,7 @@ The limit is relative to the remaining capacity. The fixed limits of the origina
 from typing import Final
 
 _SHARE: Final = 7
-"""An address may hold this many connections for each one that remains available."""
+"""An address may hold this many connections for each connection that the server can still accept."""
 
 
 class AddressLimiter:

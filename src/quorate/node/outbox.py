@@ -45,7 +45,10 @@ class _Monitoring:
     def __init__(self, env: AsyncioEnvironment, relay: Relay, backlog: Backlog, max_age: float) -> None:
         self._loop, self._relay, self._backlog, self._max_age = env.loop, relay, backlog, max_age
         self._queries: dict[str, asyncio.Future[Response]] = {}
-        """The latest query of each path. Concurrent requests share it, so they cannot exhaust the connections."""
+        """The latest database query for each HTTP path.
+
+        Concurrent requests share that query, so they cannot exhaust the database's connections.
+        """
 
     def route(self, request: Request) -> Response | Pending:
         handler = {"/metrics": self._metrics, "/health": self._health}.get(request.path)

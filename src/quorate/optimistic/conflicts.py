@@ -111,7 +111,8 @@ def causes(error: BaseException, depth: int = _DEPTH) -> Iterator[BaseException]
         return
     inner: list[object] = [getattr(error, "orig", None), error.__cause__]
     if is_missing_savepoint(error):
-        # A deadlock discards the savepoints, so the rollback to one fails, and hides the deadlock.
+        # Inspect the preceding exception too. A deadlock discards the savepoints, so the rollback to a savepoint fails
+        # with an error that hides the deadlock.
         inner.append(error.__context__)
     for found in inner:
         if isinstance(found, BaseException):

@@ -31,11 +31,14 @@ _REJECTIONS = frozenset(
 400 is not among them, because it may be the response to a repeated request with an empty body.
 """
 _STALE = "index is stale"
-"""The error text that identifies a failed comparison. A denied operation has the same status, and there is no code."""
+"""The error text that identifies a failed comparison.
+
+Only the text can identify it, because a denied operation has the same HTTP status and Consul sends no error code.
+"""
 
 
 class _Body:
-    """A request body that can be taken once."""
+    """A request body that the HTTP client can read only once."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -83,7 +86,7 @@ class ConsulKey(Key):
     def __init__(self, client: Any, key: str, *, default: bytes | None = None) -> None:
         is_async = any(base.__module__ == "consul.aio" for base in type(client.http).__mro__)
         super().__init__(client, key, default, is_async=is_async)
-        # A stale read could contradict a version that the caller has seen.
+        # Never use a stale read, because it could contradict a version that the caller has seen.
         self._consistency = "default" if client.consistency == "stale" else client.consistency
 
     async def _get(self) -> KeyState | None:

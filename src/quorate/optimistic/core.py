@@ -1,6 +1,6 @@
 """Reads a value with its version, applies a function, writes if the version is unchanged, and retries.
 
-A resource's methods are coroutines for blocking clients too: see ``quorate.runtime.coroutines``.
+A resource's methods are coroutines even if its client is blocking: see ``quorate.runtime.coroutines``.
 """
 
 import inspect

@@ -1,7 +1,7 @@
 """A key of Quorate's store.
 
-The client sends a write again after a lost response, and the store responds with the result of the first. So the
-outcome is unknown only after the client's timeout, or the end of its session.
+The client sends a write again after a lost response, and the store responds with the result of the first attempt. So
+the outcome is unknown only after the client's timeout, or the end of its session.
 """
 
 from typing import Any

@@ -83,7 +83,10 @@ class RedisKey(Key):
 
 @functools.cache
 def _pool_arguments(get_connection: Any) -> tuple[str, ...]:
-    """Return the arguments of a pool's method. valkey-py requires a command's name, and redis-py 5.3 deprecates it."""
+    """Return the arguments for a pool's ``get_connection``.
+
+    valkey-py requires a command name, whereas redis-py 5.3 deprecates that argument.
+    """
     name = inspect.signature(get_connection).parameters.get("command_name")
     return ("EVAL",) if name is not None and name.default is name.empty else ()
 
@@ -96,5 +99,5 @@ def _is_rejection(error: Exception, handled: BaseException | None) -> bool:
 
 
 def _has_base(error: BaseException | None, name: str) -> bool:
-    """Compare by name, because redis-py and valkey-py each have their own classes."""
+    """Like ``isinstance``, but by class name, because redis-py and valkey-py each have their own classes."""
     return any(base.__name__ == name for base in type(error).__mro__)

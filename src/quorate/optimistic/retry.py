@@ -262,7 +262,7 @@ class Retry:
 
 
 async def repeat(policy: Retry, attempt: Callable[[], Coroutine[Any, Any, Value]], name: str, is_async: bool) -> Value:
-    """Retry a coroutine function that serves both kinds of client: see ``quorate.runtime.coroutines``."""
+    """Retry a coroutine function that serves blocking and asyncio clients: see ``quorate.runtime.coroutines``."""
 
     def call() -> Any:
         return attempt() if is_async else run_blocking(attempt())

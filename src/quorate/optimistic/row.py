@@ -146,7 +146,7 @@ class Row(Resource[Any]):
         changes = {name: value for name, value in returned.items() if name not in row or _differs(value, row[name])}
         if not await statements.update(changes):
             raise _NoMatchError
-        # RETURNING would miss the work of an AFTER trigger, and MySQL lacks it.
+        # Read the row again, because RETURNING would miss the work of an AFTER trigger and does not exist in MySQL.
         written = await statements.select()
         if statements.version == old_version:
             raise UsageError(f"{self} has kept the version {old_version}, expected its triggers to let it change")
@@ -163,7 +163,7 @@ def _copy(value: object) -> object:
     """Copy a value, so that a modification in place shows as a difference."""
     try:
         return copy.deepcopy(value)
-    except TypeError:  # psycopg2's memoryview and asyncpg's Record are read-only.
+    except TypeError:  # psycopg2's memoryview and asyncpg's Record are read-only, so they need no copy.
         return value
 
 

@@ -170,7 +170,10 @@ async def unbroken(adapter: Adapter, row: object) -> AsyncIterator[None]:
 
 
 def ended_early(row: object) -> UsageError:
-    """Return the error for a broken attempt. It is not retried, because a part may have been committed."""
+    """Return the error for an attempt whose transaction ended early.
+
+    Such an attempt is not retried, because a part of it may have been committed.
+    """
     return UsageError(
         f"the transaction of {row} ended early, expected the code inside it not to commit, roll back, "
         "or catch an error that aborts the transaction, such as a deadlock"

@@ -1,9 +1,9 @@
 """A znode of ZooKeeper.
 
-Neither client sends a request twice: kazoo applies its ``command_retry`` only in ``client.retry``.
+Neither kazoo nor Quorate's client sends a request twice: kazoo applies its ``command_retry`` only in ``client.retry``.
 
-ZooKeeper compares a counter that starts at 0 again when a znode is created again, and no request can compare a zxid.
-The version that callers see is the zxid of the last change, which never repeats.
+A conditional write compares the znode's version counter, which restarts at 0 when the znode is recreated. No request
+can compare a zxid. However, the version that callers see is the zxid of the last change, which never repeats.
 """
 
 from collections.abc import Callable

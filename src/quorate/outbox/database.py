@@ -187,7 +187,8 @@ def _postgresql(options: dict[str, Any]) -> Database:
     known = [option.keyword.decode() for option in psycopg.pq.Conninfo.parse(b"")]
     _refuse_unknown(options, known, "one of libpq, such as sslmode, or options=-csearch_path%3DSCHEMA")
     options = {**_LIBPQ_DEFAULTS, **options, "client_encoding": "utf8"}
-    # A prepared statement would keep a plan for an almost empty table, and fails behind some poolers.
+    # Turn prepared statements off. They would keep a plan that was made for an almost empty table, and they fail behind
+    # some poolers.
     connect = partial(
         psycopg.connect, psycopg.conninfo.make_conninfo("", **options), autocommit=True, prepare_threshold=None
     )
@@ -220,7 +221,7 @@ def _mysql(options: dict[str, Any]) -> Database:
         **_mysql_tls(tls),
         **options,
     )
-    # At a higher level, the relay's statements would lock the gaps into which the application inserts.
+    # At a higher isolation level, the relay's statements would lock the gaps into which the application inserts.
     setup = ["set session transaction isolation level read committed"]
     return Database(MYSQL, connect, setup, pymysql.Error)
 

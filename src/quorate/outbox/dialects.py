@@ -93,7 +93,7 @@ MYSQL: Final = Dialect(
     holder varchar(255) not null,
     expires_at datetime(6) not null
 ) engine = InnoDB character set utf8mb4 collate utf8mb4_bin""",
-        # Text columns would ignore trailing spaces in a comparison.
+        # The key columns are binary, because text columns would ignore trailing spaces in a comparison.
         """create table if not exists quorate_inbox (
     consumer varbinary(1020) not null,
     id varbinary(1020) not null,

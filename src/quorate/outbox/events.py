@@ -18,7 +18,10 @@ TOPIC_PART: Final = re.compile(r"[A-Za-z0-9._-]*")
 _RESERVED_HEADERS: Final = ("id", "type", "outbox.headers")
 _TRACE_HEADERS: Final = ("traceparent", "tracestate")
 _TRACE_HEADER: Final = re.compile(r"[\t -~]{0,32768}")
-"""W3C Trace Context allows only these characters. MySQL may truncate a much longer value."""
+"""Matches a valid value of a trace header.
+
+W3C Trace Context allows only these characters. The length is limited because MySQL may truncate a much longer value.
+"""
 _INSERT: Final = (
     "insert into quorate_outbox (id, aggregatetype, aggregateid, type, traceparent, tracestate, headers, payload) "
     "values (%s, %s, %s, %s, %s, %s, %s, {})"
@@ -104,7 +107,7 @@ async def _insert(connection: Any, columns: Sequence[str | None], payload: bytes
     adapter = await join_transaction(connection, is_async=is_async)
     event_id = uuid4()
     if dialect_of(adapter.vendor) is MYSQL and payload is not None:
-        # aiomysql cannot send bytes. See findings/aiomysql_bytes_parameter.sh.
+        # Send Base64, because aiomysql cannot send bytes. See findings/aiomysql_bytes_parameter.sh.
         encoded = base64.b64encode(payload).decode()
         await adapter.execute(_INSERT.format("from_base64(%s)"), str(event_id), *columns, encoded)
     else:
@@ -140,7 +143,7 @@ def _json_string(value: object) -> str:
     if isinstance(value, date | time):
         return value.isoformat()
     if isinstance(value, UUID | Decimal):
-        return str(value)  # Most parsers would round a number to a float.
+        return str(value)  # Use a string, because most parsers would round a JSON number to a float.
     raise TypeError(
         f"the payload has a value of type {type(value).__name__}, expected JSON's types, UUID, Decimal, date or time"
     )
@@ -153,7 +156,7 @@ def _header_columns(headers: object) -> tuple[str | None, str | None, str | None
     for name, value in headers.items():
         if checked_name("a header's name", name) in _RESERVED_HEADERS:
             raise ValueError(f"the header {name!r} is set by the outbox, expected another name")
-        if "\0" in name:  # librdkafka would end the name there.
+        if "\0" in name:  # librdkafka would cut the name off at the null character.
             raise ValueError(f"the header {name!r} has a null character, expected another name")
         if not isinstance(value, str):
             raise TypeError(f"the header {name!r} is of type {type(value).__name__}, expected str")

@@ -1,4 +1,4 @@
-"""Lets a consumer apply each event once, by recording its id in the transaction of its effects."""
+"""Lets a consumer apply each event once, by recording its id in the transaction that applies it."""
 
 import time
 from contextlib import suppress
@@ -13,7 +13,7 @@ from quorate.sql.adapter import Adapter
 
 RETENTION: Final = timedelta(days=14)
 _RETENTION_MAX: Final = timedelta(days=36_500)
-"""A much longer time would leave the databases' range of dates."""
+"""The longest retention. A much longer one would give dates outside the range that the databases support."""
 _PURGE_ROWS: Final = 200
 _PURGES_PER_RETENTION: Final = 10_000
 """With the default retention, old ids are removed about every two minutes."""
@@ -126,5 +126,5 @@ def id_of(message: Any) -> str:
     # Use the header "id" only if it is a UUID. Other producers may put values there that are not unique.
     with suppress(ValueError):
         return str(UUID((dict(headers or ()).get("id") or b"").decode()))
-    # A topic that is created again reuses its offsets, but not its timestamps.
+    # Include the timestamp, because a recreated topic reuses its offsets, but not its timestamps.
     return f"{topic}/{partition}/{offset}/{timestamp}"

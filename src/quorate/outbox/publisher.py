@@ -31,7 +31,8 @@ from quorate.errors import UsageError
 from quorate.outbox.core.messages import Failure, Route, Row, Series, SeriesOutcome
 
 log = logging.getLogger(__name__)
-# librdkafka warns of this setting at each start. The user has not chosen it, and cannot change it.
+# Hide the warning that librdkafka logs at each start, because the user has not chosen this setting and cannot change
+# it.
 log.addFilter(lambda record: "enable.gapless.guarantee is experimental" not in record.getMessage())
 
 _DEFAULTS: Final = {
@@ -40,7 +41,7 @@ _DEFAULTS: Final = {
     # Partition like Java's producer, so that a key stays in its partition if Kafka Connect replaces the relay.
     "partitioner": "murmur2_random",
     "topic.metadata.propagation.max.ms": 5000,
-    # A producer remembers that a topic is missing or forbidden until the next refresh.
+    # Refresh often, because a producer remembers that a topic is missing or forbidden until the next refresh.
     "topic.metadata.refresh.interval.ms": 3000,
     "metadata.max.age.ms": 900_000,
 }
@@ -68,7 +69,10 @@ _SHORT_SERIES: Final = 3
 _FLUSH: Final = 2 * MILLISECOND
 """How long ``poll`` waits for one producer. It is short, because the other producers are not served meanwhile."""
 _PRODUCERS_MAX: Final = 32
-"""Limits the producers, because each uses a thread per broker. Beyond it, quarantined topics share producers."""
+"""The limit on the number of producers, because each uses a thread per broker.
+
+Beyond this limit, quarantined topics (those that were recently slow or failed) share producers.
+"""
 _IDLE_MAX: Final = 60 * SECOND
 _PURGE_TIMEOUT: Final = 1 * SECOND
 

@@ -217,13 +217,15 @@ class _PostgresTable(Table):
         settings = [
             # Serializable reads of the outbox would cause serialization failures in the application.
             "transaction_isolation = 'read committed'",
-            # A policy that hides events, or keeps them from being deleted, becomes an error.
+            # Raise an error if a row security policy would hide events, or keep them from being deleted.
             "row_security = off",
-            # While the server cannot send to a frozen relay, its snapshot holds up vacuum and migrations.
+            # Disconnect a frozen relay. While the server cannot send to it, the query's snapshot holds up vacuum and
+            # migrations.
             f"tcp_user_timeout = {_SERVER_TIMEOUT // MILLISECOND}",
-            # A backend that waits for a lock does not notice that its client has left.
+            # Limit each statement, because a backend that waits for a lock does not notice that its client has left.
             f"statement_timeout = {_SERVER_TIMEOUT // MILLISECOND}",
-            # An outbox grows and shrinks faster than its statistics change, so only the primary key is a safe plan.
+            # An outbox grows and shrinks faster than its statistics change, so the only safe query plan is one that
+            # uses the primary key.
             "enable_sort = off",
             "enable_seqscan = off",
             "jit = off",
@@ -246,7 +248,8 @@ class _PostgresTable(Table):
         return f"{column} in (select unnest(cast(%s as text[])))", list(names)
 
     def _among(self, events: Sequence[Row]) -> tuple[str, object, object]:
-        # psycopg takes longer to adapt a thousand values than the server takes to use them.
+        # Send each list as one string, because psycopg takes longer to adapt a thousand values than the server takes to
+        # use them.
         numbers, ids = ",".join(str(event.number) for event in events), ",".join(event.id for event in events)
         return "sequence_number = any(%s) and id = any(%s)", f"{{{numbers}}}", f"{{{ids}}}"
 
@@ -267,14 +270,14 @@ class _PostgresTable(Table):
 class _MysqlTable(Table):
     INSERT_TIME = 5 * SECOND
     _SOURCE = "concat_ws('/', @@hostname, @@port, @@server_id)"
-    # A scan of the table would wait for the rows of open transactions.
+    # Force the index, because a scan of the table would wait for the rows of open transactions.
     _DELETE = "delete quorate_outbox from quorate_outbox force index (primary)"
     # MariaDB turns a list of 1,000 values into a subquery, and then scans the table.
     _LIST_MAX = 500
 
     def __init__(self, database: Database) -> None:
         super().__init__(database)
-        # For PostgreSQL, libpq's target_session_attrs does this.
+        # Refuse a read-only server. For PostgreSQL, libpq's target_session_attrs does this.
         if self.query("select @@read_only")[0][0] not in (0, b"OFF"):
             self.close()
             raise DatabaseError("the outbox's database: the server is read-only, expected the primary")
@@ -285,7 +288,7 @@ class _MysqlTable(Table):
         return cursor
 
     def _name_in(self, column: str, names: Sequence[str]) -> tuple[str, object]:
-        # A comparison of texts would ignore trailing spaces.
+        # Compare in hexadecimal, because a comparison of texts would ignore trailing spaces.
         return f"hex({column}) in %s", [name.encode(errors="surrogateescape").hex().upper() for name in names]
 
     def _among(self, events: Sequence[Row]) -> tuple[str, object, object]:

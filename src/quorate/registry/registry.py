@@ -134,7 +134,7 @@ class Registry:
         self.transact(lambda transaction: transaction.set(node_key(name), edit(transaction.node(name))), done)
 
     def remove(self, transaction: Transaction, record: Record, check: str = "") -> None:
-        """Remove a record's check, or else an instance, in a transaction. Raises EditRejectedError."""
+        """Remove ``check`` from a record, or the whole instance if ``check`` is empty. Raises EditRejectedError."""
         if isinstance(record, Node):
             transaction.set(record.key, unless_implied(without_check(record, check)))
         else:

@@ -28,8 +28,9 @@ _GC_THRESHOLDS = (10_000, 1_000, 1_000_000)
 
 The objects that exist by the million (znodes, sessions) form no cycles, but a full collection must visit them all,
 which pauses the process for a second per million znodes. So young objects are collected occasionally, and old ones
-practically never. The first threshold limits the pause for young objects: 200,000 of them can take 100 ms. It counts
-allocations minus deallocations, so several times as many objects are young if they replace old ones.
+practically never. The first threshold limits the pause for young objects: 200,000 of them can take 100 ms. That
+threshold counts allocations minus deallocations. So if new objects replace old ones, the number of young objects can
+reach several times the threshold.
 """
 
 

@@ -3,6 +3,9 @@
 The comment after a value names its source in Redis Sentinel, or gives the reason for our own choice. Quorate needs
 timings of its own because it acts on each reply, whereas Redis Sentinel acts only on its 100 ms timer (decision 17 in
 docs/internals/decisions).
+
+A *switch* is the moment at which a sentinel adopts a new master (``+switch-master``). A *repair* reconfigures a server
+that has the wrong role or the wrong master.
 """
 
 from typing import Final
@@ -12,11 +15,11 @@ from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 # Failure detection
 DOWN_AFTER: Final = 30 * SECOND  # Redis Sentinel's default of down-after-milliseconds.
 FAILOVER_TIMEOUT: Final = 3 * MINUTE  # Redis Sentinel's default of failover-timeout.
-PING_PERIOD_MIN: Final = 25 * MILLISECOND  # Bounds the load at 40 PINGs per second and link.
+PING_PERIOD_MIN: Final = 25 * MILLISECOND  # Bounds the load at 40 PINGs per second on each link.
 """The shortest interval between PINGs, however small down-after-milliseconds is."""
 INFO_PERIOD_FAST: Final = 1 * SECOND  # As in Redis Sentinel.
 """The INFO period of a replica that has lost its master or whose master is failing."""
-LOADING_INFO_PERIOD: Final = 200 * MILLISECOND  # Below INFO_PERIOD_FAST, because a repair waits for the load.
+LOADING_INFO_PERIOD: Final = 200 * MILLISECOND  # Below INFO_PERIOD_FAST, because a repair waits until loading ends.
 """The INFO period of a server that is still loading its data."""
 RECONNECT_DELAY_MIN: Final = 20 * MILLISECOND  # Below PING_PERIOD_MIN, so that one closed link causes no SDOWN.
 """The first pause after a failed connection. It doubles with each failure."""
@@ -36,10 +39,10 @@ REPORT_INTERVAL: Final = 1 * MINUTE  # Keeps a lasting problem from filling the 
 """The time before the same problem is reported again."""
 
 # Elections
-CANDIDATE_SLOT: Final = 40 * MILLISECOND  # Exceeds the duration of a vote, which is two saves in sequence.
-"""The delay between two candidates. It grows on slow disks."""
+CANDIDATE_SLOT: Final = 40 * MILLISECOND  # Longer than a vote, which needs two state file writes in sequence.
+"""The delay between the times at which two successive candidates start their elections. It grows on slow disks."""
 CANDIDATE_JITTER: Final = 5 * MILLISECOND  # Far below CANDIDATE_SLOT, so that the order of candidates holds.
-VOTE_TIMEOUT: Final = 1 * SECOND  # Far above a vote, and a tenth of Redis Sentinel's election-timeout.
+VOTE_TIMEOUT: Final = 1 * SECOND  # Far longer than a vote takes, and a tenth of Redis Sentinel's election-timeout.
 """The time for which a candidate waits for votes. If it expires, the election is lost."""
 FORCED_VOTE_TIMEOUT: Final = 500 * MILLISECOND  # Below VOTE_TIMEOUT, because an operator is waiting.
 """The vote timeout of SENTINEL FAILOVER, which may then continue without a majority, as in Redis Sentinel."""
@@ -49,8 +52,9 @@ VOTE_RETRY_MAX: Final = 300 * MILLISECOND  # Several slots, so that two retries 
 VOTE_GRACE: Final = 1 * SECOND  # As long as VOTE_TIMEOUT, for which the candidate may still collect votes.
 """The time for which a vote stays binding if its candidate is unreachable or reports no failover.
 
-No server shows whether such a candidate still leads. The wait only makes a needless second failover rare. Safety does
-not depend on it: the saved votes allow only one leader per epoch, and the higher epoch wins.
+The Redis servers do not show whether such a candidate is still leading a failover. The wait only makes a needless
+second failover rare. Safety does not depend on it: the saved votes allow only one leader per epoch, and the higher
+epoch wins.
 """
 REQUEST_LIFETIME: Final = 15 * SECOND  # Exceeds Redis Sentinel's election-timeout (10 s).
 """The time after SENTINEL FAILOVER in which a lost election is repeated."""
@@ -59,22 +63,23 @@ RECHECK_INTERVAL: Final = 50 * MILLISECOND  # Half a tick of Redis Sentinel's ti
 SETTLING_PERIOD: Final = 10 * SECOND  # Exceeds the five ask-periods for which Redis Sentinel keeps a reply.
 """The time after a switch in which this sentinel does not vote against a new master that it sees as healthy.
 
-Redis Sentinel can consider the new master down, because it connects late and counts replies about the old master.
+Redis Sentinel can consider the new master down, because that sentinel connects to the new master late and still counts
+replies about the old master.
 """
 
 # Failover
-INFO_REFRESH_TIMEOUT: Final = 200 * MILLISECOND  # Far above a round trip. A silent replica costs this much.
-"""The time that replicas have to report their offsets before one is selected."""
-ANNOUNCE_WITHIN: Final = 50 * MILLISECOND  # Several round trips. A silent replica costs this much.
+INFO_REFRESH_TIMEOUT: Final = 200 * MILLISECOND  # Far above a round trip. A silent replica causes this delay.
+"""The longest wait for the replicas' offsets before a replica is selected for promotion."""
+ANNOUNCE_WITHIN: Final = 50 * MILLISECOND  # Several round trips. A silent replica causes this delay.
 """The longest time for which the announcement of a new master waits for the other replicas."""
 MANUAL_PROMOTION_TIMEOUT: Final = 8 * SECOND  # Exceeds PAUSE_MAX and REPLY_TIMEOUT together.
 """The time from the selection to the promotion in SENTINEL FAILOVER, during which the old master may refuse writes."""
 FIRST_ATTEMPT_WINDOW: Final = 2 * SECOND  # Two ask-periods, in which Redis Sentinel collects its votes.
-"""The time after ODOWN in which Redis Sentinel makes its first selection."""
+"""The time after ODOWN in which Redis Sentinel first selects a replica to promote."""
 FAILOVER_RETRY_FIRST: Final = 1 * SECOND  # One INFO_PERIOD_FAST, after which the replicas have reported again.
 """The delay before a failover is tried again. It doubles each time, up to twice ``failover-timeout``."""
 SWITCH_WINDOW: Final = 1 * SECOND  # The default ping-period, within which a running server is reconnected.
-"""A server that connects later than this after a switch did not take part in it.
+"""If a server connects more than this long after a switch, it is considered to have missed the switch.
 
 This only decides how soon a server is repaired: the early repair still needs hellos in which a majority confirms the
 master. The leader of a forced failover is an exception. For this long after the promotion, it repairs the old master
@@ -96,7 +101,7 @@ CATCH_UP_POLL: Final = 2 * MILLISECOND  # Very short, because writes are paused 
 REPLY_TIMEOUT: Final = 2 * SECOND  # Far above a round trip, and below PAUSE_MAX.
 """The longest wait for one reply. It is also the shortest wait for a lagging replica before a failover is forced."""
 RECONNECT_TIMEOUT: Final = 200 * MILLISECOND  # Three attempts, starting from RECONNECT_DELAY_MIN.
-"""The longest wait for a connection that closed during the handover."""
+"""The longest wait to reconnect to a server whose connection closed during the handover."""
 REPEAT_WINDOW: Final = 2 * SECOND  # The two INFO periods in which Redis Sentinel follows its failover.
 """The time after a switch in which a failover request may be a duplicate of the previous request.
 
@@ -127,7 +132,7 @@ POLL_MAX: Final = 1 * SECOND  # Like INFO_PERIOD_FAST.
 """At other times, the INFO period is a quarter of down-after-milliseconds, limited to this range."""
 FENCE_TIMEOUT: Final = 1 * SECOND  # Far above the round trip that a fence takes.
 """The time in which all replicas of the in-sync set must be fenced. If it expires, the failover is aborted."""
-PASSWORD_TIMEOUT: Final = 100 * MILLISECOND  # Several round trips. A silent replica costs this much.
+PASSWORD_TIMEOUT: Final = 100 * MILLISECOND  # Several round trips. A silent replica causes this delay.
 """The time in which the remaining replicas can get a new password before the master closes all links."""
 COMMIT_TIMEOUT: Final = 5 * SECOND  # Exceeds two of the longest election timeouts.
 """The time after which a leader whose commit is still pending lets another sentinel try."""
@@ -158,5 +163,6 @@ decides that from the servers' replies. A claim that comes too early can only lo
 STALL_MIN: Final = 1 * SECOND  # The interval at which a Redis replica acknowledges its offset by itself.
 """A replica has stalled if it makes no progress for down-after-milliseconds, or for this time if that is longer.
 
-A wrong suspicion loses no write, because a replica leaves the in-sync set only by a commit.
+Wrongly considering a replica stalled loses no write, because the replica stays in the in-sync set until its removal is
+committed.
 """

@@ -169,12 +169,12 @@ class CursorAdapter(Adapter):
             await resolved(cursor.execute(sql.replace("%s", self.placeholder), parameters))
             yield cursor
         finally:
-            with suppress(Exception):  # The cursor of a broken connection may not close.
+            with suppress(Exception):  # Closing the cursor can fail if the connection is broken.
                 await resolved(cursor.close())
 
 
 def savepoint_name() -> str:
-    """Return a new name. In MySQL, a savepoint would replace an outer one of the same name."""
+    """Return a new savepoint name, because in MySQL a savepoint would replace an outer one of the same name."""
     return f"quorate_{next(_savepoint_numbers)}"
 
 

@@ -13,7 +13,7 @@ class Django(BlockAdapter, CursorAdapter):
     """``django.db.connection``, or an item of ``django.db.connections``."""
 
     def __init__(self, connection: Any, is_async: bool) -> None:
-        # Each thread has its own connection for an alias, and ``atomic`` uses that one.
+        # Look up the current thread's connection for the alias, because that is the one that ``atomic`` uses.
         super().__init__(connections[connection.alias], is_async)
         self.vendor = connection.vendor
 

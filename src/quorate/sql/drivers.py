@@ -70,7 +70,7 @@ async def connected(source: Any) -> AsyncIterator[Adapter]:
 
 def class_names(value: Any) -> frozenset[str]:
     """Return names such as ``psycopg.Connection`` for the class of a value and its bases."""
-    # Unlike type(), this attribute sees through a proxy, such as OpenTelemetry's.
+    # Unlike type(), ``__class__`` sees through a proxy, such as OpenTelemetry's.
     return _names_of(value.__class__)
 
 

@@ -66,7 +66,7 @@ class Psycopg(BlockAdapter):
     async def _rollback(self, error: BaseException) -> None:
         is_reading = self.connection.info.transaction_status is TransactionStatus.ACTIVE
         if is_reading and not self.connection.pgconn.pipeline_status:
-            # An unfinished stream holds the connection's lock, for which a rollback would wait for ever.
+            # Close instead: an unfinished ``stream()`` holds the connection's lock, so a rollback would wait forever.
             await resolved(self.connection.close())
         await super()._rollback(error)
 

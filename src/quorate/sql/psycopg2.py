@@ -8,7 +8,7 @@ from quorate.sql.adapter import CursorAdapter
 
 
 class Psycopg2(CursorAdapter):
-    """A connection. In autocommit mode, its own ``commit`` and ``rollback`` do nothing, so statements replace them."""
+    """A connection. In autocommit mode, ``commit()`` and ``rollback()`` do nothing, so SQL is sent instead."""
 
     vendor = "postgresql"
 

@@ -55,7 +55,8 @@ class _SqlAlchemy(Adapter):
         try:
             yield
         finally:
-            # A commit would run the application's listeners, and a rollback would expire a session's instances.
+            # Only close the transaction. A commit would run the application's listeners, and a rollback would expire a
+            # session's instances.
             if self.is_async:
                 await self.connection.run_sync(_close_transaction)
             else:
@@ -77,7 +78,8 @@ class _SqlAlchemy(Adapter):
     async def _pooled_connection(self) -> Any:
         connection = await self._core_connection()
         if not connection.in_transaction():
-            # On SQLite, the application's listener may send BEGIN, as SQLAlchemy's manual suggests.
+            # Begin before the driver's state is read. On SQLite, the application may send BEGIN from an event listener,
+            # as SQLAlchemy's manual suggests.
             await resolved(connection.begin())
         return await connection.get_raw_connection() if self.is_async else connection.connection
 
@@ -85,7 +87,8 @@ class _SqlAlchemy(Adapter):
         if await self.autocommits():
             raise UsageError("the connection has the isolation level AUTOCOMMIT, expected one that can roll back")
         if self.vendor == "sqlite" and not (await self._pooled_connection()).driver_connection.in_transaction:
-            # sqlite3 sends BEGIN only before a write. Without it, releasing a savepoint would commit.
+            # Send BEGIN, which sqlite3 itself sends only before a write. Without BEGIN, releasing a savepoint would
+            # commit.
             await self.execute("begin")
 
     async def _begin(self) -> None:
@@ -145,13 +148,15 @@ class SqlAlchemySession(_SqlAlchemy):
         if self._blocking.in_transaction() or ENLISTED in self._blocking.info:
             return True
         has_outer_transaction = isinstance(self._bind, Connection) and self._bind.in_transaction()
-        # In this mode, which test suites use, the session's commit and rollback leave the outer transaction alone.
+        # In the mode "create_savepoint", which test suites use, the session's commit and rollback leave the outer
+        # transaction alone.
         is_independent = self._blocking.join_transaction_mode == "create_savepoint"
         return has_outer_transaction and not is_independent
 
     @asynccontextmanager
     async def savepoint(self) -> AsyncIterator[None]:
-        # ``begin_nested`` would run the application's ``after_commit`` listeners before anything is committed.
+        # Avoid ``begin_nested``, which would run the application's ``after_commit`` listeners before anything is
+        # committed.
         async with super().savepoint():
             with _undoing_changes(self._blocking):
                 yield
@@ -207,8 +212,8 @@ def _chooses_database_by_model(session: Session) -> bool:
     if get_bind is not Session.get_bind:
         return True
     try:
-        # Detect ``binds``, which SQLAlchemy 2.0 does not expose. ``get_bind`` inspects its argument, and so raises
-        # here, only if the session has binds.
+        # Detect ``binds``, which SQLAlchemy 2.0 does not expose. ``get_bind`` inspects its argument only if the session
+        # has binds, and then raises because ``object`` is not mapped.
         session.get_bind(object)
     except UnmappedClassError:
         return True

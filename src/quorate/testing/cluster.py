@@ -80,15 +80,16 @@ class Cluster:
         Args:
             zookeeper: The ZooKeeper servers.
             kv: The members of the key-value store.
-            registry: Consul's server agents, which also serve Eureka's API. They also start ZooKeeper, for Curator.
-            sentinel: The sentinels. They also start real Redis or Valkey servers: a master and its replicas.
+            registry: Consul's server agents, which also serve Eureka's API. ZooKeeper is started too, for Curator.
+            sentinel: The sentinels. Real Redis or Valkey servers are started too: a master and its replicas.
             kafka: The Kafka nodes.
             redis: Real Redis or Valkey servers without sentinels.
             postgres: One real PostgreSQL server.
-            mysql: One real MySQL server, or MariaDB if only that is installed.
+            mysql: One real MySQL server, or MariaDB if MySQL is not installed.
             mariadb: One real MariaDB server, in place of ``mysql``. The property ``mysql`` returns it.
             data_dir: A directory that is kept after ``close``. By default, a temporary one is used.
-            log_level: The minimum level in the members' logs. With "debug", they include the messages of Paxos and Zab.
+            log_level: The minimum level in the members' logs. With "debug", the logs include the messages of Paxos and
+                Zab.
             fsync: Whether the members sync their files even in a temporary directory. With ``data_dir`` they always do.
 
         Raises:
@@ -122,7 +123,7 @@ class Cluster:
 
     @classmethod
     def _of(cls, producer: Producer) -> "Cluster":
-        """Return a temporary cluster with the members of ``producer``. The cluster is not started yet."""
+        """Return a temporary cluster with the members that ``producer`` describes. It is not started yet."""
         cluster = cls.__new__(cls)
         cluster._initialize(ClusterDescription([producer]), {})
         return cluster
@@ -279,7 +280,7 @@ def owners(values: Iterable[object]) -> list[Cluster]:
 
 
 def _uniform_cluster(specs: Mapping[str, Spec]) -> UniformCluster:
-    """Return the producer for the specifications of the services. Raises UsageError."""
+    """Return the ``Producer`` that describes the cluster's members for these specifications. Raises UsageError."""
     settings: dict[str, dict[str, str]] = {name: {} for name in specs}
     security = {}
     for name, spec in specs.items():

@@ -24,7 +24,8 @@ def _peer_port(descriptor: int) -> int:
     borrowed = socket.socket(fileno=descriptor)
     try:
         if blocking and socket.getdefaulttimeout() is not None:
-            # Python has applied the default timeout, which makes the descriptor non-blocking for its owner too.
+            # Restore blocking mode. Creating ``borrowed`` applied the default timeout, which made the descriptor
+            # non-blocking for its owner too.
             os.set_blocking(descriptor, True)
         peer = borrowed.getpeername()
     finally:

@@ -59,7 +59,7 @@ class RegistryService(HostsService):
     def py_consul_config(self) -> dict[str, Any]:
         """Return the arguments for py-consul: ``Consul(**registry.py_consul_config())``.
 
-        py-consul takes only one address. It gets that of a follower, so that a test can kill the leader.
+        py-consul takes only one address. This method chooses a follower's address, so that a test can kill the leader.
         """
         host, port = split_host_port(self._single_address())
         return {
@@ -92,10 +92,12 @@ class RegistryService(HostsService):
     def advance(self, seconds: float) -> None:
         """Advance the clock, expiring the sessions and TTL checks whose time has passed.
 
-        As in Eureka, self-preservation keeps the leases of a few instances, unless ``eureka.self_preservation`` is off.
+        As in Eureka, *self-preservation* stops Eureka's leases from expiring while more than 15 % of them are overdue
+        or have expired in the last minute. With few instances, one overdue lease is enough for that. Turn
+        ``eureka.self_preservation`` off to let the leases expire.
         """
         super().advance(seconds)
-        # This write follows the expirations in the log, so they have been applied when it returns.
+        # Wait for the expirations by making a write, which follows them in the log and is applied after them.
         self._request(self.leader.address or self._single_address(), "DELETE", "/v1/kv/quorate/advance")
         for row in self._control.members():
             if row.address in self.addresses and row.serves and not row.lost:

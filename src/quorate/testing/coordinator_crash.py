@@ -55,7 +55,7 @@ def crash_coordinator(
             ``Coordinator``.
         *arguments: Its arguments, which are pickled.
         before: The step before which the process dies, such as ``log: decide``. It is a shell pattern.
-        after: The step after whose success it dies, instead of ``before``.
+        after: The process dies after this step has succeeded. Use it instead of ``before``.
         skip: The number of matching steps to let pass before the crash.
         timeout: The seconds that the program may take to reach the step.
 

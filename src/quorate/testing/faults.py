@@ -77,7 +77,8 @@ class FaultRule:
         if error is None:
             self.remove()
         elif failure := self._end():
-            # Report this later, because the test may expect the exception and would then pass.
+            # Save the failure for a later report. The test may expect the block's exception, and would then pass
+            # although the rule never fired.
             self._control.unreported.append(failure)
 
 
@@ -152,7 +153,7 @@ class RequestFaults:
 
         Args:
             operation: The operation, such as ``OffsetCommit``.
-            after_commit: Whether the request is executed, and the process dies before it gets the response.
+            after_commit: If true, the request is executed first, and the process dies before it gets the response.
             **selection: See ``Selection``.
         """
         return self._add("kill_client", operation, after_commit=after_commit, **selection)
@@ -162,11 +163,11 @@ class RequestFaults:
         return self._add("expire", operation, **selection)
 
     def crash(self, operation: str, *, after_commit: bool = False, **selection: Unpack[Selection]) -> FaultRule:
-        """Kill the member that gets the request. It restarts by itself.
+        """Kill the member that gets the request. The member is restarted automatically.
 
         Args:
             operation: The operation, such as ``EndTxn``.
-            after_commit: Whether the member executes the request, and dies just before it would respond.
+            after_commit: If true, the member executes the request first, and dies just before it would respond.
             **selection: See ``Selection``.
         """
         return self._add("crash", operation, after_commit=after_commit, **selection)

@@ -39,7 +39,7 @@ class ForkedSupervisor:
         self._send(signal.SIGKILL)
 
     def _send(self, message: object) -> None:
-        with suppress(OSError):  # it has ended
+        with suppress(OSError):  # The supervisor has ended.
             self._channel.sendall(json.dumps(message).encode() + b"\n")
 
     def wait(self, timeout: float | None = None) -> None:
@@ -73,14 +73,14 @@ class _Client:
         if self._socket is not None:
             self._socket.close()
         for server in self._servers:
-            server.poll()  # This marks it as ended, because it is not a child of this process.
+            server.poll()  # This marks the server as ended, because the server is not a child of this process.
         self._socket, self._servers, self.supervisors = None, [], set()
 
     def submit(self, state: object, descriptors: list[int], errors: int) -> None:
         """Send the descriptors to a server that was started in this ``state``."""
         with self._lock:
             if self._socket is not None and state == self._state:
-                with suppress(ConnectionError):  # it was killed
+                with suppress(ConnectionError):  # The fork server was killed.
                     socket.send_fds(self._socket, [b"\0"], descriptors)
                     return
             self._retire()
@@ -110,7 +110,8 @@ class _Client:
     def _exit(self) -> None:
         with self._lock:
             self._retire()
-            # A cluster that is still open runs until this process has ended, because finalizers may use it.
+            # Wait for the fork servers only if no cluster is open. An open cluster runs until this process has ended,
+            # because finalizers may use it.
             if not self.supervisors:
                 for server in self._servers:
                     server.wait()

@@ -9,7 +9,7 @@ _EUREKA: Final = "EUREKA_CLIENT_SERVICEURL_DEFAULTZONE"
 
 
 def framework_variables(variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the addresses under the names of Spring Boot and of Quarkus.
+    """Return the addresses under the variable names that Spring Boot and Quarkus read.
 
     Quarkus reads ``KAFKA_BOOTSTRAP_SERVERS`` itself, and starts no Dev Service for a server whose address it has.
     """

@@ -83,7 +83,7 @@ class KafkaService(HostsService):
             *values: The records' values. None is a tombstone.
             key: The key of every record. It selects the partition as in Kafka's Java producer.
             headers: The headers of every record.
-            partition: The partition, which overrides the key's.
+            partition: The partition, instead of the one that the key selects.
         """
         pairs = [(name, _encoded(value)) for name, value in (headers or {}).items()]
         records = [NewRecord(_encoded(value), _encoded(key), pairs, partition) for value in values]
@@ -205,7 +205,10 @@ class KafkaService(HostsService):
         return offsets
 
     def leader_of(self, topic: str, partition: int = 0) -> Member:
-        """Return the broker that leads a partition, waiting for an election. Raises ClusterError if there is none."""
+        """Return the broker that leads a partition.
+
+        This waits for an election if necessary, and raises ClusterError if there is no leader.
+        """
 
         async def found(_: KafkaClient, leader: Member) -> Member:
             return leader

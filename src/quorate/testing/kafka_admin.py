@@ -48,7 +48,7 @@ async def describe_partition(client: KafkaClient, leader: str, topic: str, parti
 
 
 async def await_brokers(client: KafkaClient, count: int) -> None:
-    """Return once each of the ``count`` brokers knows all of them."""
+    """Return once each of the ``count`` brokers knows all the others."""
 
     async def verify() -> None:
         responses = await _request_all(client, Api.METADATA, {"topics": []})
@@ -61,7 +61,7 @@ async def await_brokers(client: KafkaClient, count: int) -> None:
 async def add_scram_users(
     client: KafkaClient, mechanism: str, users: Mapping[str, str], iterations: int = _SCRAM_ITERATIONS
 ) -> None:
-    """Create SCRAM credentials from passwords by user, and return once all brokers have them."""
+    """Create SCRAM credentials from each user's password, and return once all brokers have them."""
     rows = []
     for user, password in users.items():
         salt = os.urandom(32)
@@ -101,7 +101,8 @@ async def delete_data(client: KafkaClient) -> None:
     async def abort_transactions() -> None:
         if found := await _open_transactions(client):
             for address, name in found:
-                # As when the producer restarts, this aborts its transaction and fences it.
+                # Send InitProducerId, as a restarted producer does. That aborts the transaction and fences the old
+                # producer.
                 request = {"transactional_id": name, "transaction_timeout_ms": 1000}
                 response = await client.request(address, Api.INIT_PRODUCER_ID, request)
                 if response["error_code"] != ErrorCode.CONCURRENT_TRANSACTIONS:

@@ -200,7 +200,7 @@ class KafkaContainer:
                 _refuse(f"the security protocol in {name}", _USE_SPEC)
             else:
                 _warn(name, "Quorate chooses the broker's roles, listeners and directories")
-        # Most tests do not need the broker's modules.
+        # Import here, because most tests do not need the broker's modules.
         from quorate.compose.single_broker import SingleBroker
 
         own_id = {"KAFKA_BROKER_ID": variables["KAFKA_NODE_ID"]} if "KAFKA_NODE_ID" in variables else {}

@@ -116,7 +116,8 @@ class Member:
     def resume(self) -> None:
         """Undo ``pause``, and return once the member is serving, unless it cannot reach a quorum.
 
-        After a long pause, it may then find that the others have dropped it, and rejoin them.
+        After a long pause, the other members may have dropped this member. It may notice that and rejoin them only
+        after this call has returned.
         """
         self._control.send(messages.Resume(self.name))
         self._control.send(messages.Serve([self.name]))
@@ -228,7 +229,7 @@ class Service:
         return [member for member in self.members if member != leader]
 
     def cut(self, member: Member, *, clients: bool = False) -> None:
-        """Partition a member from the other members of this service, and with ``clients`` from its clients too.
+        """Partition a member from the other members of this service, and from its clients if ``clients`` is true.
 
         Raises:
             UsageError: The service has no other member and ``clients`` is false, so there is nothing to cut.
@@ -236,7 +237,8 @@ class Service:
         others = [other for other in self.members if other != member]
         if not others and not clients:
             raise UsageError(f"{member.name} is the only member of its service; pass clients=True, or start more")
-        # An empty list would mean the members of all services. Cutting a member off from itself has no effect.
+        # If there are no others, cut the member off from itself, which has no effect. An empty list would mean the
+        # members of all services.
         member.cut(*(others or [member]), clients=clients)
 
     def delay(self, ms: int) -> None:

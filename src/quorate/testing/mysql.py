@@ -35,11 +35,11 @@ class MySqlService(DatabaseService):
         return server_url(self.name, address, admin_login(self._service_set.credentials[address]))
 
     def env(self) -> dict[str, str]:
-        """Return ``DATABASE_URL``, and the variables of the ``mysql`` client and of the image.
+        """Return ``DATABASE_URL``, and the variables of the ``mysql`` client and of MySQL's Docker image.
 
         They are ``MYSQL_HOST``, ``MYSQL_TCP_PORT``, ``MYSQL_PWD``, ``MYSQL_USER`` and ``MYSQL_DATABASE``.
         An application that reads ``MYSQL_HOST`` usually reads ``MYSQL_PORT`` and ``MYSQL_PASSWORD``, so these are
-        set too. It would otherwise reach the developer's own server on port 3306.
+        set too. The application would otherwise reach the developer's own server on port 3306.
         """
         host, _, port = self.addresses[0].rpartition(":")
         return {
@@ -68,7 +68,7 @@ class MySqlService(DatabaseService):
         clients = set(self._execute(address, _CLIENTS))
         while clients:  # A prepared transaction can be rolled back here only after its session has ended.
             for (number,) in clients:
-                with suppress(ClusterError):  # It may have ended meanwhile.
+                with suppress(ClusterError):  # The session may have ended meanwhile.
                     self._execute(address, f"kill {number}")
             clients &= set(self._execute(address, _CLIENTS))
         for format_id, length, _, xid in self._execute(address, "set character_set_results = binary", "xa recover"):

@@ -199,7 +199,7 @@ class SentinelService(_RespService):
         self._discover(ready)
 
     def _discover(self, ready: Callable[[], bool]) -> None:
-        # With the usual periods, discovery takes up to ten seconds.
+        # Shorten the sentinels' timer periods for a moment, because discovery otherwise takes up to ten seconds.
         usual = _mapping(self._command(self.addresses[0], "SENTINEL", "DEBUG"))
         try:
             self._set_periods(dict.fromkeys(_PERIODS, _DISCOVERY_PERIOD // MILLISECOND))

@@ -27,7 +27,7 @@ SERVICE_TYPES: Final[dict[str, type[Service]]] = {
     "redis": RedisService,
     "kafka": KafkaService,
     "mysql": MySqlService,
-    "postgres": PostgresService,  # It comes after MySQL, so its DATABASE_URL wins if both run.
+    "postgres": PostgresService,  # PostgreSQL comes after MySQL, so its DATABASE_URL wins if both run.
     "http": HttpService,
 }
 """The class of each service, in the order of resetting. The registry comes first, because it writes to ZooKeeper."""
@@ -71,6 +71,8 @@ class ServiceSet:
 
     def reset(self, name: str | None = None) -> None:
         """Delete the data of the service ``name``, or of all running services that are not upstream.
+
+        A service is *upstream* if Quorate only runs a proxy in front of its existing servers.
 
         Raises:
             QuorateError: The reset failed, the service is upstream, or the cluster was started without ``--faults``.

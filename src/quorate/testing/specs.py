@@ -26,7 +26,7 @@ class Spec:
     config: Mapping[str, str | int | float | bool] = field(default_factory=dict, kw_only=True)
     """Settings for every member, named as in the service's configuration file. They override the defaults."""
     port: int | None = field(default=None, kw_only=True)
-    """The client port of the first member. The other members use the following ports. The default is free ports."""
+    """The client port of the first member. The others use the next ports. By default, free ports are chosen."""
     tls: Tls = field(default=False, kw_only=True)
     """Whether clients must use TLS. With ``"mutual"``, they need a certificate too. Certificates are generated."""
 
@@ -133,7 +133,7 @@ class Kv(Spec):
 
 @dataclass(frozen=True, kw_only=True)
 class Registry(Spec):
-    """Consul's server agents, beside a ZooKeeper ensemble for Curator's clients.
+    """Consul's server agents, together with a ZooKeeper ensemble for Curator's clients.
 
     ``config`` has the keys of Consul's configuration, such as ``session_ttl_min`` or ``limits.kv_max_value_size``.
 
@@ -240,7 +240,7 @@ class Postgres(DatabaseSpec):
 
 @dataclass(frozen=True, kw_only=True)
 class MySql(DatabaseSpec):
-    """One real MySQL server without TLS, or MariaDB if only that is installed. ``config`` has the keys of my.cnf.
+    """One real MySQL server without TLS, or MariaDB if MySQL is missing. ``config`` has the keys of my.cnf.
 
     Examples:
         >>> from quorate.testing import Cluster, MySql

@@ -23,7 +23,7 @@ class KvService(HostsService):
     def advance(self, seconds: float) -> None:
         """Advance the clock, expiring the leases whose TTL has passed."""
         super().advance(seconds)
-        # This write follows the expirations in the log, so they have been applied when it returns.
+        # Wait for the expirations by making a write, which follows them in the log and is applied after them.
         self._run(lambda client: client.commit([], [delete("quorate/advance")]))
 
     def reset(self) -> None:

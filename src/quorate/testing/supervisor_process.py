@@ -18,7 +18,7 @@ from quorate.testing.specs import Spec
 
 
 class SupervisorProcess:
-    """A supervisor that runs until ``close``. If this process is killed, it stops and cleans up by itself.
+    """A supervisor that runs until ``close``. It stops and cleans up by itself if the calling process is killed.
 
     It has its own process group, so the cluster is still available for the tests' teardown after Ctrl-C. There is a
     second reason. If the supervisor were in the caller's group, its exit could orphan that group, and the kernel sends
@@ -32,7 +32,7 @@ class SupervisorProcess:
             description = description._replace(data_dir=data_dir, temporary=True)
         self.data_dir = description.data_dir
         self.warnings: list[str] = []
-        """The warnings that it has printed, once ``connect`` has returned."""
+        """The warnings that the supervisor has printed, once ``connect`` has returned."""
         self._temporary = description.temporary
         self._services = description.services
         self._owner = os.getpid()

@@ -18,7 +18,7 @@ from quorate.zookeeper.protocol.constants import HELPER_XID
 Value = TypeVar("Value")
 
 _DELETE_RETRIES: Final = 20
-"""A recursive deletion fails if a client adds a child meanwhile, as the console's writer does."""
+"""How often a recursive deletion is retried. It fails if a client, such as the console, adds a child meanwhile."""
 
 
 class ZooKeeperService(HostsService):
@@ -89,7 +89,7 @@ class ZooKeeperService(HostsService):
 
         async def work() -> None:
             await take_over()
-            # The owner may have reconnected and taken the session back, so repeat until it cannot be resumed.
+            # The owner may have reconnected and taken the session back, so repeat until the session cannot be resumed.
             with suppress(UnsentError):
                 while True:
                     await take_over()

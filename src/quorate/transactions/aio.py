@@ -144,7 +144,7 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
         """Create a transaction, for use with ``async with``.
 
         Args:
-            timeout: The time limit in seconds (0.001 to 86,400), or None for the coordinator's. It starts now.
+            timeout: The time limit in seconds (0.001 to 86,400), counted from this call, or None for the coordinator's.
             acknowledge: "applied" or "decided", or None for the coordinator's setting.
 
         Raises:
@@ -164,7 +164,7 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
         return task
 
     def mark_completed(self, record: DecisionRecord) -> None:
-        """Record soon that all participants have applied the decision, so that recovery need not check them."""
+        """Queue a log update saying that all participants have applied the decision, so recovery can skip them."""
         self._completed.append(finished(record))
         if self._amend_task is None:
             self._amend_task = self.in_background(self._write_completed_soon())

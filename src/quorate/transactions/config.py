@@ -181,7 +181,7 @@ def _decisions(table: Table, top: Table) -> str | Path:
         return text
     if text.startswith(SCHEME) or ("@" not in text and all(is_host_port(part) for part in text.split(","))):
         return text
-    # A path needs an explicit prefix, so that an address without a port does not create a file.
+    # A path needs an explicit prefix, so that an address without a port is not mistaken for a file name.
     if text.startswith(("/", "./", "../")):
         return _resolve_path(table, text)
     text = _LOGIN.sub(r"\1***@", text)

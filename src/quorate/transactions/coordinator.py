@@ -157,7 +157,7 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
     def enlist(self, session: Any, participant: Participant | str) -> Any:
         """Enlist Kafka in the current transaction of a SQLAlchemy session. Begin a transaction if there is none.
 
-        The events commit with the session's rows. Call it again for each transaction of the session.
+        The events commit with the session's rows. Call this method again for each transaction of the session.
 
         Args:
             session: A ``Session`` or ``AsyncSession`` that has ``twophase=True`` and only bound engines (see ``bind``),
@@ -186,7 +186,7 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
 
     @abstractmethod
     def mark_completed(self, record: DecisionRecord) -> None:
-        """Record soon that all participants have applied the decision, so that recovery need not check them."""
+        """Queue a log update saying that all participants have applied the decision, so recovery can skip them."""
 
     @abstractmethod
     def forked(self) -> None:

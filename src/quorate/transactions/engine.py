@@ -284,7 +284,7 @@ class Engine:
     # ---- Recovery
 
     def sweep(self, now: Callable[[], float] = time.time) -> Flow[SweepReport | None]:
-        """Run a recovery sweep, or return None if these participants have just had one. Raises QuorateError."""
+        """Run a recovery sweep, or return None if these participants were swept recently. Raises QuorateError."""
         if self.sweep_every is not None:
             claimed = yield from claim_sweep(self.log, self.participants, self.by, now(), self.sweep_every)
             if not claimed:
@@ -635,7 +635,7 @@ class TransactionState:
         ]
 
     def return_sessions(self) -> None:
-        """Return the pooled connections, unless another task or thread is ending the transaction with them."""
+        """Put the connections back in their pools, unless another task or thread uses them to end the transaction."""
         while self._borrowed and not self.busy:
             pool, session = self._borrowed.pop()
             pool.give_back(session)
@@ -673,7 +673,7 @@ class TransactionState:
         self.state = PREPARED
 
     def _can_acknowledge_early(self) -> bool:
-        """Return True if the caller's connections can be returned at the decision, before the second phase."""
+        """Return True if the caller's connections can be given back after the decision, before the second phase."""
         return not any(database_of(enlisted).bound_to_session for enlisted in self._lent)
 
     def commit(self) -> Flow[CommitResult]:
@@ -819,7 +819,7 @@ class TransactionState:
         return abort_prepared(self.gtid, self.voted_yes, self.engine.log, self.engine.by, reason, attached_writes)
 
     def enter(self) -> None:
-        """Note that the application's ``with`` block begins."""
+        """Record that the application's ``with`` block has begun."""
         self.engine.metrics.begun()
         if self._trace is not None:
             self._trace.enter()
@@ -829,7 +829,7 @@ class TransactionState:
             self._trace.leave()
 
     def let_go(self) -> None:
-        """Release all branches. A connection that still holds one is closed, so that recovery can end the branch."""
+        """Release all branches. Close any connection that still has a branch, so recovery can end the branch."""
         if self.engine.sweeps:
             for released in list(self.engine.sweeps.values()):
                 released.add(self.gtid.text)

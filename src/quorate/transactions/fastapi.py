@@ -46,9 +46,9 @@ _ADMITTED = "quorate.admitted"
 def transactional(coordinator: aio.Coordinator | sync.Coordinator, timeout: float | None = None) -> Any:
     """Return a dependency that gives a request its ``Transaction``.
 
-    The transaction commits when the path operation has returned, and is rolled back if that raises an exception. If it
-    is aborted, or a participant is unavailable, the client gets 503 and may repeat the request. If its outcome is
-    unknown, the client gets 500. The reason is only logged, because it names servers.
+    The transaction commits when the path operation has returned, and is rolled back if that raises an exception. If the
+    transaction is aborted, or a participant is unavailable, the client gets 503 and may repeat the request. If its
+    outcome is unknown, the client gets 500. The reason is only logged, because it names servers.
 
     Args:
         coordinator: The asyncio coordinator for ``async def`` path operations, or the blocking one for ``def``. If the
@@ -93,8 +93,8 @@ def transactional(coordinator: aio.Coordinator | sync.Coordinator, timeout: floa
 def _check_kind(endpoint: Any, asynchronous: bool) -> None:
     """Raise UsageError unless the path operation matches the coordinator.
 
-    A ``def`` function would drop the coroutines of an asynchronous session. An ``async def`` function would block the
-    event loop while it waits for a lock, and the lock's holder needs that loop to commit.
+    A ``def`` function would never await the coroutines of an asynchronous session. An ``async def`` function would
+    block the event loop while it waits for a lock, and the lock's holder needs that loop to commit.
     """
     layers = (endpoint, inspect.unwrap(getattr(endpoint, "func", endpoint)), type(endpoint).__call__)
     if asynchronous != any(inspect.iscoroutinefunction(one) or inspect.isasyncgenfunction(one) for one in layers):

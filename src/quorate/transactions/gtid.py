@@ -119,6 +119,6 @@ def parse(text: str) -> Gtid | None:
     space, time, enrollment, timeout = found.groups("")
     began, lasting = _decode(time), _decode(timeout)
     if not 0 < lasting <= TIMEOUT_MAX // MILLISECOND:
-        # Such a transaction might never be considered overdue.
+        # Reject a timeout that is out of range, because the transaction might never be considered overdue.
         return None
     return Gtid(text, space, began / 1000, (began + lasting) / 1000, enrollment)

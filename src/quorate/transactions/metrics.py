@@ -1,11 +1,12 @@
 """A coordinator's metrics. They are thread-safe.
 
-``Metrics`` is a prometheus_client collector: use ``REGISTRY.register(coordinator.metrics)``. That package is imported
-only when the metrics are scraped.
+``Metrics`` is a prometheus_client collector: use ``REGISTRY.register(coordinator.metrics)``. prometheus_client is
+imported only when the metrics are scraped.
 
-The gauges of participants (in doubt, foreign, unreachable, and their own) come from the last sweep of *this*
-coordinator. Among coordinators with the same log and participants, only one sweeps at a time. So the current values are
-those of the coordinator that swept last, or of ``quorate txn serve``, which always sweeps.
+Each participant has gauges for its in-doubt branches, its foreign branches and whether it is unreachable, and may add
+gauges of its own. All of these come from the last sweep of *this* coordinator. Among coordinators with the same log and
+participants, only one sweeps at a time. So the current values are those of the coordinator that swept last, or of
+``quorate txn serve``, which always sweeps.
 """
 
 import threading
@@ -181,8 +182,8 @@ class Metrics:
         for _, name, age in report.in_doubt:
             oldest[name] = max(age, oldest.get(name, 0.0))
         unreachable = {name: float(name in report.unreachable) for name in names}
-        # An unreachable participant gets no value, which is better than a stale one or 0. One that listed a branch but
-        # failed to end it counts as reachable.
+        # An unreachable participant gets no value, which is better than a stale value or 0. A participant that listed a
+        # branch but failed to end it counts as reachable.
         listing = {name for _, name, _ in report.in_doubt}
         reachable = [name for name in names if name not in report.unreachable or name in listing]
         gauges = (

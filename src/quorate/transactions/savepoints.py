@@ -21,7 +21,7 @@ class EventSavepoint:
         )
 
     def roll_back(self, txn: TransactionState) -> None:
-        """Drop what was sent since the savepoint, also in branches that began later. It may be repeated."""
+        """Drop what was sent since the savepoint, also in branches that began later. The call may be repeated."""
         if txn.state == ACTIVE:
             for name, producer in _producers(txn):
                 self._undo.get(name, producer.clear)()

@@ -169,7 +169,7 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
         return Transaction(self, gtid, False)
 
     def mark_completed(self, record: DecisionRecord) -> None:
-        """Record soon that all participants have applied the decision, so that recovery need not check them."""
+        """Record in the background that all participants have applied the decision, so recovery need not check them."""
         with self._work_to_do:
             self._completed.append(finished(record))
             if len(self._completed) == 1:

@@ -148,7 +148,7 @@ class ZnodeWriteSet:
         self._read: dict[tuple[str, int | None], Operation] = {}
         """The read set, by path and version. -1 is any version, and None means that the znode does not exist.
 
-        A znode that was read in two states has two entries, which cannot both hold.
+        A znode that was read in two states has two entries. They cannot both be true, so the commit fails.
         """
         self._writes: list[Operation] = []
 

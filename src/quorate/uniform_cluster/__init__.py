@@ -1,4 +1,4 @@
-"""Produces the members for the options of ``quorate up`` and for the fixtures.
+"""Produces the members of a cluster that is described by the options of ``quorate up`` or by the test fixtures.
 
-Such a cluster is uniform: unlike those of a compose file, all members of a service have the same settings.
+Such a cluster is uniform: all members of a service have the same settings. In a compose file, they may differ.
 """

@@ -1,7 +1,7 @@
 """Initializes (formats) the data directories of the members of ``quorate up`` (decision 51).
 
 All members of a service are in one data folder. If none of them has data, they form a new cluster. Otherwise, a member
-whose directory was deleted joins the existing cluster. For Redis, it becomes a replica.
+whose directory was deleted joins the existing cluster. A Redis member joins as a replica.
 """
 
 import os
@@ -26,7 +26,8 @@ def prepare(folder: DataFolder, service: str, number: int, started: Sequence[str
     except (OSError, UsageError) as error:
         return f"its folder cannot be prepared: {error}"
     if service in _PREPARE:
-        with suppress(QuorateError):  # The member then refuses its directory, and logs the reason.
+        # Ignore an error here, because the member will refuse its directory when it starts, and log the reason.
+        with suppress(QuorateError):
             _PREPARE[service](files[number - 1], files)
     return ""
 

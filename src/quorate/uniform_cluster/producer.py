@@ -30,7 +30,10 @@ class UniformCluster(NamedTuple):
     upstream: Mapping[str, Sequence[str]] = {}
     """The addresses of running servers, by service. Each such service gets one proxy in place of an ensemble."""
     ports: Mapping[str, int] = {}
-    """The first member's port by endpoint, or one member's under a name such as ``kafka/2``."""
+    """The requested ports, by endpoint.
+
+    A key such as ``kafka`` sets the port of the first member. A key such as ``kafka/2`` sets the port of member 2.
+    """
     port_base: int | None = None
     """The port from which all others are derived. None means the ports from the last start, or else free ports."""
     settings: Mapping[str, Mapping[str, str]] = {}
@@ -38,7 +41,7 @@ class UniformCluster(NamedTuple):
     unset: Sequence[str] = ()
     """The names of the kept settings to drop."""
     security: Mapping[str, Security] = {}
-    """The requirements for clients, by service. Those of the sentinels apply to Redis too."""
+    """The security requirements for clients, by service. The sentinels' requirements apply to Redis too."""
     security_file: str = ""
     """The source of ``security``, for error messages."""
     bind: str = HOST
@@ -147,7 +150,8 @@ def _member(folder: DataFolder, service: Service, layout: MemberLayout, program:
     file = os.path.join(directory, service.file)
     level = service.log_levels.get(log_level, log_level)
     client_ports = {endpoint: service.port(ports, endpoint) for endpoint in service.endpoints}
-    # A page on a client port follows --bind. The other ports stay on loopback.
+    # If the member's web page is served on a client port, the host in its URL depends on --bind. The other ports stay
+    # on loopback.
     page = service.page(ports)
     for port in client_ports.values():
         page = page.replace(f"//{HOST}:{port}/", f"//{options.local_host}:{port}/")

@@ -94,7 +94,7 @@ class Upstream:
 
 
 def _master(sentinel: str) -> tuple[str, str]:
-    """Return the name and the address of the master in ``$REDIS_SENTINEL_MASTER``, or else of the only one."""
+    """Return the name and the address of the master in ``$REDIS_SENTINEL_MASTER``, or else of the only master."""
     info = _request("sentinel", sentinel, command("INFO", "sentinel") + command("PING"), rb"\+PONG\r\n")
     masters = {name.decode(): join_host_port(host.decode(), int(port)) for name, host, port in _MASTER.findall(info)}
     name = os.getenv("REDIS_SENTINEL_MASTER") or ",".join(masters)

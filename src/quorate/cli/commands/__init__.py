@@ -246,7 +246,7 @@ class _Parser(argparse.ArgumentParser):
         return ""
 
     def _value_hint(self, word: str) -> str:
-        """Return the form of the option that ``word`` was meant to continue, as in ``--port kafka 9092``."""
+        """Return an option's expected form if ``word`` seems to be a part of its value, as in ``--port kafka 9092``."""
         at = self._words.index(word) if word in self._words else 0
         action = self._option_string_actions.get(self._words[at - 2]) if at > 1 and word[:1] != "-" else None
         return f"; expected {self._form(action)}" if action and re.search("[=,:]", str(action.metavar or "")) else ""

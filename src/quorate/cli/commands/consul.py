@@ -93,7 +93,7 @@ def _validate(argv: Sequence[str]) -> int:
 
 
 def _version(argv: Sequence[str]) -> int:
-    """Print Consul's first line, which deployment tools parse, and then Quorate's version."""
+    """Print the first line of ``consul version``, which deployment tools parse, and then Quorate's version."""
     style = dict(flags.parse(argv, ("format",), ())[0]).get("format", "pretty")
     if style == "json":
         output.print_json({"Version": CONSUL_VERSION, "Revision": "", "Prerelease": "", "Quorate": __version__}, 3)

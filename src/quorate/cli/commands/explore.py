@@ -233,7 +233,7 @@ def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescri
 
 
 def _runner_count(scenario: Scenario, arguments: argparse.Namespace, per_processor: int) -> int:
-    """Return the number of runners. Runs that share servers or ports cannot overlap."""
+    """Return the number of runners. There is only one if the runs share servers or ports."""
     is_shared = scenario.compose or arguments.upstream or arguments.reset
     if arguments.jobs is None:
         return 1 if is_shared or arguments.replay else min(8, per_processor * syscalls.cpu_count())

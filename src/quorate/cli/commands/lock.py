@@ -24,7 +24,10 @@ from quorate.registry.client.locks import Lock
 from quorate.runtime.process import pdeathsig
 
 GRACE: Final = 5 * SECOND
-"""The time from SIGTERM to SIGKILL after the lock is lost. The store blocks a lost lock for longer than this."""
+"""The time from SIGTERM to SIGKILL after the lock is lost.
+
+The store's lock delay, during which no client can acquire a lost lock, is longer than this.
+"""
 _SIGNALLED: Final = 128
 _LOCK_HELD_ENVIRONMENT: Final = {"CONSUL_LOCK_HELD": "true"}
 """Added to the command's environment, for scripts written for ``consul lock``."""

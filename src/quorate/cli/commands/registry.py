@@ -160,7 +160,7 @@ def _watch(client: Client, arguments: argparse.Namespace) -> None:
     for number, found in enumerate(client.watch(arguments.service, healthy=arguments.healthy), 1):
         state = {"service": arguments.service, "instances": [asdict(one) for one in found]}
         if arguments.run:
-            # Changes that happen while the command runs are reported as one.
+            # Changes that happen while the command runs are reported together, in its next run.
             subprocess.run(arguments.run, input=json.dumps(state).encode(), check=False)
         elif arguments.json:
             output.print_json(state)

@@ -1,9 +1,9 @@
 """``quorate restore``: creates the data directory of a member of a new cluster from a backup.
 
 Restore the same backup on every member before starting any of them. The numbers that clients compare (zxids, versions,
-revisions) continue far above those of the old cluster, and its sessions and leases are ended (decision 22).
+revisions) continue far above those of the old cluster, and the old sessions and leases are ended (decision 22).
 
-A Kafka controller instead continues its cluster, with the metadata that other nodes have (decision 51).
+A restored Kafka controller instead stays in its old cluster, and uses another node's metadata (decision 51).
 """
 
 import argparse
@@ -15,7 +15,7 @@ from quorate.node.maintenance.restore import restore
 from quorate.node.maintenance.restore_kafka import restore_controller
 
 _RESTORES: Final = 50
-"""The maximum number of restores of one backup. Znode versions have only 31 bits."""
+"""The maximum number of restores of one backup. Each restore raises the znode versions, which have only 31 bits."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

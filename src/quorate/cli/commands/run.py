@@ -95,7 +95,7 @@ def run(arguments: argparse.Namespace) -> int:
 
     # A signal that was ignored at start-up (nohup) stays ignored, also in the command.
     signals = [signal.SIGCHLD, *(number for number in _FORWARDED if signal.getsignal(number) != signal.SIG_IGN)]
-    signal.signal(signal.SIGCHLD, lambda *_: None)  # without a handler, macOS discards it
+    signal.signal(signal.SIGCHLD, lambda *_: None)  # macOS discards SIGCHLD if it has no handler.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signals)
     with closing(SupervisorProcess(description)) as supervisor:
         started = _in_background(lambda: prepare(supervisor, arguments, report))
@@ -184,7 +184,7 @@ def describe(arguments: argparse.Namespace) -> ClusterDescription:
 
 
 def _in_background(work: Callable[[], dict[str, str]]) -> Future[dict[str, str]]:
-    """Call ``work`` on a thread that does not delay the exit. SIGCHLD tells the main thread that it has ended."""
+    """Call ``work`` on a thread that does not delay the exit. SIGCHLD tells the main thread that ``work`` has ended."""
     future: Future[dict[str, str]] = Future()
 
     def call() -> None:
@@ -251,7 +251,7 @@ def _execute(words: list[str], environment: dict[str, str], signals: Collection[
 
 
 def _shares_the_terminal(pid: int) -> bool:
-    """Return whether a key such as Ctrl-C signals both this process and its child."""
+    """Return whether pressing a key such as Ctrl-C sends a signal to both this process and its child."""
     try:
         return os.getpgid(pid) == os.getpgrp() and interrupts.in_foreground()
     except OSError:

@@ -33,10 +33,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    # argparse passes on everything after the file, even our own option.
+    # Filter out --strict-config, because argparse treats everything after the file name as a directive.
     directive_text = directives([word for word in arguments.directives if word != _STRICT])
     if any(word in directive_text.lower() for word in ("pass", "user", "auth")):
-        # Hide passwords. redis-sentinel replaces its whole command line.
+        # Hide passwords from the process list. redis-sentinel hides them too, by replacing its whole command line.
         hide_arguments(word for word in arguments.directives if not word.startswith("--") or " " in word)
     file = conffile.load(arguments.file, directive_text, arguments.strict_config or _STRICT in arguments.directives)
     config = file.config

@@ -1,6 +1,6 @@
 """``quorate status``: prints one line per member of any service, and the problems that ``cluster.verdict`` finds.
 
-If the members of a service report no problem, ``inspection.client_path`` tries what a client does.
+If the members of a service report no problem, ``inspection.client_path`` also sends them a client's requests.
 
 Without addresses, it shows the members of the running ``quorate up``. It also works with Apache ZooKeeper; a
 server that allows only ``srvr`` (the default) fills fewer columns.
@@ -41,7 +41,7 @@ _FIRST_TIMEOUT = 300 * MILLISECOND
 The other probes are sent only if these return no status, because servers log the requests that they cannot parse.
 """
 _NAME_COLUMNS = ("masters", "in-sync")
-"""The columns that list names, or count them if they are many. In JSON, they are always text."""
+"""The columns that list names, or show a count if there are many names. In JSON, they are always text."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -230,7 +230,7 @@ def _doctor(config: Config, arguments: argparse.Namespace) -> int:
         # If the decision log does not exist yet, use a temporary one. The applications must create the real file, so
         # that their user owns it.
         options = config.options({"decisions": Path(folder, "decisions")} if is_new else {})
-        # The coordinator is not started, because that stops at the first misconfigured participant.
+        # The coordinator is not started, because starting it would fail at the first misconfigured participant.
         with closing(Coordinator(**options)) as coordinator:
             diagnosis = coordinator.doctor()
     if is_new:

@@ -80,7 +80,7 @@ class _MySqlWrapper(Wrapper):
         (new / _ACCOUNTS).write_text(_creation_script(database), encoding="utf-8")
         if database.init_files:
             self._run_init_files(database)
-            (new / _ACCOUNTS).unlink()  # Running it again could undo changes made by the init files.
+            (new / _ACCOUNTS).unlink()  # Running this file again could undo changes made by the init files.
         sync = self._own.get("innodb_flush_log_at_trx_commit", "1") == "1"
         if sync:
             _sync_tree(new)
@@ -97,7 +97,7 @@ class _MySqlWrapper(Wrapper):
             return
         new.mkdir(0o700)
         self._initialize(new, settings)
-        with suppress(OSError):  # The cache may be read-only, or another wrapper may have been faster.
+        with suppress(OSError):  # The cache may be read-only, or another wrapper may have filled it first.
             cache.mkdir(0o700, parents=True, exist_ok=True)
             with tempfile.TemporaryDirectory(dir=cache) as scratch:
                 copy = Path(shutil.copytree(new, Path(scratch, key)))
@@ -147,7 +147,7 @@ class _MySqlWrapper(Wrapper):
 
     def _start_server(self, directory: str, **listeners: str) -> "subprocess.Popen[bytes]":
         data = self._folder / directory
-        # Servers that share a temporary directory delete each other's tables.
+        # Give each server its own tmpdir, because servers that share one delete each other's tables.
         paths = {"basedir": self._base, "datadir": data, "tmpdir": self._folder, "pid_file": data / "server.pid"}
         if (data / _ACCOUNTS).exists():
             paths["init_file"] = data / _ACCOUNTS

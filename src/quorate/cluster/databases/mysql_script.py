@@ -66,7 +66,7 @@ def run_files(unix_socket: str, database: InitialData) -> None:
             ) as connection:
                 for start, statement in statements(script):
                     offset = start
-                    with connection.cursor() as cursor:  # Closing it reads all results.
+                    with connection.cursor() as cursor:  # Closing the cursor reads all results.
                         # A dump with BLOBs must be sent as bytes. PyMySQL accepts them, although its type stubs do not.
                         cursor.execute(statement.encode(errors="surrogateescape"))  # type: ignore[call-overload]
         except pymysql.Error as error:

@@ -71,7 +71,7 @@ class _ProcessTree:
             self._wrapper.send_signal(_CRASH if number == signal.SIGKILL else number)
         elif self.poll() is None:
             signal_descendants(self.pid, number)
-        self._wrapper.send_signal(signal.SIGCONT)  # A user may have stopped it.
+        self._wrapper.send_signal(signal.SIGCONT)  # A user may have paused the wrapper itself.
 
 
 class Wrapper(ABC):
@@ -92,7 +92,7 @@ class Wrapper(ABC):
         self._descriptor = os.open(folder, os.O_RDONLY)
         fcntl.flock(self._descriptor, fcntl.LOCK_EX)
         os.set_inheritable(self._descriptor, True)
-        signal.signal(signal.SIGCHLD, lambda *_: None)  # without a handler, macOS discards it
+        signal.signal(signal.SIGCHLD, lambda *_: None)  # macOS discards SIGCHLD if it has no handler.
         signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
 
     @abstractmethod
@@ -141,7 +141,7 @@ class Wrapper(ABC):
             die_with_parent()
             signal.pthread_sigmask(signal.SIG_SETMASK, [])
 
-        # Writing to a pipe could block, and the wrapper would then miss its signals.
+        # Pass the input in a file. Writing to a pipe could block, and the wrapper would then miss its signals.
         with tempfile.TemporaryFile(buffering=0) as source:
             source.write(text)
             source.seek(0)

@@ -94,7 +94,7 @@ def _security_settings(layout: MemberLayout, listener: str) -> dict[str, str]:
         "inter.broker.listener.name": listener,
     }
     if "authorizer.class.name" in layout.options.settings.get("kafka", {}):
-        # Brokers are anonymous on the controllers' listener.
+        # ANONYMOUS must be a super user, because brokers are anonymous on the controllers' listener.
         settings["super.users"] = f"User:{ADMIN};User:CN={ADMIN};User:ANONYMOUS"
     if security.users:
         users = {f"user_{user}": password for user, password in security.users.items()}
@@ -148,7 +148,10 @@ def _frames(response: bytes) -> list[bytes]:
 
 
 def _is_complete(response: bytes) -> bool:
-    """Return whether all responses are there. A node that has a problem may never send the later ones."""
+    """Return whether all responses have arrived, or the first one reports a problem.
+
+    A node that has a problem may never send the later responses.
+    """
     frames = _frames(response)
     health = Health.find(frames[0]) if frames else None
     return len(frames) > 2 or (health is not None and bool(health.problem))

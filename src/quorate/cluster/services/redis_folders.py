@@ -27,13 +27,13 @@ _Server = TypeVar("_Server")
 
 
 class Storage(NamedTuple):
-    """A server's folder, and its directives by name. Those that are missing have Redis's defaults."""
+    """A server's folder, and its directives by name. Missing directives have Redis's defaults."""
 
     folder: Path
     settings: Mapping[str, str]
 
     def patterns(self) -> list[str]:
-        """Return the patterns of the files in which it keeps its data."""
+        """Return the patterns of the files in which the server keeps its data."""
         settings = {key: value.strip("\"'") for key, value in self.settings.items()}
         if settings.get("appendonly", "no").lower() == "yes":
             name = settings.get("appendfilename", "appendonly.aof")
@@ -46,7 +46,7 @@ class Storage(NamedTuple):
         return [self.folder / name for pattern in self.patterns() for name in glob(pattern, root_dir=self.folder)]
 
     def check_format(self) -> None:
-        """Raise UsageError if the server keeps its data, but has files only for the other value of ``appendonly``."""
+        """Raise UsageError if persistence is on, but the only data files are for the other value of ``appendonly``."""
         if not self.patterns() or self._files():
             return
         for value in ("yes", "no"):
@@ -60,7 +60,8 @@ class Storage(NamedTuple):
         """Return whether the server would load data at its start."""
         for path in self._files():
             if path.is_file() and path.resolve().is_relative_to(self.folder.resolve()):
-                with suppress(FileNotFoundError), path.open("rb") as file:  # A running server replaces its files.
+                # A file may disappear, because a running server replaces its files.
+                with suppress(FileNotFoundError), path.open("rb") as file:
                     if not _is_empty(file.read(_HEAD_BYTES)):
                         return True
         return False

@@ -90,7 +90,7 @@ def _lost_quorums(service: str, seats: Mapping[str, Seat], skipped: Mapping[str,
         full = [folder for folder in cluster if Path(folder, _STATE[service]).exists()]
         lost = voters - {cluster[folder].id for folder in full}
         empty = [folder for folder in cluster if folder in seats and cluster[folder].id in lost]
-        # Kafka's controllers recover from a single log, if all of them take part.
+        # Kafka's controllers can recover from one surviving log, provided that all controllers are started.
         recovers = service == "kafka" and lost != voters and cluster.keys().isdisjoint(skipped)
         if full and 2 * len(empty) > len(voters) and not recovers:
             yield (

@@ -152,7 +152,7 @@ def _updated_state(layout: MemberLayout, text: str, quorum: str, master: int) ->
 
     def readdress(found: re.Match[str]) -> str:
         port = layout.moved.get(int(found[2]), int(found[2]))
-        # A master that has lost its data or its role changes places with its successor.
+        # If the saved master has lost its data or its role, swap its port with that of the new master.
         port = {last: master, master: last}.get(port, port)
         return f"{found[1]} {layout.options.host_ip} {port}"
 
@@ -221,7 +221,7 @@ def _replies(response: bytes) -> "list[Value]":
     try:
         return ReplyParser().feed(response)
     except ProtocolError:
-        return [None, None]  # This is another service, so no more is expected.
+        return [None, None]  # The server is not a sentinel, so do not wait for more replies.
 
 
 def _has_both_replies(response: bytes) -> bool:

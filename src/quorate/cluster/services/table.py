@@ -60,7 +60,7 @@ class ClusterOptions(NamedTuple):
     faults: bool = False
     """True if faults may be injected."""
     safeguards: bool = True
-    """False if the members must protect their clients no more than the originals do, as in a test."""
+    """False to turn off Quorate's safeguards for a test. They protect clients more than the originals do."""
     mariadb: bool = False
     """True if the service mysql must be MariaDB."""
 
@@ -224,7 +224,7 @@ class Service(NamedTuple):
     With ``unverified``, Quorate's clients accept any certificate of the member.
     """
     login: ProbeLogin | None = None
-    """None if the probes need no authentication."""
+    """How the probes log in, or None if they need no authentication."""
     optional: bool = False
     """True if the service runs only on request. If it is requested but its program is missing, the start fails."""
 

@@ -170,8 +170,8 @@ class Kafka(Broker):
         self.first_start.cluster_id = ""
         self.join(brokers, self._zookeeper.generated_id)
         if "confluent" in self.container.image:
-            # ``variables`` has lowered the replication factors for a single broker. Restore the image's default of 3,
-            # as far as there are enough brokers.
+            # The module ``kafka.config.variables`` has lowered the replication factors for a single broker. Restore the
+            # image's default of 3, as far as there are enough brokers.
             for key, setting in self.settings.items():
                 if key.endswith(".replication.factor") and setting.source == variables.SOURCE:
                     self.put(key, min(len(brokers), 3))

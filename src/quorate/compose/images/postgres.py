@@ -118,7 +118,8 @@ class Postgres(Server):
         container = self.container
         was_restricted = json.loads(creation.read_bytes())["user"] == ADMIN
         if not was_restricted:
-            # A superuser may have left other ways to run programs, so its rights cannot be taken back.
+            # Demoting an existing superuser would not be enough, because it may have set up other ways to run programs.
+            # So this data still needs the permission.
             container.require(Permission.PROGRAMS, f"the data in {home.folder} has a superuser", container.origin)
         elif Permission.PROGRAMS in container.project.permissions:
             return {postgres.PENDING: f"alter role {identifier(self._user)} superuser\n"}

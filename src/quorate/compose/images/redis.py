@@ -215,7 +215,8 @@ class Redis(Server):
         if name in directives.PROGRAMS:
             container.require(Permission.PROGRAMS, f"{name} would run code on this machine", line.origin)
         elif name.endswith("rename-command") and any(line.values[-1:]):
-            # The installed Redis is not confined, so the commands that members send to it must keep their meaning.
+            # Renaming needs a permission, because it changes the meaning of the commands that members send to Redis,
+            # and the installed Redis is not confined to the containers' network.
             container.require(Permission.NETWORK, "a renamed command could make Redis contact any host", line.origin)
         elif name.split()[0] not in directives.KNOWN and name != "rename-command":
             container.require(Permission.PROGRAMS, f"the directive {name} is not known to be safe", line.origin)
@@ -245,7 +246,8 @@ class Redis(Server):
         address = network.address_of(written[0])
         hosts = [address if network.contains(address) else MACHINE]
         if self.service == "sentinel" and written[0] in ("localhost", MACHINE):
-            # In Docker, this sentinel never reaches its master, but it sends its clients to the published port.
+            # Look for the master among the published ports too. In Docker, a sentinel that monitors localhost never
+            # reaches its master, but it still sends its clients to the published port.
             hosts.append(MACHINE)
         data_servers = [each for each in self.servers if isinstance(each, Redis) and each.service == "redis"]
         for host, each in product(hosts, data_servers):

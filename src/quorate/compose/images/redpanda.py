@@ -88,7 +88,7 @@ class Redpanda(Broker):
         super().meet(servers)
         others = [each for each in servers if isinstance(each, Redpanda)]
         reached = set(self._seeds)
-        for each in others * len(others):  # A seed may have seeds of its own.
+        for each in others * len(others):  # Repeat, because a seed server may list further seed servers.
             if each._seeds & reached:
                 reached |= each._seeds
         self.join([each for each in others if each._seeds & reached], 0)

@@ -37,7 +37,7 @@ class ZooKeeper(Server):
             file = files.absolute(argument)
             settings = parser.file_settings(files.read(file), file)
         if not any(each.key.lower().endswith("clientport") or ";" in each.value for each in settings):
-            # The image of ZooKeeper 3.4 always writes a clientPort.
+            # Add the missing clientPort, because the image of ZooKeeper 3.4 always writes one.
             settings.append(my_id._replace(key="clientPort", value=variables.get("ZOO_PORT") or "2181"))
         self._config = parser.from_settings(settings, file, files.read, files.is_file, ignored, my_id)
         self._settings = {_PREFIXES.sub("", each.key): each.value.strip() for each in settings}

@@ -1,7 +1,7 @@
 """The forms that change data. Each is a page of its own, which is never refreshed.
 
 ``handler``
-    shows and submits a form, once, and shows it again with the user's input after a failure;
+    shows a form, applies each submission only once, and shows the form again with the user's input after a failure;
 ``fields``
     converts between what a browser can edit and stored bytes;
 ``kafka``

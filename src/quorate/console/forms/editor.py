@@ -2,7 +2,7 @@
 
 A form holds the revision of the value that it has shown. Version numbers would not be enough, because they start again
 when a key is deleted and created anew. Revisions start again in a new cluster at the same address, so the form also
-holds a digest of the value. The write itself is a compare-and-set, so repeating one is safe.
+holds a digest of the value. The write itself is a compare-and-set, so it is safe to repeat.
 """
 
 import hashlib
@@ -212,7 +212,7 @@ class _ConsulEditor(_Editor[ConsulKey]):
     repeats_writes = True
 
     async def read(self, sources: Sources, name: str) -> ConsulKey | None:
-        # Consul's HTTP server would redirect such a path to another key.
+        # Reject the segments "", "." and "..", because Consul's HTTP server would redirect the path to another key.
         if {"", ".", ".."} & set(name.removesuffix("/").split("/")):
             raise UsageError(_("{name!r} is not a key of Consul, expected one such as app/config", name=name[:100]))
         return await require(require(sources.writers).consul).key(name)
@@ -257,7 +257,7 @@ class _ZnodeEditor(_Editor[Znode]):
                 await client.set(name, None if old.is_null and not value else value, version=old.stat.version)
         except (AlreadyExistsError, NotFoundError, VersionMismatchError):
             return False
-        # The next page is read in another session, whose server may lag.
+        # Sync the session that reads the next page, because its server may not have this write yet.
         with suppress(InspectionError):
             await require(sources.zookeeper).sync()
         return True

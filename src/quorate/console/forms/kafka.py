@@ -74,7 +74,10 @@ async def _configure(sources: Sources, query: Query, form: Query) -> str:
 
 
 async def _preview(sources: Sources, query: Query) -> Context:
-    """Plan the reset that the URL describes. The form that commits it holds the plan, not the target."""
+    """Plan the reset that the URL describes.
+
+    The form that confirms the reset submits the planned offsets, and not the target from which they were computed.
+    """
     group = await _kafka(sources).group(query.required("name"))
     context: Context = {"topics": sorted({offset.topic for offset in group.offsets})}
     if not query.text("target"):

@@ -1,4 +1,8 @@
-"""The fault buttons of ``quorate up --faults``, the writer, and the timeline that the supervisor has recorded."""
+"""The Faults view.
+
+It shows the fault buttons of ``quorate up --faults``, the timeline that the supervisor has recorded, and the *writer*,
+a test client that counts lost writes (``console.writer``).
+"""
 
 import asyncio
 import json
@@ -30,7 +34,10 @@ Result = TypeVar("Result")
 _FAULTS: Final = ("kill", "start", "pause", "resume", "cut", "heal", "add_rule", "remove_rules")
 _WINDOW: Final = 1 * MINUTE
 _WAIT_MAX: Final = 25 * SECOND
-"""The longest wait for a rule over HTTP. The console ends when no request has arrived for 30 s."""
+"""The longest time that an HTTP request waits for a rule to fire.
+
+It is limited because the console exits when no request has arrived for 30 s.
+"""
 _POLL_INTERVAL: Final = 20 * MILLISECOND
 _EVENTS_SHOWN: Final = 40
 _AFTERMATH: Final = 1 * MINUTE
@@ -85,7 +92,10 @@ def _writer_of(sources: Sources, kind: type[Target]) -> Writer | None:
 
 
 def _control_writer(sources: Sources, form: Query) -> None:
-    """Start the writer of the service ``writer`` with the ``mode``, or ``stop`` it. Raises UsageError."""
+    """Start or stop a writer, according to the form's fields ``writer`` (a service), ``mode`` and ``stop``.
+
+    Raises UsageError.
+    """
     kind, mode = TARGETS.get(form.text("writer")), form.text("mode")
     if kind is None or getattr(sources, kind.source) is None:
         raise UsageError(_("this cluster has no writer for {service!r}", service=form.text("writer")[:40]))

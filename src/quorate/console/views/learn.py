@@ -39,7 +39,10 @@ class DemoRun:
         self._task = asyncio.create_task(self._run(name))
 
     def progress(self) -> dict[str, object]:
-        """Return the events so far, whether more may follow, and the reason if the command failed. Renew the lease."""
+        """Return the events so far, whether more may follow, and the reason if the command failed.
+
+        Each call keeps the run alive for another ``_LEASE``.
+        """
         self._wanted_until = time.monotonic() + _LEASE / SECOND
         events = [json.loads(line) for line in self._output.split(b"\n")[:-1]]
         return {

@@ -34,7 +34,8 @@ async def overview(sources: Sources, query: Query) -> Context:
     tables, children, tiles = await asyncio.gather(probes, _children(sources), asyncio.gather(*tile_coroutines))
     tables = [*(tables or ()), *_unprobed(sources, children)]
     down = {table.name: sum(row.state != SERVING for row in table.members) for table in tables}
-    down["sentinel"] = down.get("sentinel", 0) + down.get("redis", 0)  # The Redis servers have no tile of their own.
+    # Count the Redis servers in the Sentinel tile, because they have no tile of their own.
+    down["sentinel"] = down.get("sentinel", 0) + down.get("redis", 0)
     for tile in tiles:
         if (count := down.get(tile["icon"])) and tile["summary"].tone == "good":
             tile["summary"] = tile["summary"]._replace(

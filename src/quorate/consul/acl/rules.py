@@ -71,7 +71,7 @@ class Rules:
         return all(self._permits(policy, kind, write) for policy in (self._by_prefix(kind, prefix), *below))
 
     def allows_any(self, kind: str) -> bool:
-        """Return False if no resource of this type may be read, so that a list need not look at any."""
+        """Return False if no resource of this type may be read, so that a listing can skip all of them."""
         return kind in self._granted or self._permits(self._by_prefix(kind, ""), kind, False)
 
     @cached_property

@@ -134,7 +134,7 @@ class AgentLink:
     def flush(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` once the local changes so far are in the catalog, or if no server can take them."""
         if self.pool.starting:
-            # Try the local server first, because the client may already have seen that it has a leader.
+            # Try the local server first, because the client may already have seen that this server has a leader.
             self.pool.try_now(LOCAL, lambda error: self.syncer.flush(callback))
         else:
             self.syncer.flush(callback)
@@ -184,7 +184,7 @@ class AgentLink:
         pending.cancelled = self._env.call_at(self._env.now() + _START_POLL, again).cancel
 
     def refer(self, request: Request) -> Response:
-        """Serve a client's agent port, whose only purpose is to tell a joining client where the servers are."""
+        """Serve the agent port of a client agent. The port only tells a joining client agent where the servers are."""
         if request.path != protocol.HEARTBEAT:
             return Response(404, b"this agent is a client, expected a server")
         try:

@@ -1,6 +1,7 @@
 """Alias checks, which show the health of another service or node. Source: Consul's documentation of checks.
 
-A check without ``AliasNode`` follows the agent's own state. Any other follows the catalog with blocking queries.
+A check without ``AliasNode`` follows the agent's own state. A check with ``AliasNode`` follows the catalog with
+blocking queries.
 """
 
 import json
@@ -37,7 +38,7 @@ class _Target(NamedTuple):
 
 
 class AliasChecks:
-    """Runs the alias checks in ``state``, which must still be empty."""
+    """Runs the alias checks that are added to ``state``. ``state`` must still be empty when this object is created."""
 
     def __init__(self, env: Environment, state: LocalState, upstream: Router) -> None:
         self._env = env

@@ -2,7 +2,8 @@
 
 * **Simple caching** repeats a result until ``Cache-Control`` asks for a newer one.
 * **Background refresh** ignores ``Cache-Control``. Its results lag briefly, or for as long as no server responds.
-  Consul keeps a blocking query open for each result. This agent instead reads it again if it is older than ``_LAG``.
+  Consul keeps a blocking query open for each result. This agent instead repeats the query if the result is older than
+  ``_LAG``.
 """
 
 import re

@@ -16,7 +16,10 @@ _NO_CHECKS: Final = ()
 
 
 class LocalHealth:
-    """Follows ``state``, which must still be empty, and reports the results of its checks to it."""
+    """Runs the checks that are added to ``state``, and records their results there.
+
+    ``state`` must still be empty when this object is created.
+    """
 
     def __init__(
         self, env: Environment, state: LocalState, secured: Secured, script: RunScript | None, output_max: int

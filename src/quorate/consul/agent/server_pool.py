@@ -199,12 +199,12 @@ class ServerPool:
             self._start_round()
 
     def move(self) -> None:
-        """Prefer another server than the current one from now on."""
+        """Prefer a server other than the current one from now on."""
         self._rebalance_at = 0
         self.check()
 
     def referral(self) -> dict[str, Any]:
-        """Return a client's response to a heartbeat, which tells the sender where the servers are."""
+        """Return a client agent's response to a heartbeat. The response tells the sender where the servers are."""
         return _NOT_ACCEPTED | {"cluster": self._cluster, "servers": self.known, "client": True}
 
     def stop_heartbeats(self) -> None:
@@ -353,7 +353,7 @@ class ServerPool:
             self._choose(server if server.address == LOCAL else None, healthy=False)
 
     def _referred(self, client: Server, found: Mapping[str, Any]) -> None:
-        """Add the servers that another client knows, until one of them sends its own list."""
+        """Add the servers that another client agent knows. They are used until a server sends its own list."""
         client.error = None
         if client is self.current:
             self._choose(None, healthy=False)

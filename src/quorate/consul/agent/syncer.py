@@ -116,7 +116,7 @@ class Syncer:
 
     @property
     def usable(self) -> bool:
-        """Whether a server takes changes. If so, a ``flush`` that calls back has succeeded."""
+        """Whether a server accepts changes. If this is True when ``flush`` calls back, the flush has succeeded."""
         return self._pool.healthy and self._failures < _IMMEDIATE_ATTEMPTS
 
     def _changed(self, key: str) -> None:
@@ -241,7 +241,7 @@ class Syncer:
                 if (name, id_) in self._refused and self._refused[name, id_] == local.get((name, id_)):
                     continue
                 size += len(text or "") + 4 * len(name + id_)
-                # A large item is sent alone, so that the servers' size limit affects no other.
+                # A large item is sent alone, so that the servers' size limit affects no other item.
                 if full := bool(batch) and (size > _BATCH_BYTES or len(batch) == _BATCH_ITEMS):
                     break
                 batch.append(change)

@@ -74,7 +74,7 @@ def _check(stored: Any) -> _Entries:
         try:
             check, _ = parse_agent_check(fields)
         except HttpError as error:
-            # Keep the check as critical. Without it, its service would count as healthy.
+            # Keep the check as critical. Without the check, the service would count as healthy.
             log.error("check %r of Consul's data_dir cannot run, and stays critical: %s", id_, error)
             check = Check(id_, name, CRITICAL, notes=str(error))
     yield f"check/{id_}", {"record": to_fields(check), "service": service, "token": stored["Token"]}

@@ -135,9 +135,10 @@ class TokenCache(AclResolver):
             fresh = Authorizer(found["name"], secret, rules)
             if held is not None:
                 held.replace_rules(fresh)
-            # A server's own agent can ask at no cost, so it sees every change at once.
+            # A server's own agent can ask its server at no cost, so it uses a TTL of 0 and sees every change at once.
             ttl = 0 if self.config.server else int(self.config.acl.token_ttl * 1000) * MILLISECOND
-            # The servers send a duration, because the clocks of two hosts may differ.
+            # The servers send the remaining duration instead of an expiry time, because the clocks of two hosts may
+            # differ.
             valid_until = sent_at + found.get("remaining_ms", inf) * MILLISECOND
             self._cache[secret] = _Cached(held or fresh, now + ttl or 1, valid_until)
         elif response.status == DENIED[0]:

@@ -144,7 +144,10 @@ class CatalogBackend:
         return (*found, *map(self._consul_instance, sorted({*self.registry.members.alive, *self.server_agents})))
 
     def index_of(self, service: str) -> int:
-        """Return the index of a service. That of "consul" follows the members and their nodes."""
+        """Return the index of a service.
+
+        The service "consul" has the index of the whole catalog, because it depends on the members and their nodes.
+        """
         return self.catalog.index if service == CONSUL_SERVICE else self.catalog.index_of(service)
 
     def on_node(self, node: str) -> tuple[Instance, ...]:

@@ -140,7 +140,7 @@ class Lists:
             if readable:
                 self.backend.bodies.put(key, version, body)
         except Exception:
-            # A bug fails only these requests.
+            # Catch any exception, so that a bug fails only the requests that wait for this body.
             log.exception("requests failed")
         del self._building[key, version]
         for count, query in enumerate(queries, 1):

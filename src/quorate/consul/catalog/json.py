@@ -41,7 +41,10 @@ def node_json(node: Node, datacenter: str) -> JsonObject:
 
 
 def _extra(instance: Instance) -> JsonObject:
-    """Return the Consul-specific fields. Values of a wrong type are dropped: other programs can write znodes."""
+    """Return the Consul-specific fields.
+
+    Values of a wrong type are dropped, because an instance may come from a znode that another program has written.
+    """
     found = instance.extra.get(SOURCE)
     if not isinstance(found, dict):
         return {}

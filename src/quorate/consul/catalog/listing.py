@@ -45,7 +45,10 @@ class Listing(NamedTuple):
     resource: str = "node"
     """A resource type that every row names."""
     service: str = ""
-    """The service whose index the list has, if the list depends only on that service and its nodes."""
+    """A service's name, if the list depends only on that service and its nodes.
+
+    The list then uses that service's index.
+    """
     only_nodes: bool = False
     """True if the list depends only on the nodes."""
 

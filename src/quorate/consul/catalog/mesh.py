@@ -10,7 +10,7 @@ from quorate.net.http.message import Request
 
 
 def require_no_mesh(backend: CatalogBackend, request: Request, service: str) -> None:
-    """Raise HttpError unless Consul's list of the service's mesh endpoints would be empty too."""
+    """Raise HttpError if Consul would list mesh endpoints for the service, because Quorate cannot list them."""
     if not request.authorizer.allows("service", service):
         return
     for instance in backend.search("mesh")[1]:

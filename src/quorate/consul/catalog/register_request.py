@@ -130,8 +130,9 @@ _identity = attrgetter("id", "address", "tagged_addresses", "meta")
 def name_conflict(new: Node, holder: Node | None, renaming: bool) -> str | None:
     """Return Consul's error if ``new`` may not take the name of ``holder``, or else None.
 
-    A node whose ``serfHealth`` is not critical reserves its name against other IDs. If it has no ID, it may get one,
-    but not from a node that is ``renaming``. Source: ``ensureNodeTxn`` in Consul's state store.
+    A node whose ``serfHealth`` is not critical reserves its name, so a node with another ID cannot take it. If
+    ``holder`` has no ID, ``new`` may take the name, unless ``new`` is an existing node that is being renamed
+    (``renaming``). Source: ``ensureNodeTxn`` in Consul's state store.
     """
     serf = None if holder is None else holder.check(SERF_HEALTH)
     if holder is None or serf is None or serf.status == CRITICAL or new.id in ("", holder.id):

@@ -1,7 +1,7 @@
 """Lists the instances of a service, and caches the encoded JSON of each.
 
-An entry is encoded once while its instance and node are unchanged. A change of one instance among thousands therefore
-encodes only that one, however many clients wait.
+An entry is encoded once while its instance and node are unchanged. If one instance among thousands changes, only that
+instance is encoded again, however many clients are waiting.
 """
 
 from collections.abc import Callable, Iterable

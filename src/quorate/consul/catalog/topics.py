@@ -1,9 +1,9 @@
 """The *topics* of the catalog: the parts whose changes a blocking query can wait for.
 
 A query waits on the topics that its result depends on, so a change neither wakes nor recomputes any other query. A
-query on a service or a table wakes whenever its index moves. The other lists have the index of the whole catalog. As in
-Consul, a query on such a list wakes only when its own topic changes. Every host may run such a query, so each change
-would otherwise wake all hosts.
+query on a service or a table wakes whenever the index of that service or table moves. All other queries report the
+index of the whole catalog, but as in Consul, they wake only when their own topic changes. Every host may run such a
+query, so each change would otherwise wake all hosts.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -49,7 +49,7 @@ def node(name: str) -> Topic:
 
 
 def node_meta(pairs: Iterable[tuple[str, str]]) -> list[Topic]:
-    """Return the topics of a node that gains or loses one of these metadata entries."""
+    """Return the topics that change when a node gains or loses one of these metadata entries."""
     return [Topic("node meta", f"{key}:{value}".lower()) for key, value in pairs]
 
 
@@ -85,7 +85,10 @@ class TopicWatches:
         catalog.document_listeners.append(lambda name, key: self._notify([table(name)]))
 
     def add(self, topics: Iterable[Topic], changed: Callable[[], None]) -> None:
-        """Call ``changed`` in the middle of each change of a topic, until ``remove``. It must defer its reads."""
+        """Call ``changed`` whenever one of the topics changes, until ``remove`` is called.
+
+        The callback runs in the middle of the change, so it must defer its reads of the catalog.
+        """
         for topic in topics:
             self._callbacks.setdefault(topic, {})[changed] = None
 

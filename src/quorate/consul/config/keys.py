@@ -223,7 +223,7 @@ _REFUSED: Final = {
 KEYS: Final = {**_CARRIED_OUT, **_WARNED, **_REFUSED}
 """By dotted path, such as ``ports.http``."""
 
-# The keys that reach beyond the agent. ``compose`` confines them to the member's folder.
+# The keys that let the agent use files, run programs or contact other hosts. ``compose`` restricts these keys.
 FILES: Final = frozenset(key for key in _CARRIED_OUT if key.endswith(("ca_file", "ca_path", "cert_file", "key_file")))
 OUTPUTS: Final = ("data_dir", "pid_file", "log_file", "enable_syslog")
 PROGRAM_SWITCHES: Final = ("enable_script_checks", "enable_local_script_checks")

@@ -128,7 +128,7 @@ class Limits(NamedTuple):
 
 
 class LogConfig(NamedTuple):
-    """The format and the further destinations of the log, which always goes to standard error too."""
+    """The format and the additional destinations of the log. The log always goes to standard error too."""
 
     json: bool = False
     file: str = ""
@@ -161,9 +161,12 @@ class EurekaConfig(NamedTuple):
     listen: Address | None = None
     """A further address of the HTTP API, so that Eureka's clients can keep their port. It has TLS if HTTPS is on."""
     peers: tuple[str, ...] = ()
-    """The URLs of Netflix Eureka servers that treat the servers as their peers."""
+    """The URLs of Netflix Eureka servers that treat this cluster's servers as their peers."""
     self_preservation: bool = False
-    """Whether the servers evict no lease while more than 15 % are overdue. It defaults to True without safeguards."""
+    """Whether the servers stop evicting leases while more than 15 % of the leases are overdue.
+
+    It defaults to True if ``safeguards`` is False.
+    """
     safeguards: bool = True
     """False if lists are cached and leases last twice their duration, as in Eureka (docs/internals/safeguards.md)."""
 
@@ -182,7 +185,10 @@ class AgentConfig(NamedTuple):
     dev: bool = False
     server: bool = False
     bootstrap_expect: int = 0
-    """The number of servers that form a new cluster. It is 1 with ``-bootstrap`` or ``-dev``, and 0 to only join."""
+    """The number of servers that form a new cluster.
+
+    It is 1 with ``-bootstrap`` or ``-dev``. With 0, the server only joins a cluster that other servers form.
+    """
     cleanup_dead_servers: bool = True
     min_quorum: int = 0
     """This and ``cleanup_dead_servers`` form the ``autopilot`` block. They apply until the API changes them."""
@@ -232,7 +238,7 @@ class AgentConfig(NamedTuple):
     check_output_max_size: int = 4096
     discard_check_output: bool = False
     enable_agent_tls_for_checks: bool = False
-    """Whether checks use the agent's authority and certificate."""
+    """Whether checks use the agent's certificate authority and its TLS certificate."""
 
     session_ttl_min: float = 10.0
     raft_multiplier: int = 1

@@ -24,7 +24,7 @@ _CACHED_BYTES_MAX = 4096
 
 
 class DnsEndpoint:
-    """Serves DNS queries from this member's catalog. It imports dnspython at the first one."""
+    """Serves DNS queries from this member's catalog. It imports dnspython when the first query arrives."""
 
     def __init__(self, backend: CatalogBackend, queries: QueryEndpoints) -> None:
         self._backend = backend

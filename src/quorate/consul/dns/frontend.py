@@ -1,6 +1,7 @@
-"""The logic of a DNS port: sends each query to the catalog or to the recursors, and reads only its name.
+"""The logic of a DNS port: sends each query to the catalog or to the recursors. It reads only the query's name.
 
-Recursors are queried from the host that has the port, so other names still resolve while no server responds.
+Recursors are the upstream DNS servers for names outside Consul's domain. They are queried from the host that has the
+DNS port, so those names still resolve while no Consul server responds.
 """
 
 import json
@@ -29,7 +30,7 @@ from quorate.net.http.message import Pending, Request, Response, Router
 log = logging.getLogger(__name__)
 
 IN_FLIGHT_MAX: Final = 256
-"""The limit for queries that wait for a server, and separately for a recursor. Further ones get SERVFAIL."""
+"""At most this many queries may wait for servers, and as many again for recursors. Further queries get SERVFAIL."""
 UPSTREAM_TIMEOUT: Final = 4 * SECOND
 """The time after which a client gets SERVFAIL. Stub resolvers wait for 5 s by default."""
 

@@ -229,7 +229,11 @@ class _Resolution:
     def _address_entries(
         self, instances: Iterable[Instance], name: dns.name.Name, kind: RdataType, ttl: int, depth: int
     ) -> Iterator[_Entry]:
-        """Yield the IP addresses. A name with a CNAME record may have no others, so a host name is the last resort."""
+        """Yield the records for the instances' IP addresses.
+
+        If there are none, yield a CNAME record for an instance whose address is a host name. That is the last resort,
+        because a name with a CNAME record must not have other records.
+        """
         host, found = "", False
         for instance in instances:
             text = self._address_of(instance, name)

@@ -20,7 +20,10 @@ QUERIES_PER_TURN: Final = 100
 
 
 class DnsTcpServer:
-    """Accepts DNS connections. ``handler`` responds to a query, now or later. None closes the connection."""
+    """Accepts DNS connections.
+
+    ``handler`` responds to a query, now or later. If it responds with None, the connection is closed.
+    """
 
     def __init__(self, env: Environment, handler: Callable[[bytes, Respond], None]) -> None:
         self.env = env

@@ -191,7 +191,7 @@ class CatalogEndpoints:
             authorizer.require("node", name, write=True)
 
     def _write_instances(self, registration: RegisterRequest, transaction: Transaction) -> None:
-        """Write the service and the checks of other services."""
+        """Write the request's service, and any checks that the request has for other services on the node."""
         new, node = registration.instance, registration.node.name
         keys: list[Key] = [] if new is None else [new.key]
         for id_ in registration.service_checks:

@@ -77,7 +77,7 @@ class EventEndpoints:
         nodes = self._backend.nodes()
 
         def offers(name: str) -> bool:
-            # As in Consul, the service filter applies to IDs.
+            # As in Consul, the service filter matches the services' IDs, not their names.
             return service is None or any(
                 service.search(one.id) and (tag is None or any(map(tag.search, one.tags)))
                 for one in self._backend.on_node(name)

@@ -39,7 +39,7 @@ class HealthEndpoints:
         return self._instances.read(request, require_name(rest, "service name"), _passing(request))
 
     def proxies(self, request: Request, rest: str) -> Pending:
-        """List a service's Connect proxies, which is possible only if it has none."""
+        """Respond with an empty list of Connect proxies. Raises HttpError if the service is registered for the mesh."""
         require_no_mesh(self._backend, request, require_name(rest, "service name"))
         respond = partial(self._backend.response, 1, b"[]", consistency_header(request))
         return CatalogQuery(self._backend, request, [], lambda: (1, respond)).start()
@@ -82,7 +82,7 @@ class HealthEndpoints:
         service: str = "",
         state: str = "any",
     ) -> Pending:
-        """Respond with the checks that match ``?filter=`` and ``?node-meta=``, at the index of ``service``."""
+        """Respond with the checks that match ``?filter=`` and ``?node-meta=``, and with the index of ``service``."""
         meta, origin = node_meta(request), origin_of(request)
         predicate = filter_of(request, selectors.CHECK)
 

@@ -268,7 +268,7 @@ class AgentEndpoints:
 
 
 def _plan(name: str, epoch: str, writes: list[_Write], transaction: Transaction) -> None:
-    """Write a batch, provided that the node's record still has the epoch."""
+    """Write a batch, provided that the node's record still has ``epoch``."""
     node = transaction.node(name)
     if node is None or epoch_of(node) != epoch:
         raise EditRejectedError(_OLD_EPOCH)

@@ -4,7 +4,8 @@ As in Consul, a session expires two TTLs after its creation or last renewal. Cli
 abandon their locks after one or two TTLs without a response. A client has therefore abandoned its locks before its
 session expires.
 
-A session also ends with its node and its checks, in the log entry that changes them (``Transaction.bind_session``).
+A session also ends when its node is removed, or when one of its checks fails or is removed. The log entry that makes
+that change also ends the session (``Transaction.bind_session``).
 """
 
 import json

@@ -35,8 +35,8 @@ class BlockingQuery:
     ) -> None:
         """Parse the request's parameters. Raises HttpError.
 
-        With ``backlog``, the response is built in a time slice. Pass the store's read ``barrier`` if the data comes
-        from the store. Unless the query is ``?stale``, it fails when the store has lost its leader.
+        With ``backlog``, the response is built when its turn comes in that queue. Pass the store's read ``barrier`` if
+        the data comes from the store. Unless the query is ``?stale``, it fails when the store has lost its leader.
         """
         self._index, wait = blocking(request)
         """The index that the result must exceed; 0 once any result will do."""
@@ -67,7 +67,10 @@ class BlockingQuery:
     # ---- methods for subclasses
 
     def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
-        """Call ``callback`` once the data is at most ``staleness`` nanoseconds old, or with False without a leader."""
+        """Call ``callback`` once the data is at most ``staleness`` nanoseconds old.
+
+        The callback receives False if there is no leader.
+        """
         assert self._barrier is not None
         self._barrier.wait(callback, staleness)
 
@@ -102,7 +105,7 @@ class BlockingQuery:
         return not self._index or index > self._index
 
     def changed(self) -> None:
-        """Schedule another read. All changes of one batch share it."""
+        """Schedule another read. Several changes in one batch cause only one read."""
         if self._watching:
             self._watching = False
             self._soon(self._requery)

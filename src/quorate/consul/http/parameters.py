@@ -57,7 +57,10 @@ def staleness(request: Request) -> int:
 
 
 def check_scope(request: Request, datacenter: str) -> None:
-    """Raise HttpError for another datacenter, or for any namespace or partition: their data would not be separate."""
+    """Raise HttpError if the request names another datacenter, or any namespace or partition.
+
+    Ignoring these parameters would mix data that the client expects to be separate.
+    """
     if request.argument("dc") not in (None, "", datacenter):
         raise HttpError(500, "No path to datacenter")
     for parameter, header, what in _ENTERPRISE:

@@ -13,7 +13,7 @@ from quorate.net.http.message import Pending, Request, Response, error_response
 log = logging.getLogger(__name__)
 
 DEFAULT_DATACENTER = "dc1"
-"""The default name. The backends and the router have the configured name in their ``datacenter`` attribute."""
+"""The datacenter's default name. The configured name is the ``datacenter`` attribute of the backends and the router."""
 JSON = "application/json"
 VERSION = f"1.8.7+quorate{__version__}"
 """The version that clients see. The API follows Consul 1.8.7."""
@@ -21,7 +21,7 @@ Value = TypeVar("Value")
 
 
 def json_response(value: object, index: int = 0, leaderless_ms: int = 0, status: int = 200) -> Response:
-    """Return ``value`` as a JSON response. ``headers`` explains ``index`` and ``leaderless_ms``."""
+    """Return ``value`` as a JSON response. See the function ``headers`` for ``index`` and ``leaderless_ms``."""
     body = json.dumps(value, separators=(",", ":")).encode()
     return Response(status, body, JSON, headers(index, leaderless_ms))
 

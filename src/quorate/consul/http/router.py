@@ -135,7 +135,7 @@ class Router:
         endpoint = self.endpoints.get(self._find(request.path))
         limit, setting = (_BODY_MAX, "") if endpoint is None else (endpoint.body_max, endpoint.setting)
         if endpoint is not None and isinstance(endpoint.right, Right) and limit > _BODY_MAX:
-            # A client without the right is refused before it sends a large body.
+            # A client without the required permission is refused before it sends a large body.
             try:
                 self._authorize(request, endpoint)
             except HttpError as error:

@@ -21,7 +21,7 @@ SCOPE_FIELDS: Final = ("Namespace", "Partition", "PeerName", "Peer", "SamenessGr
 
 
 def not_implemented(path: str, why: str = "") -> HttpError:
-    """Return the error for an endpoint that Consul has.
+    """Return the error for an endpoint that Consul has but Quorate lacks.
 
     The status is 501, because Consul's clients read 404 as "no such key", "no such entry" or "no intentions".
     """
@@ -37,7 +37,10 @@ def no_endpoint(path: str) -> HttpError:
 
 
 def check_scope_fields(fields: Fields) -> None:
-    """Raise HttpError if the object names a namespace, partition or peer: its data would not be separate."""
+    """Raise HttpError if the object names a namespace, partition or peer.
+
+    Ignoring these fields would mix data that the client expects to be separate.
+    """
     for name in SCOPE_FIELDS:
         if fields.text(name) not in ("", "default"):
             raise HttpError(400, f'Bad request: {name} is not supported, expected "default" or no value')

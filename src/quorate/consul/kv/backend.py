@@ -42,8 +42,9 @@ class KvBackend:
     def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
         """Like ``ReadBarrier.wait``, but first advance a new store to revision 1.
 
-        Index 0 means "do not block", and an empty store that reported 1 would hide its first write. The store cannot
-        simply start at 1, because existing logs must replay to the same revisions.
+        An empty store cannot report index 0, which means "do not block". If it reported 1 without advancing, its first
+        write would also get index 1, and blocking queries would miss that write. The store cannot simply start at 1,
+        because existing logs must replay to the same revisions.
         """
 
         def ready(fresh: bool) -> None:

@@ -44,7 +44,7 @@ def member_of(node: Node | None) -> AgentMember | None:
 
 
 def epoch_of(node: Node | None) -> str:
-    """Return the epoch that writes to the node must have, or an empty string."""
+    """Return the epoch that the agent must send with each write to the node, or an empty string."""
     return node.extra[AGENT].get("epoch", "") if node is not None and member_of(node) is not None else ""
 
 

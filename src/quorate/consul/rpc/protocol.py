@@ -2,7 +2,7 @@
 
 ``HEARTBEAT``
     names the agent and its cluster. It registers the node if necessary, renews ``serfHealth``, and returns the servers.
-    A client that receives one only returns the servers.
+    A client agent that receives a heartbeat does nothing but return the list of servers.
 ``INVENTORY``
     starts a full sync. It stores the agent's *epoch* in the node's record, and lists the catalog's items with digests.
 ``SYNC``
@@ -44,7 +44,7 @@ AGENT: Final = "agent"
 """The key that marks what an agent wrote: in ``extra`` of its node and services, and in a check's ``definition``."""
 
 Item = tuple[str, str]
-"""A service's name and ID, an empty name and a node check's ID, or ``NODE_ITEM``."""
+"""Identifies an item: (name, ID) for a service, ("", ID) for a node check, or ``NODE_ITEM`` for the node's metadata."""
 NODE_ITEM: Final[Item] = ("", "")
 Record = Instance | Node
 
@@ -56,7 +56,7 @@ def request(path: str, body: dict[str, Any], token: str) -> Request:
 
 
 def node_items(node: Node) -> Iterator[tuple[Item, Node]]:
-    """Yield the items of a node's record, each as a record that has nothing else."""
+    """Yield the items of a node's record, each as a record that contains only that item."""
     yield NODE_ITEM, Node(node.name, tagged_addresses=node.tagged_addresses, meta=node.meta)
     for check in node.checks:
         if not _is_serf(check):

@@ -25,7 +25,7 @@ is being sent.
 _HEAD_MAX: Final = 64 << 10
 _BODY_MAX: Final = 1 << 30
 _LARGE: Final = 256 << 10
-"""A response of this size counts against the backlog. Smaller ones, such as those to heartbeats, never wait."""
+"""A response of at least this size counts against the backlog. Smaller ones, like heartbeat responses, never wait."""
 _NOT_FORWARDED: Final = frozenset(
     {"accept-encoding", "connection", "content-length", "expect", "host", "keep-alive", "origin", "sec-fetch-site"}
     | {"proxy-authorization", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"}

@@ -222,7 +222,7 @@ class Autopilot:
         self._host.remove_member(voter.store_id, 0, ended)
 
     def remove(self, id_: str, done: Done) -> None:
-        """Remove a server. ``done`` receives an error text, or None once this server's list shows that."""
+        """Remove a server. ``done`` receives an error text, or None once the local member list shows the removal."""
         deadline = self._env.now() + HOLD_TIMEOUT
         self._attempt(id_, deadline, done)
 

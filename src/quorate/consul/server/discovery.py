@@ -1,9 +1,9 @@
 """Finds the other servers and polls their status.
 
-A join address is an agent port, which only tells the address of its server port. Everything else is exchanged on the
-server port, where servers are authenticated. A poll identifies the server that sends it, and the response lists the
-servers that the responder reaches. So all servers find one another if their join addresses connect them in any
-direction.
+A join address names a server's agent port, which is used only to look up the address of the server port. Everything
+else is exchanged on the server port, where servers are authenticated. A poll identifies the server that sends it, and
+the response lists the servers that the responder reaches. So all servers find one another if their join addresses
+connect them in any direction.
 """
 
 import logging

@@ -49,7 +49,10 @@ class Multiplexer:
         return _Incoming(self._env, self._listeners)
 
     def environment(self, resolve: Resolve) -> Environment:
-        """Return an environment that listens on (name, channel) in place of (host, port), and dials by ``resolve``."""
+        """Return an environment that listens on (name, channel) in place of (host, port).
+
+        Outgoing connections take the route that ``resolve`` returns.
+        """
         return _Channels(self._env, self._listeners, resolve)
 
 

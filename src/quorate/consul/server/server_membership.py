@@ -196,7 +196,10 @@ class ServerMembership:
         return True
 
     def _succeed(self, own: Status, successor: Status) -> State:
-        """Join the cluster that was recovered from this one, or stop if this server may have writes that it lacks."""
+        """Join the cluster that was recovered from this server's cluster.
+
+        Stop instead if this server may have writes that the recovered cluster lacks.
+        """
         if own.recovering or not self.state.served or self.state.former_voter:
             return self._enter(State(self._env.secret(8).hex()), successor.state)
         self._failed(
@@ -300,7 +303,7 @@ class ServerMembership:
         coordinator = states.get(proposal.founders[0].id)
         if coordinator is not None:
             return coordinator.version >= proposal.version and coordinator.proposal != proposal
-        # The coordinator has lost its data if another server has its address.
+        # The coordinator has lost its data if a server with another ID responds at its address.
         settled = self._env.now() - ORPHANED_AFTER
         peers = [self.discovery.peers.get(one.address) for one in self.state.contacts if one.id != self.state.id]
         return all(peer is not None and peer.status is not None and peer.since < settled for peer in peers)

@@ -62,7 +62,7 @@ class Command:
         )
         self.pid = self._process.pid
         self.output = ""
-        """The end of its output, once it is closed."""
+        """The last part of the command's output. It is empty until the command is closed."""
 
     @property
     def status(self) -> int | None:

@@ -43,7 +43,7 @@ _SERVER_VARIABLE: Final = re.compile(
 )
 _SERVER_URL: Final = re.compile(
     r"(\w+[:+])*(postgres|postgresql|postgis|mysql\w*|mariadb|rediss?|valkeys?|sentinel|kafka)([+:]\w+)?://"
-    r"|\S*@(tcp|unix)\(\S*\)/"  # The form of Go's driver for MySQL.
+    r"|\S*@(tcp|unix)\(\S*\)/"  # The address format of Go's MySQL driver.
 )
 
 
@@ -82,7 +82,7 @@ class Entrance(NamedTuple):
     proxy: ReverseProxy
     environment: Mapping[str, str]
     ports: Mapping[str, int]
-    """The ports in that environment, by their variables."""
+    """The ports in that environment, by the name of their variable."""
 
 
 class Deployment:
@@ -409,12 +409,12 @@ class Deployment:
             await self.tick()
 
     async def wait_at_most(self, seconds: float, condition: Callable[[], bool] = lambda: False) -> None:
-        """Wait for a condition, but for no more than some idle seconds."""
+        """Wait for a condition, but for no more than ``seconds`` of idle time."""
         limit = self.clock.now + seconds
         await self.wait_until(lambda: condition() or self.clock.now >= limit, sleep=seconds)
 
     def is_idle(self, silence: float) -> bool:
-        """Return whether all processes have started, and have done nothing but poll for some idle seconds."""
+        """Return whether all processes have started, and have done nothing but poll for the given idle time."""
         if self.silence < silence or self.is_starting:
             return False
         # During a pause, a pending request may be waiting for the paused request's locks. That is correct behaviour, so

@@ -1,8 +1,8 @@
 """A clock that runs only while an application has nothing to compute.
 
-On a loaded machine, a second without a request says nothing: the process may be waiting for a processor. So the search
-measures silence in idle time, in which no thread of the application, its actions or its servers could run. Without
-procfs(5), all time is idle time.
+On a loaded machine, a second without a request does not show that the work has finished: the process may be waiting for
+a processor. So the search measures silence in idle time, in which no thread of the application, its actions or its
+servers was ready to run. Without procfs(5), all time is idle time.
 """
 
 import os
@@ -17,7 +17,10 @@ TICK: Final = 0.02
 LONG_TICK: Final = 0.1
 """The seconds between samples during a startup or a long silence, when frequent samples would waste CPU time."""
 _DELAY_MAX: Final = TICK
-"""The most extra time that a late sample can add. If the search was delayed, its proxies were delayed too."""
+"""The most extra time that a late sample can add to the clock.
+
+If the search was delayed, its proxies were delayed too, so the application may have been waiting for them.
+"""
 _SLOWDOWN_MAX: Final = 5.0
 """The largest factor by which load can extend a timeout. It is limited because a container sees the host's load."""
 _POLLING_RATE: Final = 0.1
@@ -101,7 +104,7 @@ class IdleClock:
         self._sampled_at = time.monotonic()
 
     def sample(self, roots: Iterable[int], interval: float, *, has_polled: bool) -> None:
-        """Account for the time since the previous sample, which was meant to be ``interval``."""
+        """Account for the time since the previous sample. ``interval`` is the planned time between the two."""
         previous, self._sampled_at = self._sampled_at, time.monotonic()
         step = min(self._sampled_at - previous, interval + _DELAY_MAX)
         slowdown = min(max(1.0, os.getloadavg()[0] / self._processors), _SLOWDOWN_MAX)

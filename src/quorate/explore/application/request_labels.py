@@ -1,7 +1,7 @@
 """Decides which of two concurrent requests has sent a statement. Only the reports depend on that.
 
-Two copies of a web app each handle one request. With one copy, whatever is sent during a pause belongs to the request
-that is not paused. After the pause, a connection belongs to the request that has used it last.
+If a web app has two copies, each copy handles one of the requests. With one copy, whatever is sent during a pause
+belongs to the request that is not paused. After the pause, a connection belongs to the request that has used it last.
 """
 
 from string import ascii_uppercase

@@ -22,7 +22,7 @@ from quorate.faults.protocols.http import SAFE_METHODS
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 _CONNECT_TIMEOUT: Final = 30 * SECOND
-"""A connection on loopback waits only if the app's backlog is full."""
+"""The time limit for connecting to an app. On loopback, connecting waits only if the app's listen backlog is full."""
 _BODY_MAX: Final = 4 << 20
 """The number of bytes of a body that are compared."""
 

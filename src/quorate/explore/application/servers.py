@@ -61,7 +61,7 @@ class Snapshot(NamedTuple):
 
 
 class Destination(NamedTuple):
-    """A port of a server. The protocol is a service, or empty for a port without data, such as an admin page."""
+    """A server's port. ``protocol`` names the service, or is empty for a port without data, such as an admin page."""
 
     protocol: str
     address: str
@@ -166,11 +166,11 @@ class Servers:
     def _store(self, service: str, url: str, *, is_upstream: bool) -> Store:
         match service:
             case "postgres":
-                from quorate.explore.stores.postgres import PostgresStore  # It needs the extra.
+                from quorate.explore.stores.postgres import PostgresStore  # Its driver is an optional dependency.
 
                 return PostgresStore(url)
             case "mysql":
-                from quorate.explore.stores.mysql import MySqlStore  # It needs the extra.
+                from quorate.explore.stores.mysql import MySqlStore  # Its driver is an optional dependency.
 
                 return MySqlStore(url, only_named=is_upstream)
             case "redis":
@@ -278,7 +278,7 @@ class Servers:
             await asyncio.to_thread(self._advance, _LOCK_DELAY, "consul")
 
     def _expire_in_zookeeper(self, session: tuple[int, bytes]) -> None:
-        # The session may have ended already, and then it cannot be taken over.
+        # Ignore the error if the session has already ended. ``expire`` then fails to take the session over.
         with closing(ServiceSet(self._supervisor.data_dir)) as services, suppress(UnsentError):
             services.get(ZooKeeperService).expire(session)
 

@@ -130,7 +130,7 @@ class Traffic:
         self.pending: dict[Call, float] = {}
         """The arrival time of each request that awaits its response, except for long polls."""
         self.step_count = 0
-        """The number of steps in all runs, and between them."""
+        """The total number of steps so far, including the steps between runs."""
         self.active_at = 0.0
         self.has_polled = False
         self.background: dict[Signature, list[float]] = {}
@@ -236,7 +236,7 @@ class Traffic:
             return None
         if not self._is_work(Signature(point, outcome)):
             self.has_polled = call.is_empty_poll = True
-            if call.in_request:  # A request may send the same read as a background thread does.
+            if call.in_request:  # An HTTP handler may send the same read as a polling thread does.
                 run.direct.append(call.footprint)
             return None
         is_offset_commit = request.operation == "OffsetCommit"
@@ -247,7 +247,7 @@ class Traffic:
         self.active_at = self.clock.now
         if is_effect:
             self._forget_reads()
-        if is_effect and not is_offset_commit:  # Clients commit on a timer, long after the work.
+        if is_effect and not is_offset_commit:  # Kafka clients commit offsets on a timer, long after the work.
             run.sleeps += [(silence, point) for silence in run.silences]
             run.silences.clear()
         if not outcome.error:
@@ -310,7 +310,9 @@ class Traffic:
         if is_known or signature.point.operation in _UPKEEP:
             return False
         if signature.point.operation == "Metadata" and not (signature.outcome.error or self.run.hit):
-            return False  # Kafka's clients refresh it on a timer. After an error, it shows that they are retrying.
+            # Kafka's clients refresh their metadata on a timer, so this request is not work. After an error or a fault,
+            # it does count, because it shows that the client is retrying.
+            return False
         self._reads[signature] += 1
         return signature.outcome.effect or self._reads[signature] <= _READS_MAX
 
@@ -336,7 +338,8 @@ class Traffic:
 def _digest(request: Request) -> int | None:
     if not isinstance(request, SqlRequest):
         return None
-    return hash(request.outcome) if request.operation == "INSERT" else request.digest  # Each run returns a new id.
+    # Ignore the rows that an INSERT returns, because they have a new id in each run.
+    return hash(request.outcome) if request.operation == "INSERT" else request.digest
 
 
 def _is_transaction(request: Request) -> bool:

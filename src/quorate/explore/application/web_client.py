@@ -42,7 +42,7 @@ class WebRequest(NamedTuple):
         return next((value for found, value in self.headers if found.lower() == name), b"")
 
     def for_replay(self, ports: Mapping[int, int]) -> "WebRequest":
-        """Return the request for another runner. It asks for an uncompressed response, which can be compared."""
+        """Return a copy with another runner's ports. It asks for an uncompressed response, which can be compared."""
         headers = [(name, relocate(value, ports)) for name, value in self.headers if name.lower() != b"accept-encoding"]
         return self._replace(target=relocate(self.target, ports), headers=headers, body=relocate(self.body, ports))
 
@@ -57,7 +57,7 @@ async def response_to(request: WebRequest, port: int) -> AsyncIterator[h11.Respo
     headers = [(name, value) for name, value in request.headers if name.lower() not in _FRAMING]
     if request.body or request.header(b"content-length"):
         headers.append((b"Content-Length", b"%d" % len(request.body)))
-    if not request.header(b"host"):  # HTTP/1.0 needs none.
+    if not request.header(b"host"):  # A request in HTTP/1.0 may have no Host header.
         headers.append((b"Host", HOST.encode()))
     parser = h11.Connection(h11.CLIENT, HEAD_MAX)
     reader, writer = await asyncio.open_connection(HOST, port)

@@ -234,7 +234,8 @@ class TrafficCases:
         """Return the sources of experiments, most promising first. Pairs that update the same table lead the list."""
         ranked: list[tuple[int, Source]] = []
         replays = list(self._replayed.values())
-        # If a route sometimes adds or deletes more rows, only its largest kind is raced with the other routes.
+        # Do not race a kind with other kinds if a larger kind of the same route covers it (``_Replayed.includes``).
+        # This happens when a route sometimes adds or deletes more rows.
         largest: list[_Replayed] = []
         for replayed in sorted(replays, key=lambda replayed: -len(replayed.workload.steps)):
             if not any(other.includes(replayed) for other in largest):
@@ -313,7 +314,8 @@ class TrafficCases:
     async def _combine(self, candidates: Iterable[Pair], names: Sequence[str], runner: Runner) -> Batch | None:
         """Return the races of the first pair whose requests both work alone."""
         if runner.has_had_fault:
-            runner.replace_processes()  # Otherwise, an error left over from that fault would be attributed to the pair.
+            # Otherwise, an error left over from an earlier fault would be attributed to the pair.
+            runner.replace_processes()
         fallbacks = []
         for pair in candidates:
             working = await self._try_pair(runner, pair, names)

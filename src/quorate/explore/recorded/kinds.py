@@ -1,10 +1,11 @@
 """Groups the recorded requests that do the same thing, so that each kind is searched once. This module does no I/O.
 
 Requests are of one kind if they have the same route, send the same writes, and change the same columns. A write that
-changes nothing still counts, because saving a whole row is what undoes the change of a concurrent request.
+changes nothing still counts, because saving a whole row unchanged can undo the change of a concurrent request.
 
-Most requests check a login, and some note its time, which would make all of them conflict. Such a statement is called
-ambient, and no race is planned around it, unless the request also names or changes a row of its table.
+Most requests check a login, and some also store a timestamp for it. These statements would make all requests conflict.
+Such a statement is called ambient, and no race is planned around it, unless the request also names or changes a row of
+its table.
 """
 
 from collections import Counter, defaultdict
@@ -104,7 +105,8 @@ class _Analysis:
         segments = [slot for slot in slots(request) if slot.section == "path"]
         ids = {slot: "{id}" for slot in segments if slot in named or slot.is_id_in_path}
         path = substitute(request, ids).target.decode().partition("?")[0]
-        operations = [slot.value for slot in slots(request) if slot.label == "operationName"]  # GraphQL has one path.
+        # Add the operation's name to the route, because all GraphQL requests have the same path.
+        operations = [slot.value for slot in slots(request) if slot.label == "operationName"]
         return " ".join([request.method, path, *operations])
 
     @cached_property
@@ -144,11 +146,12 @@ def classify(recorded: Sequence[RecordedRequest]) -> RecordedTraffic:
     for analysis in sorted(successes, key=lambda analysis: analysis.route):
         steps = own_steps(analysis.recorded.steps, _ambient_for(analysis, ambient, bookkeeping))
         route = analysis.route
-        # Other methods are kept even if they seem to do nothing, because a replay may show that they start work later.
+        # Skip a request without effects only if its method is safe, such as GET. Other requests are kept, because a
+        # replay may show that they start work later.
         if analysis.recorded.request.method in SAFE_METHODS:
             if not any(step.is_effect for step in steps):
                 continue
-            # Many pages send exactly the same statements, for example to begin a session.
+            # Treat pages as one route if they send exactly the same statements, as many do to begin a session.
             route = pages.setdefault(tuple(step.point for step in steps), route)
         groups[route][_signature(analysis, steps, bookkeeping)].append(analysis)
 
@@ -160,7 +163,8 @@ def classify(recorded: Sequence[RecordedRequest]) -> RecordedTraffic:
         for number, (signature, members) in enumerate(sorted(variants.items()), 1):
             contests = [(member, other) for member in reversed(members) for other in rejected[member]]
             if len(members) > 1 and _may_have_limit(members[-1], bookkeeping):
-                contests.append((members[-1], members[-1]))  # The last request is the nearest to that limit.
+                # Race the last request with itself, because it is the closest to reaching a limit such as a quota.
+                contests.append((members[-1], members[-1]))
             members = sorted(members, key=lambda member: -len(member.changes))[:_SAMPLES_MAX]
             changes = members[0].changes.keys() - bookkeeping
             kind = RequestKind(
@@ -308,7 +312,8 @@ def _sample(analysis: _Analysis, columns: Collection[Column], ages: Mapping[_Ide
     links = {link for entry in [*used, *analysis.old, *analysis.new] for link in links_of(entry)}
 
     def closeness(entry: DataEntry) -> tuple[bool, bool, int, int]:
-        # The rows of one test share an owner or a parent, and are usually the newest.
+        # Prefer the rows that belong to the same test as the request. They share an owner or a parent, and are usually
+        # the newest.
         return entry in used, entry in analysis.old, len(links & links_of(entry)), ages[_identity(entry)]
 
     targets: dict[Column, list[str]] = defaultdict(list)

@@ -1,7 +1,8 @@
 """Proposes ways to run two recorded requests on the same data. This module does no I/O.
 
-Each test usually has its own user and its own rows, so the requests of two tests would never collide. One of them is
-therefore transplanted: it gets the other's login, and its ids are replaced by those of the rows that the other uses.
+Each test usually has its own user and its own rows, so the requests of two tests would never collide. One request, the
+*guest*, is therefore transplanted to the data of the other, the *host*. The guest gets the host's login, and the ids in
+the guest are replaced by the ids of the rows that the host uses.
 """
 
 import re
@@ -52,7 +53,7 @@ def of_two_kinds(first: RequestKind, second: RequestKind) -> Iterator[Pair]:
         for host, guest, sample, other in directions:
             if login is Login.SAME or _login(other.request) != _login(sample.request):
                 yield Pair(host, sample, guest, transplant(other, sample, login), other.status)
-    # The requests may also conflict over a row that neither names, such as a total.
+    # Also try the guest unchanged, because the requests may conflict over a row that neither names, such as a total.
     for host, guest, sample, other in directions:
         if transplant(other, sample, Login.OWN) != other.request:
             yield Pair(host, sample, guest, other.request, other.status)

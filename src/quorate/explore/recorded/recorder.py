@@ -1,7 +1,8 @@
 """Records the requests to ``$WEB``, each with the data from before and after it.
 
-Only one request is passed at a time, so that every statement and every change belongs to a known request. Its response
-is held back until the data has been read, because the client may then write to the database itself.
+Only one request is passed at a time, so that every statement and every change belongs to a known request. The response
+is held back until the recorder has read the data, because a client that has its response may write to the database
+directly.
 
 A request that stays open while the application is idle would stop all others. It is set aside, and reported.
 """

@@ -110,7 +110,8 @@ def references(request: WebRequest, entries: Sequence[DataEntry], changed: Colle
                 holders[value].append((column, entry))
     found = []
     for slot in values:
-        # A small number is a primary key in most tables. Prefer a table that matches the label, and a changed row.
+        # A value such as 1 matches a primary key in many tables. So prefer a table that matches the label, and a
+        # changed row.
         scores = [
             (_resembles(slot.label, column.table), _is_key(column, entry), entry in changed, column)
             for column, entry in holders[slot.value]
@@ -138,7 +139,10 @@ def _may_name(slot: Slot, column: Column, entry: DataEntry) -> bool:
 
 
 def _repeats_column(slot: Slot, column: Column) -> bool:
-    """Return whether a field may be a natural key, as in ``{"sku": "hat"}``. An amount can equal a column by chance."""
+    """Return whether a field may be a natural key, as in ``{"sku": "hat"}``.
+
+    Values that consist of digits are excluded, because an amount can equal a column's value by chance.
+    """
     is_named = slot.section == "path" or _singular(slot.label) == _singular(column.name)
     return is_named and bool(slot.value) and not slot.value.isdigit()
 

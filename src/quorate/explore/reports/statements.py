@@ -33,7 +33,7 @@ def describe(service: str, execution: Execution, formatter: Formatter) -> tuple[
         raise ValueError("the statement is unknown or too long")
     sql = execution.statement.sql.decode(errors="replace")
     if service == "mysql":
-        from quorate.faults.protocols import mysql_sql  # It needs sqlglot.
+        from quorate.faults.protocols import mysql_sql  # Imported late, because it needs sqlglot.
 
         script, rows = mysql_sql.analyze(sql), mysql_values.rows(execution)
         value_of = partial(_mysql_value, iter(mysql_values.parameters(execution)))
@@ -92,7 +92,7 @@ def _compared_columns(text: str) -> dict[int, str]:
         depth += {"CASE": 1, "END": -1}.get(found[0].upper(), 0)
         if found["index"]:
             columns[int(found["index"])] = column
-        elif not (depth > 0 and is_secret_name(column)):  # A bulk update has "password = CASE WHEN id = …".
+        elif not (depth > 0 and is_secret_name(column)):  # Stay with a secret column in "password = CASE WHEN id = …".
             column = found["column"] or ""
     return columns
 
@@ -102,7 +102,7 @@ def _inserted_columns(text: str) -> dict[int, str]:
     for insert in _INSERT.finditer(text):
         names, rest = _split(insert[2])[0], text[insert.end() :]
         if not insert[3]:
-            # Any value of INSERT … SELECT may be the one for a secret column.
+            # If INSERT … SELECT names a secret column, treat all values as secret, because any of them may go there.
             for name in filter(is_secret_name, names):
                 columns |= {int(index): name for index in _PLACEHOLDER.findall(rest)}
             continue
@@ -146,7 +146,7 @@ def _result(decoded: Sequence[Sequence[tuple[str, str | bytes]]], tag: bytes, ta
     for row in decoded:
         fields: dict[str, str] = {}
         for name, value in row:
-            # A join may repeat a name. SQLAlchemy puts the table's name before each column's.
+            # Number a column name that a join repeats. Remove the table's name, which SQLAlchemy adds as a prefix.
             unique = f"{len(fields)}.{name}" if name in fields else name.removeprefix(f"{table}_")
             fields |= payloads.fields(unique, value)
         rows.append(formatter.fields(fields, table))

@@ -91,7 +91,8 @@ def _command(words: Sequence[bytes], formatter: Formatter) -> str:
         shown += [formatter.value("", key) for key in arguments[2 : 2 + min(count, _SCRIPT_KEYS_MAX)]]
         shown += ["…"] if count > _SCRIPT_KEYS_MAX else []
         arguments = arguments[2 + count :]
-    if name in ("MGET", "HGET", "HMGET", "HDEL", "DEL", "UNLINK", "EXISTS", "WATCH"):  # These take no values.
+    # The arguments of these commands are only keys and fields, never values.
+    if name in ("MGET", "HGET", "HMGET", "HDEL", "DEL", "UNLINK", "EXISTS", "WATCH"):
         return " ".join([name, *(formatter.value("", argument) for argument in arguments)])
     distance = 2 if name in ("SETEX", "PSETEX") else 1
     for index, argument in enumerate(arguments):

@@ -307,7 +307,8 @@ class MySqlStore(SqlStore):
         """End the prepared transactions. They outlive their process, and their locks would block the next runs."""
         for format_id, length, _, data in self._execute("XA RECOVER"):
             xid = data.encode() if isinstance(data, str) else data
-            with suppress(pymysql.OperationalError):  # It may have ended, or still belong to a running process.
+            # The rollback fails if the transaction has already ended, or still belongs to a running process.
+            with suppress(pymysql.OperationalError):
                 self._execute(f"XA ROLLBACK X'{xid[:length].hex()}', X'{xid[length:].hex()}', {format_id}")
 
     def _restore(self, contents: Contents) -> None:
@@ -320,7 +321,7 @@ class MySqlStore(SqlStore):
         if not changed:
             return
         with ExitStack() as undo:
-            self._execute("SET autocommit = 0")  # BEGIN would release the locks on the tables.
+            self._execute("SET autocommit = 0")  # Avoid BEGIN, which would release the locks on the tables.
             undo.callback(self._execute, "SET autocommit = 1")
             self._drop_triggers(changed, undo)
             undo.callback(self._execute, "ROLLBACK")

@@ -142,14 +142,14 @@ class PostgresStore(SqlStore):
         async with self._cursor("restore") as cursor:
             await cursor.execute("SELECT gid FROM pg_prepared_xacts WHERE database = current_database()")
             for (name,) in await cursor.fetchall():
-                # The application's own recovery may have ended it, or may be ending it.
+                # The application's own recovery may have ended the transaction, or may be ending it.
                 with suppress(psycopg.errors.UndefinedObject, psycopg.errors.ObjectNotInPrerequisiteState):
                     await cursor.execute(SQL("ROLLBACK PREPARED {}").format(name))
 
     async def restore(self, contents: Contents) -> None:
         await self._roll_back_prepared()
         async with self._transaction("restore") as cursor:
-            # A replica runs no triggers and checks no foreign keys, so the order of the tables does not matter.
+            # The role "replica" turns off triggers and foreign key checks, so tables can be restored in any order.
             await cursor.execute("SET LOCAL session_replication_role = replica")
             unknown = []
             for table, rows in (await _rows(cursor)).items():
@@ -183,7 +183,8 @@ class PostgresStore(SqlStore):
     async def _cursor(self, verb: str) -> AsyncIterator[_Cursor]:
         try:
             if self._connection is None or self._connection.closed:
-                # PGHOSTADDR would take precedence over the URL, and ``restore`` would delete another server's rows.
+                # Clear ``hostaddr``. Otherwise PGHOSTADDR would take precedence over the URL, and ``restore`` would
+                # delete another server's rows.
                 self._connection = await psycopg.AsyncConnection.connect(self._url, autocommit=True, hostaddr="")
                 await self._connection.execute("SET lock_timeout = '2s'; SET jit = off")
             async with self._connection.cursor() as cursor:
@@ -205,7 +206,8 @@ async def _dump(cursor: _Cursor, table: _Table) -> bytes:
 
 
 async def _load(cursor: _Cursor, table: _Table, content: bytes) -> None:
-    # TRUNCATE would wait for every connection that has read the table and is idle in its transaction.
+    # Use DELETE, because TRUNCATE would wait for every connection that has read the table and is idle in its
+    # transaction.
     await cursor.execute(SQL("DELETE FROM ONLY {}").format(table.identifier))
     if content:
         header, _, data = content.partition(b"\n")

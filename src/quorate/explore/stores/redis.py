@@ -89,7 +89,7 @@ class RedisStore(Store):
             prefix = "" if database == "0" else f"db{database}/"
             for key, kind, ttl_ms, value in sorted(keys):
                 for entry in _entries(prefix + payloads.text(key), kind, value):
-                    # The remaining time differs between runs, but a key that has lost its TTL is wrong.
+                    # Compare only whether the key has a TTL, because the remaining time differs between runs.
                     expiring = replace(entry, fields={**entry.fields, "(expires)": "true"}, ttl=ttl_ms / 1000)
                     entries.append(entry if ttl_ms < 0 else expiring)
         return entries

@@ -156,7 +156,10 @@ class Checker:
         return not (status or shared) <= set(shape.items())
 
     def _is_reader(self, action: ActionResult) -> bool:
-        """Return whether an action writes nothing when it runs first. After another action, it may fill a cache."""
+        """Return whether an action writes nothing when it runs first.
+
+        Later positions in a run are ignored, because even a read-only action may fill a cache after another action.
+        """
         firsts = [run.actions[0] for run in self.serial_runs if run.actions]
         return any(first.name == action.name and not first.has_written for first in firsts)
 
@@ -221,7 +224,10 @@ class Checker:
         return entry.kind.is_message
 
     def _ids_of_message(self, entry: DataEntry) -> tuple[str, ...]:
-        """Return the values by which a receiver can recognise a copy. A retry with a new key is a second message."""
+        """Return the values by which a receiver can recognise a duplicate.
+
+        A retry with a new idempotency key therefore counts as a different message.
+        """
         if entry.identity:
             return (entry.resource, *(entry.fields[name] for name in entry.identity))
         normal = self.noise.normalize(entry) or entry

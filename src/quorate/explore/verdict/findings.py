@@ -256,12 +256,12 @@ def same_cause(outcome: ExperimentOutcome, other: ExperimentOutcome) -> bool:
     if _only_adds(outcome.difference) != _only_adds(other.difference):
         return False  # Extra data alone, such as a logged error, can follow any failure, whatever its cause.
     if same_action and not any(action.succeeded for action in [*outcome.actions, *other.actions]):
-        return True  # The action is not atomic, in whichever step and service it stops.
+        return True  # The common cause is that the action is not atomic, no matter at which step it stops.
     if not same_app or not share_damage:
         return False
     if same_action:
         return resources <= other_resources or other_resources <= resources
-    # Several actions can share the code, such as the loop of a worker or an error handler.
+    # Several actions can run the same faulty code, such as the loop of a worker or an error handler.
     return outcome.point == other.point or (same_symptom and _only_adds(outcome.difference))
 
 

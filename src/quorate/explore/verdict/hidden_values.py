@@ -23,7 +23,7 @@ _Field = tuple[EntryKind, str, str]
 
 
 def wrong_references(found: Sequence[HiddenValue], expected: Sequence[HiddenValue]) -> list[Change]:
-    """Return a change if the new ids connect the rows and responses in another way."""
+    """Return a change if the new ids connect the rows and responses differently than in the fault-free run."""
     uses, expected_uses = _uses(found), _uses(expected)
     unexpected, missing = sorted(uses - expected_uses, key=len), sorted(expected_uses - uses, key=len)
     if not unexpected or not missing:

@@ -116,7 +116,7 @@ class Noise:
         self._seed_tokens: set[str] = set()
         self._random_names: list[re.Pattern[str]] = []
         self._varying: set[str] = set()
-        """The resources in which some repetitions differ."""
+        """The resources that differ between repetitions of the same fault-free run."""
         self._chosen_masks: dict[str, dict[str, _Mask]] | None = {}
         """The cached masks by resource and field, or None if they must be computed again."""
         self._masked_forms: dict[DataEntry, DataEntry] = {}

@@ -30,7 +30,7 @@ def _of_race(outcome: ExperimentOutcome, difference: Difference) -> Severity:
     if ChangeKind.DOUBLED in kinds:
         return Severity.DATA_LOSS
     if outcome.actions and all(action.name.startswith("GET ") for action in outcome.actions):
-        return Severity.WRONG_DATA  # Such requests write caches and statistics.
+        return Severity.WRONG_DATA  # GET requests usually write only caches and statistics.
     if has_deletion:
         # In a race with a deletion, only damage to existing entries is severe. A new row, such as a history entry, may
         # legitimately describe the deleted data.

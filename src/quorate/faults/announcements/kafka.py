@@ -1,4 +1,4 @@
-"""The addresses of brokers in Kafka's responses.
+"""Replaces the addresses of brokers in Kafka's responses with those of the proxy.
 
 Clients are offered only the APIs and versions that can be decoded here, because any other might carry an address.
 """
@@ -23,7 +23,10 @@ from quorate.kafka.protocol import (
 from quorate.kafka.protocol.apis import NEVER, VERSIONS
 
 _FRAME_MAX: Final = 256 << 20
-"""A broker takes requests of up to 100 MiB by default, and sends responses of up to 55 MiB."""
+"""The size limit of a frame.
+
+A broker accepts requests of up to 100 MiB by default, and sends responses of up to 55 MiB.
+"""
 _NEWEST: Final = {
     int(api): newest for api, (_, newest, _) in VERSIONS.items() if api not in (Api.SHARE_FETCH, Api.SHARE_ACKNOWLEDGE)
 }
@@ -39,7 +42,10 @@ _REWRITTEN: Final = {
     Api.PRODUCE: 10,
     Api.FETCH: 16,
 }
-"""The first version whose response may have to change. Produce and Fetch name a partition's new leader (KIP-951)."""
+"""For each API, the first version whose response may have to be rewritten.
+
+Produce and Fetch are listed because their responses name a partition's new leader (KIP-951).
+"""
 
 
 class KafkaRewriter(Rewriter):
@@ -72,7 +78,7 @@ class KafkaRewriter(Rewriter):
                 # retries with an older version.
                 self._awaited.append(RequestHeader(header.api, 0, header.correlation_id, None))
                 return frame[:6] + NEVER.to_bytes(2) + frame[8:]
-            body = 0  # An older version has no address.
+            body = 0  # Versions that are too old to decode contain no address.
         if header.version > _NEWEST.get(header.api, -1):
             raise RemoteProtocolError(f"the proxy does not support version {header.version} of {header.api.name}")
         self._bare_tokens = header.api is Api.SASL_HANDSHAKE and header.version == 0
@@ -87,7 +93,7 @@ class KafkaRewriter(Rewriter):
             return frame
         header = self._awaited.popleft()
         if header.api is Api.API_VERSIONS and int.from_bytes(frame[8:10]) == ErrorCode.UNSUPPORTED_VERSION:
-            header = RequestHeader(header.api, 0, header.correlation_id, None)  # KIP-511
+            header = RequestHeader(header.api, 0, header.correlation_id, None)  # This error is in version 0 (KIP-511).
         _, message = decode_response(header.api, header.version, frame[4:])
         if header.api is Api.API_VERSIONS:
             message["api_keys"] = [

@@ -1,4 +1,4 @@
-"""The addresses of masters, replicas and sentinels in a sentinel's replies and in its ``+switch-master`` messages."""
+"""Rewrites the addresses of masters, replicas and sentinels in a sentinel's replies and ``+switch-master`` messages."""
 
 from io import BytesIO
 from typing import Any

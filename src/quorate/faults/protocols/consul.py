@@ -21,7 +21,7 @@ _KEYS: Final = "/v1/kv/"
 _RENEW: Final = "/v1/session/renew/"
 _DESTROY: Final = "/v1/session/destroy/"
 _SECRET_IN_PATH: Final = re.compile(r"^(/v1/acl/(?:clone|destroy|info)/).+")
-"""The legacy ACL API names a token by its secret."""
+"""Matches the paths of the legacy ACL API that contain a token's secret."""
 _COPIED_HEADERS: Final = (b"host", b"authorization", b"x-consul-token")
 
 

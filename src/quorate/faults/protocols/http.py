@@ -15,12 +15,12 @@ SELECTORS: Final = ("path", "query", "client")
 
 
 class HttpAdapter(HttpConnection):
-    """One connection with HTTP/1. After an upgrade to another protocol, its bytes pass unseen."""
+    """One HTTP/1 connection. After an upgrade to another protocol, its bytes are forwarded without inspection."""
 
     service = "http"
 
     def read_head(self, data: bytes | bytearray) -> Head | None:
-        """Let h11 read the headers, because the clients and the server may be any programs."""
+        """Let h11 read the headers, because the clients and the server may use any HTTP implementation."""
         head = super().read_head(data)
         if head is None:
             return None
@@ -30,7 +30,7 @@ class HttpAdapter(HttpConnection):
         parser.receive_data(bytes(data[: head.size]))
         try:
             event = parser.next_event()
-        except h11.RemoteProtocolError as error:  # That includes status 101, which this parser has not asked for.
+        except h11.RemoteProtocolError as error:  # Also raised for status 101, as this parser requested no upgrade.
             raise ValueError(str(error)) from None
         if not isinstance(event, h11.Request | h11.Response | h11.InformationalResponse):
             raise ValueError("not the head of an HTTP message")

@@ -48,7 +48,7 @@ PERMANENT: Final = {
 EXPIRABLE: Final = ("OffsetCommit", "TxnOffsetCommit", "Heartbeat", "SyncGroup", "ConsumerGroupHeartbeat")
 
 _BROKER: Final = re.compile(r"broker-\d+-(fetcher|txn)-")
-"""The start of the client ids with which brokers connect to each other."""
+"""The prefix of the client ids with which brokers connect to each other."""
 _WRITES: Final = re.compile(r"Produce|InitProducerId|EndTxn|.*Commit|.*Delete.*|(Add|Create|(Incremental)?Alter).*")
 _SELECTOR_OF: Final = {
     **dict.fromkeys(("topic", "topics", "topic_id", "topic_name", "topic_names", "subscribed_topic_names"), "topic"),
@@ -63,7 +63,7 @@ _ERROR_NAMES: Final = {code.value: code.name for code in ErrorCode}
 
 
 def _selector(field: str, parent: str) -> str:
-    """Return the selector for a field of the structure that is the field ``parent``, or ""."""
+    """Return the selector for ``field``, or "" if it has none. ``parent`` is the name of the enclosing field."""
     return "topic" if field == "name" and "topic" in parent else _SELECTOR_OF.get(field, "")
 
 
@@ -127,7 +127,8 @@ class KafkaAdapter(Adapter[KafkaRequest]):
 
     Args:
         topics: The names of topic ids. The adapters of a process share it, and fill it from Metadata responses.
-        image: The broker's metadata, if it runs in this process. A client may have its ids from another broker.
+        image: The broker's metadata, if it runs in this process. A client may have learned its topic ids from another
+            broker.
     """
 
     service = "kafka"
@@ -159,7 +160,8 @@ class KafkaAdapter(Adapter[KafkaRequest]):
             message[8:12],
             write=header.api in _WRITE_APIS,
             client=client,
-            own=header.client_id == "" and header.correlation_id == SASL_CORRELATION_ID,  # The login of our clients.
+            # Quorate's own clients log in with this client id and correlation id.
+            own=header.client_id == "" and header.correlation_id == SASL_CORRELATION_ID,
             has_response=fields.get("acks") != 0,
             partitions=partitions,
             sessions=_memberships(fields, fields),

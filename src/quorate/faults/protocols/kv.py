@@ -18,7 +18,7 @@ OPERATIONS: Final = {
     (wire.WRITE, commands.GRANT_LEASE): "grant_lease",
     (wire.WRITE, commands.REVOKE_LEASES): "revoke_lease",
 }
-"""The names by op and kind of command."""
+"""The operation names that rules use, by op code and kind of command."""
 ERRORS: Final = {
     "NOT_LEADER": (wire.NOT_LEADER, wire.U16.pack(0)),
     "UNKNOWN": (wire.UNKNOWN, b""),
@@ -83,7 +83,7 @@ class KvAdapter(Adapter[Request]):
 
 
 def _keys(op: int, kind: int, body: bytes) -> list[bytes]:
-    """Return the keys that a request reads or writes. A range counts as its start."""
+    """Return the keys that a request reads or writes. For a range, only its start key is returned."""
     if op == wire.GET:
         return [body[wire.GET_HEAD.size :]]
     if op in (wire.LIST, wire.WATCH):

@@ -43,7 +43,10 @@ ERRORS: Final = {
     "record_file_full": (1114, "HY000"),
     "outofmemory": (1037, "HY001"),
 }
-"""The number and the SQLSTATE, by the symbol in the "Server Error Message Reference" without its ``ER_``."""
+"""Each error's number and SQLSTATE.
+
+The keys are the symbols in the "Server Error Message Reference", without ``ER_``.
+"""
 
 _ERROR_NAMES: Final = {number: name for name, (number, _) in ERRORS.items()}
 _WRITERS_QUERY: Final = wire.query(
@@ -62,7 +65,10 @@ class _PreparedStatement:
     sql: bytes
     parameter_count: int = 0
     parameter_types: bytes = b""
-    """The types from the latest execution. They are kept because a client sends them only when they change."""
+    """The parameter types from the latest execution.
+
+    They are kept because a client sends them only when they change.
+    """
     has_long_data: bool = False
 
 
@@ -101,13 +107,13 @@ class MySqlAdapter(Adapter[MySqlRequest]):
         self._awaited: deque[MySqlRequest] = deque()
         self._reader: _Reader | None = None
         self._response_end = 0
-        """The end of the packets in the buffer that have been read."""
+        """The offset in the buffer up to which the packets have been read."""
         self._continues = False
         """Whether the server's next packet is the rest of a long one."""
         self._is_complete = False
         """Whether the current message from the server completes a response."""
         self._is_prompted = False
-        """Whether the server waits for the client within a response: for its password, or for a file."""
+        """Whether the server has paused its response until the client sends a password or a file."""
 
     # ---- Requests
 
@@ -127,7 +133,7 @@ class MySqlAdapter(Adapter[MySqlRequest]):
         if self._client is None:
             self._client = wire.program_name(message)
             request = MySqlRequest("", {}, command=wire.CHANGE_USER)
-        elif message[3] == 0 and not self._is_prompted:  # Only a command starts a new sequence.
+        elif message[3] == 0 and not self._is_prompted:  # Only a command has the sequence number 0.
             self._is_new = False
             request = self._command(message[wire.HEAD], message[wire.HEAD + 1 :])
         if request is not None:
@@ -159,7 +165,7 @@ class MySqlAdapter(Adapter[MySqlRequest]):
         return None if self.opaque or command in (wire.QUIT, wire.SEND_LONG_DATA, wire.CLOSE) else request
 
     def _resolve(self, statement: Statement) -> Statement:
-        """Return a statement with only those of its calls that may write."""
+        """Return a copy of the statement whose ``calls`` lists only the routines that may write."""
         calls = statement.calls
         if statement.command == "CREATE" and "function" in statement.names and "reads" not in statement.names:
             self._writers.update(calls[:1] if "returns" in statement.names else ())
@@ -302,9 +308,10 @@ class MySqlAdapter(Adapter[MySqlRequest]):
         error = _ERROR_NAMES.get(number, str(number))
         if _ends_transaction(statement, error):
             self._session.roll_back()
-        elif statement.command == "CALL":  # The procedure's earlier statements remain.
+        elif statement.command == "CALL":  # The procedure's earlier statements are not undone.
             _, effect = self._session.execute(statement)
-        elif statement.command in DEFINITIONS and number != _PARSE_ERROR:  # The implicit commit came first.
+        # A DDL statement implicitly commits the open transaction, even if the statement then fails.
+        elif statement.command in DEFINITIONS and number != _PARSE_ERROR:
             _, effect = self._session.execute(Statement("COMMIT"))
         request.outcome = request.outcome._replace(error=error, effect=request.outcome.effect or effect)
         _add_to_digest(request, body)

@@ -37,7 +37,7 @@ class Session:
     ) -> tuple[tuple[Statement, ...], bool]:
         """Note a successful statement. Return the writes that it commits, and whether they may have changed a row.
 
-        Without the server's ``status`` flags, they are predicted.
+        Without the server's ``status`` flags, this method predicts the flags.
         """
         command = statement.command
         if statement.writes:

@@ -1,7 +1,8 @@
 """The analysis of MySQL's and MariaDB's SQL, as far as faults depend on it.
 
 As in ``sql``, values are removed first, so that one cached analysis serves all executions of a statement. sqlglot finds
-the tables. A statement that it cannot parse counts as touching the tables after its keywords.
+the tables. If it cannot parse a statement, the names that follow keywords such as FROM and INTO are taken as the
+tables.
 """
 
 import re
@@ -38,13 +39,13 @@ _PROGRAM: Final = re.compile(r"\s*(?:CREATE\b.*\bBEGIN\b(?!`)|BEGIN\s+NOT\s+ATOM
 _AUTOCOMMIT: Final = re.compile(r"(?<!global[ .])\bautocommit\s*:?=\s*(\w+)", re.IGNORECASE)
 _MODIFIER: Final = re.compile(r"(?<!`)\b(?:LOW_PRIORITY|HIGH_PRIORITY|DELAYED|IGNORE(?! (?:INDEX|KEY)))\s", re.I)
 _COLUMN_PROBE: Final = re.compile(r"select \* from [\w.`]+ where 1 ?= ?0", re.IGNORECASE)
-"""Hibernate asks for a table's columns in this way at each start. The statement reads no row."""
+"""Matches the query with which Hibernate reads a table's columns at each start. The query reads no row."""
 _BEFORE_TABLE: Final = ("from", "join", "into", "update", "table", "tables", "truncate")
 _LOCKING: Final = {("for", "update"), ("for", "share"), ("share", "mode"), ("get_lock", "(")}
 
 
 def analyze(text: str) -> Script:
-    """Return the statements in any text, also in an invalid one."""
+    """Return the statements in ``text``, even if it is not valid SQL."""
     if _COLUMN_PROBE.fullmatch(text):
         return Script([_statement(text)._replace(tables=[])], text.replace("`", ""))
     text = sql.without_values(text, COMMENT_OR_VALUE)
@@ -127,7 +128,7 @@ def _parsed_tables(text: str) -> list[str] | None:
         return None
     try:
         tree = sqlglot.parse_one(re.sub(r"(?i)^replace", "INSERT", _MODIFIER.sub("", text)), read=MySQL)
-    except Exception:  # The builders of its functions expect literals, and may raise anything for a placeholder.
+    except Exception:  # sqlglot's function builders expect literals, and may raise anything for a placeholder.
         return None
     if not isinstance(tree, exp.Insert | exp.Update | exp.Delete):
         others = {"", "dual", "DUAL", *(query.alias for query in tree.find_all(exp.CTE))}

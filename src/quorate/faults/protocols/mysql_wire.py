@@ -66,7 +66,7 @@ def read_length(stream: BytesIO) -> int:
 
 
 def status_offset(body: bytes) -> int:
-    """Return the place of the status flags in an OK or EOF packet."""
+    """Return the offset of the status flags in an OK or EOF packet."""
     if body[0] == EOF:
         return 3
     stream = BytesIO(body)
@@ -131,7 +131,7 @@ class HandshakeRewriter(Rewriter):
         if greeting.startswith(_PROTOCOL_VERSION, HEAD) and at + 18 <= len(greeting):
             _decline(greeting, at, _DECLINED)
             _decline(greeting, at + 5, _DECLINED >> 16)
-            greeting[at + 14 : at + 18] = bytes(4)  # MariaDB's own capabilities.
+            greeting[at + 14 : at + 18] = bytes(4)  # Clear MariaDB's own capabilities.
         return bytes(greeting)
 
     def request(self, data: bytes) -> bytes:

@@ -91,9 +91,9 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         self._client: str | None = None
         """The application_name, or None before the StartupMessage."""
         self._declined = 0
-        """The requests for encryption that await their responses."""
+        """The number of encryption requests that await their responses."""
         self._request_end = self._response_end = 0
-        """The end of the messages in each buffer that have been scanned."""
+        """The offset in each buffer up to which the messages have been scanned."""
         self._prepared: dict[bytes, Script] = {}
         self._portals: dict[bytes, Script] = {}
         self._batch: list[Script] | None = None
@@ -103,7 +103,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         self._completed: PostgresRequest | None = None
         """The request that the current message from the server completes."""
         self._repeats_sync = False
-        """True if the server has ignored a Sync during COPY, so that the next one belongs to the same request."""
+        """True if the server has ignored a Sync during COPY, so that the next Sync belongs to the same request."""
         self._block: list[Statement] | None = None
         """The writes in the open transaction block, as predicted from the requests, or None outside a block."""
         self._has_changes = False
@@ -153,11 +153,11 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         parameters = dict(zip(words[::2], words[1::2], strict=False))
         self._client = parameters.get(b"application_name", b"").decode(errors="replace")
         replicates = parameters.get(b"replication", b"0") not in (b"0", b"false", b"off", b"no")
-        self.opaque = replicates or message[4:6] != b"\0\3"  # A CancelRequest has another version.
+        self.opaque = replicates or message[4:6] != b"\0\3"  # A CancelRequest does not have protocol version 3.
         return None if self.opaque else PostgresRequest("", {})
 
     def _read(self, data: bytes) -> PostgresRequest | None:
-        """Follow the client's messages. Return the request that the last one completes, if it does."""
+        """Process the client's messages. If the last message completes a request, return that request."""
         for kind, body in wire.messages(data):
             if self.keeps_values:
                 self._tracker.sent(kind, body)
@@ -309,7 +309,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
         if completed is None:
             return None
         if completed is self._question:
-            # Each row has the number of its columns, and the length of the only one.
+            # Skip the first 6 bytes of each row, which hold the column count and the length of the only column.
             rows = [body[6:] for kind, body in wire.messages(message) if kind == wire.ROW]
             self._writers, self._question = frozenset(row.decode(errors="replace") for row in rows), None
         return b""

@@ -97,7 +97,10 @@ _NO_EFFECT_IF_EMPTY: Final = re.compile(
     r".*POP.*|.*MOVE|[HX]?DEL|GETDEL|UNLINK|[LSZ]REM.*|[HM]?SETNX|SADD|P?EXPIRE(AT)?|PERSIST|[LR]PUSHX"
     r"|X(ACK|TRIM|READGROUP|(AUTO)?CLAIM)"
 )
-"""The writes that have changed nothing if their reply is null, 0 or empty. That does not hold for a script."""
+"""Matches the write commands for which a null, 0 or empty reply means that nothing changed.
+
+Scripts are not among them.
+"""
 _EMPTY: Final = re.compile(rb"(_|[$*]-1|[:*~%]0|\*[23]\r\n\$3\r\n0-0(\r\n\*0)+)\r\n")
 """Matches a reply that is null, 0 or empty. The last alternative is the empty reply of XAUTOCLAIM."""
 _SHAPE_ITEMS: Final = 16
@@ -211,7 +214,7 @@ def _items(reply: bytes) -> Iterator[bytes]:
 
 
 def _shape(reply: bytes) -> str:
-    """Return the type of a reply and of its first elements, with 0 for what is empty."""
+    """Return the type of a reply and of its first elements, with "0" for each empty value."""
 
     def kind(value: bytes) -> str:
         return "0" if _EMPTY.fullmatch(value) else chr(value[0])
@@ -278,7 +281,7 @@ class RedisAdapter(Adapter[RedisRequest]):
 
     def parse(self, message: bytes) -> RedisRequest | None:
         if not (arguments := _arguments(message)):
-            return None  # Redis ignores it.
+            return None  # Redis ignores an empty command.
         name = arguments[0].upper().decode("latin-1")
         options = [word.upper() for word in arguments[1:-1]] if name in ("CLIENT", "HELLO") else []
         if b"SETNAME" in options:
@@ -294,7 +297,8 @@ class RedisAdapter(Adapter[RedisRequest]):
         if self.opaque:
             return None
         request = self._describe("" if message == _PROBE else name, arguments)
-        request.own = self._first and name == "PING"  # A replica sends PING before it identifies itself.
+        # Do not attribute an initial PING to the application, because a replica sends one before it identifies itself.
+        request.own = self._first and name == "PING"
         self._first = False
         self._awaited.append((name, list(request.names["key"])))
         return self._in_transaction(name, request)

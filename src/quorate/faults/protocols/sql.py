@@ -31,7 +31,7 @@ _BEFORE_NAME: Final = ("into", "from", "table", "only", "lateral")
 
 
 class Statement(NamedTuple):
-    """One statement. Names have no schema."""
+    """One statement. The names of tables and functions do not include their schema."""
 
     command: str = ""
     """The main keyword, in upper case. For a WITH query, this is its first modifying command, or else SELECT."""
@@ -44,7 +44,7 @@ class Statement(NamedTuple):
     """Whether the count in its command tag covers all rows that it changes."""
     locks: bool = False
     prepared: str = ""
-    """For PREPARE and EXECUTE: the name. The other fields of PREPARE describe the prepared statement."""
+    """For PREPARE and EXECUTE: the statement's name. The other fields of PREPARE describe the prepared statement."""
     defines: bool = False
     """True for PREPARE."""
     names: frozenset[str] = frozenset()
@@ -61,7 +61,7 @@ class Script(NamedTuple):
 
 
 def analyze(sql: str) -> Script:
-    """Return the statements in any text, also in an invalid one."""
+    """Return the statements in ``sql``, even if it is not valid SQL."""
     text = without_values(sql, COMMENT_OR_VALUE)
     return _script(text) if len(text) <= CACHED_LENGTH_MAX else _script.__wrapped__(text)
 
@@ -85,7 +85,7 @@ def abridged(text: str) -> str:
 
 def _words(text: str) -> Iterator[str]:
     """Yield the tokens, in lower case unless they are quoted."""
-    # For sqlparse, PostgreSQL's operator # would start a comment.
+    # Replace PostgreSQL's operator #, which sqlparse would read as the start of a comment.
     for _, token in lexer.tokenize(text.replace("# ", "^ ")):  # type: ignore[no-untyped-call]
         yield from [token] if token.startswith('"') else token.lower().split()
 
@@ -137,7 +137,7 @@ def _plain(words: list[str]) -> Statement:
     locks = False
     for at, word in enumerate(words):
         previous = words[at - 1] if at else "("
-        # Elsewhere, these words belong to FOR UPDATE, ON CONFLICT or MERGE.
+        # Check the previous word, because in other positions these keywords belong to FOR UPDATE, ON CONFLICT or MERGE.
         if word in _CHANGES and previous in ("(", ")", "analyze") and (targets := _names(words, at + 1)):
             changes.append(word.upper())
             changed += targets
@@ -154,7 +154,7 @@ def _plain(words: list[str]) -> Statement:
         tables=list(dict.fromkeys(changed or read)),
         calls=list(dict.fromkeys(calls)),
         writes=bool(changes) or command in _OTHER_WRITES or (command == "SELECT" and "into" in words),
-        # The usual poll of a job queue is a WITH whose one change is its main statement.
+        # Assume that a WITH query's only change is its main statement, as in the usual poll of a job queue.
         counted=len(changes) == 1,
         locks=locks or any(name.startswith("pg_") and "advisory" in name and "_lock" in name for name in calls),
         names=frozenset(word.strip('"') for word in words if _is_name(word)),

@@ -29,7 +29,7 @@ class SqlRequest(Request):
     """A checksum of the result's rows and row counts, or None if they were not captured completely."""
 
     def describe(self, scripts: Sequence[Script], committed: Sequence[Statement], operations: Collection[str]) -> None:
-        """Set the fields that rules select by, from its ``statements`` and the writes that these would commit."""
+        """Set the fields that rules match, based on ``statements`` and on the writes that they would commit."""
         statements = self.statements
         main = max(statements, key=lambda one: (one.command in ENDS, one.writes, one.command != "BEGIN"))
         named = committed or [one for one in statements if one.writes] or statements

@@ -32,8 +32,8 @@ class KafkaClient(Connections):
     """A client of one cluster. It connects on demand, and tasks of one event loop may share it.
 
     Use it with ``async with``, or call ``close``. Every method raises an ``InspectionError`` if it fails, or UsageError
-    for an invalid argument. Changes of leader or coordinator are retried until the timeout. If no broker has ever
-    responded, a failure to connect is raised at once.
+    for an invalid argument. After a change of leader or coordinator, a request is retried until the timeout. If no
+    broker has ever responded, a failure to connect is raised at once.
 
     Args:
         bootstrap: Some of the brokers, as ``host:port,...``.
@@ -63,7 +63,11 @@ class KafkaClient(Connections):
     # ---- topics
 
     async def topics(self, *, internal: bool = False, offsets: bool = True) -> list[Topic]:
-        """Return the topics by name. ``internal`` includes Kafka's own. Without ``offsets``, no leader is asked."""
+        """Return the topics, sorted by name.
+
+        ``internal`` includes Kafka's internal topics. If ``offsets`` is false, the partition leaders are not asked for
+        their offsets.
+        """
         found = await self.retry(lambda: topics.find_all(self, None))
         found = [topic for topic in found if internal or not topic.internal]
         return await topics.with_offsets(self, found) if offsets else found
@@ -211,7 +215,7 @@ class KafkaClient(Connections):
             topic: The topic's name.
             matches: Selects the records to return.
             partitions: The partitions to read.
-            offsets: The first offset by partition. Add a result's ``positions`` to continue the search.
+            offsets: The first offset by partition. To continue a search, update them with its result's ``positions``.
             timestamp: Also skip to each partition's first record from this time on.
             limit: Stop after this many matches.
             max_bytes: Stop when the matches have reached this total size.
@@ -237,7 +241,7 @@ class KafkaClient(Connections):
         return await self.retry(lambda: groups.list_ids(self, only_consumers))
 
     async def groups(self, *, ids: Sequence[str] | None = None, limit: int | None = 1000) -> list[Group]:
-        """Return the first ``limit`` groups of ``ids``, by default of all, with their members and lag."""
+        """Return the first ``limit`` groups in ``ids``, with their members and lag. ``ids`` defaults to all groups."""
         ids = (await self.group_ids() if ids is None else ids)[:limit]
         found: list[Group] = []
         for at in range(0, len(ids), _GROUPS_AT_ONCE):
@@ -261,7 +265,7 @@ class KafkaClient(Connections):
     ) -> list[OffsetReset]:
         """Set the committed offsets of a group that has no members, and return the changes.
 
-        As in Kafka's tool, an offset outside of a partition's log becomes its start or its end.
+        As in Kafka's tool, an offset that is out of range is moved to the start or the end of the partition's log.
 
         Args:
             id: The group's id. With a ``selection``, a missing group is created.

@@ -26,11 +26,14 @@ _FOLLOW_WAIT: Final = 250 * MILLISECOND
 _REFRESH_INTERVAL: Final = 5 * SECOND
 """The interval at which a followed topic is checked for new partitions."""
 _ABORT_KEY: Final = b"\0\0"
-"""The type in the key of a control record that aborts a transaction. It follows a version of two bytes."""
+"""The type in the key of a control record that aborts a transaction. It follows a two-byte version field."""
 
 
 class _Cursor:
-    """A position in one partition. Only the records from ``first`` to before ``end`` (None: no end) are returned."""
+    """A position in one partition.
+
+    Only the records with ``first <= offset < end`` are returned. An ``end`` of None means no limit.
+    """
 
     def __init__(self, partition: int, first: int, end: int | None, since: int | None = None) -> None:
         self.partition = partition
@@ -121,7 +124,10 @@ class Consumer:
                 empty.append(cursor)
 
     async def last(self, count: int, max_bytes: int | None) -> list[Record]:
-        """Return the newest ``count`` records before the noted ends, oldest first, and move to those ends."""
+        """Return the newest ``count`` records before the end offsets that ``seek`` has noted, oldest first.
+
+        The consumer then moves to those offsets.
+        """
         newest: deque[Record] = deque()
         for cursor in self._cursors if count else ():
             assert cursor.end is not None
@@ -144,7 +150,10 @@ class Consumer:
         return list(newest)
 
     async def follow(self) -> AsyncGenerator[list[Record], None]:
-        """Yield the records after the noted ends as they arrive, also those of new partitions. It never ends."""
+        """Yield the records that arrive after the end offsets that ``seek`` has noted.
+
+        New partitions are included if the consumer reads all partitions. The iteration never ends.
+        """
         loop = asyncio.get_running_loop()
         for cursor in self._cursors:
             cursor.position, cursor.end, cursor.since = cursor.end or 0, None, None

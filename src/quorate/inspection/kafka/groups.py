@@ -192,9 +192,10 @@ async def plan_reset(
 
 
 async def check_plan(connections: Connections, group: str, resets: Sequence[OffsetReset]) -> None:
-    """Raise InspectionError unless the group is inactive, and each offset is the plan's previous or new one.
+    """Raise InspectionError unless the group is inactive, and its offsets still match the plan.
 
-    The new offsets must also still be in their logs. Otherwise ``auto.offset.reset`` would choose the position.
+    Each committed offset must equal the plan's previous or new offset. The new offsets must also still be in their
+    logs. Otherwise ``auto.offset.reset`` would choose the position.
     """
     committed = await _inactive_offsets(connections, group, may_be_new=False)
     for reset in resets:

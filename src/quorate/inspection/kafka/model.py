@@ -158,7 +158,7 @@ class GroupOffset:
     """A group's position in a partition of a topic in which it has an assignment or a committed offset.
 
     ``lag`` is the high watermark minus the committed offset. Without a committed offset, all retained records count.
-    It is None if the leader did not report its offsets.
+    ``lag`` is None if the leader did not report its offsets.
     """
 
     topic: str

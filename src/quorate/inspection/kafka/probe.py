@@ -1,7 +1,8 @@
 """The requests with which a new producer and a new consumer begin, for ``quorate status``.
 
 Kafka has no write without an effect. So no record is sent and no topic is created, not even ``__consumer_offsets``,
-whose replicas would stay on the brokers that happen to run now. The controller validates its creation instead.
+whose replicas would stay on the brokers that happen to run now. Instead, the controller only checks that the topic
+could be created.
 """
 
 from contextlib import suppress
@@ -45,7 +46,7 @@ async def run(connections: Connections) -> None:
         try:
             await connections.retry(partial(step, connections))
         except AccessDeniedError as error:
-            denied = error  # A later step may still find a problem.
+            denied = error  # Continue, because a later step may still find a problem.
     if denied:
         raise denied
 

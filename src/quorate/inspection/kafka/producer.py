@@ -21,7 +21,7 @@ _STATE_LOST: Final = (ErrorCode.UNKNOWN_PRODUCER_ID, ErrorCode.OUT_OF_ORDER_SEQU
 
 
 class _Sequence(NamedTuple):
-    """The identity of a partition's next batch."""
+    """The producer id, epoch and sequence number of a partition's next batch."""
 
     producer_id: int
     epoch: int
@@ -101,7 +101,7 @@ class Producer:
         self._first = None
 
     async def _send(self, topic: Topic, partition: int, batch: list[batches.Record], codec: int) -> Message:
-        """Return the partition's response. Its only possible error is that the batch must be split."""
+        """Send a batch, and return the partition's response. An error in it means that the batch must be split."""
         connections, key = self._connections, (topic.name, topic.id, partition)
         retried = False
 

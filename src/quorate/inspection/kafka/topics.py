@@ -55,7 +55,7 @@ def _check_name(name: str) -> None:
 
 
 async def find_all(connections: Connections, names: Iterable[str] | None) -> list[Topic]:
-    """Return those of the topics that exist and that the user may describe, by name, without offsets."""
+    """Return those of the topics that exist and that the user may describe, sorted by name, without offsets."""
     rows = (await connections.metadata(names))["topics"]
     return sorted((_topic(row) for row in rows if row["partitions"]), key=lambda topic: topic.name)
 
@@ -195,7 +195,7 @@ async def _change(
 
     async def attempt() -> int:
         nonlocal attempted
-        # With KRaft, this is any broker, which forwards the request.
+        # With KRaft, ``controller_id`` names an arbitrary broker, which forwards the request to the controller.
         address = connections.brokers.get((await connections.metadata([]))["controller_id"])
         retried, attempted = attempted, True
         timed = {**message, "timeout_ms": connections.request_timeout_ms}

@@ -8,7 +8,7 @@ from quorate.consensus.batching import SIBLINGS
 class BusyThresholds(NamedTuple):
     """The load at which Produce delays appends (``AppendBatcher``) and Fetch delays responses (``FetchLinger``).
 
-    They affect only timing. The simulator lowers them, because it has few clients.
+    These thresholds affect only timing. The simulator lowers them, because it has few clients.
     """
 
     appends_per_second: int = 1000

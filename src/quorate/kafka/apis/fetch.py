@@ -48,7 +48,10 @@ _READ_COMMITTED: Final = 1
 _UNKNOWN_PARTITION_ERRORS: Final = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID)
 """The errors for which the list of aborted transactions is empty instead of null."""
 _NOT_ALLOWED: Final = (ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.UNKNOWN_TOPIC_ID)
-"""The errors of partitions that have not passed the ACLs. An unknown id has no name to check."""
+"""The errors of partitions that have not passed the ACL check.
+
+UNKNOWN_TOPIC_ID is included because the check needs the topic's name.
+"""
 _READ_TIMEOUT: Final = 1 * SECOND
 """How long a fetch may wait beyond its deadline for the reads of other partitions, while it keeps files open."""
 _PARTITIONS_PER_TURN: Final = 200
@@ -529,7 +532,7 @@ class DelayedFetch:
             cached.caught_up = cached.empty = None
             replica = cached.replica
             if found.error_code or found.diverging is not None:
-                # The client ignores the other fields.
+                # The client ignores the other fields of such a result, so they must be sent again later.
                 cached.sent_high_watermark = cached.sent_log_start = -1
                 rows.append(found)
                 served.append(cached)

@@ -258,7 +258,7 @@ class FetchSessionCache:
             session.used_at = self._env.now()
             return session
         if connection in self._implicit:
-            return self._implicit[connection]  # A connection runs one Fetch at a time.
+            return self._implicit[connection]  # Reuse is safe, because a connection runs one Fetch at a time.
         session = FetchSession(0, by_id)
         if len(self._implicit) < self._max_sessions:
             self._watch(connection)

@@ -67,8 +67,8 @@ class MetadataApis:
         self._cache: dict[bytes, _CachedPartitions] = {}
         """The partitions by topic id.
 
-        Each use compares an entry with the image, so it is current even while listeners are being notified. That is
-        fast, because unchanged states and registrations are the same objects.
+        An entry is compared with the image before each use, so responses are current even while metadata listeners are
+        being notified. The comparison is fast, because unchanged states and registrations are the same objects.
         """
         self._cached_brokers: list[tuple[BrokerRegistration, bool]] = []
         """The brokers from which ``_cache`` was built, and whether each was suspected to be down."""

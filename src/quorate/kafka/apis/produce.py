@@ -68,7 +68,10 @@ class ProduceApi:
         self._verifier = verifier
         self._trust_headers = trust_headers
         self._large: deque[_DelayedProduce] = deque()
-        """Requests whose next batch is larger than HELD_MAX. Only the first one keeps it in memory between turns."""
+        """Requests whose next batch is larger than HELD_MAX.
+
+        Only the first of these requests keeps its batch in memory between turns.
+        """
 
     def handlers(self) -> dict[Api, Handler]:
         return {Api.PRODUCE: self.produce}
@@ -178,8 +181,9 @@ class ProduceApi:
             if code != ErrorCode.NONE:
                 operation.stored(produced, replica, self._verifier.produce_error(code, version))
             elif version >= _TV2_FROM and sequence and not (known is not None and known.batches):
-                # With transaction version 2, each transaction begins at sequence number 0. The log therefore lacks the
-                # start of this transaction, which must not commit.
+                # With transaction version 2, each transaction begins at sequence number 0. This batch has a higher
+                # number, so the log lacks the start of the transaction. Reject the batch, because that transaction must
+                # not commit.
                 operation.stored(produced, replica, KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER))
             else:
                 operation.append(produced, replica, batch)
@@ -201,7 +205,7 @@ class _DelayedProduce:
         self._missing = len(body.partitions)
         self._failed = False
         self.seen: dict[tuple[str | bytes, int], ProducePartition] | None = {} if self._missing > 1 else None
-        """The first entry for each partition so far, if the request has several."""
+        """The first entry for each partition so far, or None if the request has only one entry."""
         self.appended = 0
         """The index of the partition at which the next slice continues."""
         self.validating: ClientBatch | None = None

@@ -73,7 +73,7 @@ class AppendBatcher:
         self._waiting: dict[RequestChannel, Request] = {}
         """The last request of each connection that has delayed appends."""
         self._in_flight: dict[RequestChannel, Request] = {}
-        """The last request of each other connection, until it has its response. The oldest comes first."""
+        """The last request of each connection that is not in ``_waiting``, until it is answered. Oldest first."""
         self._in_flight_max = _STALLED
         """The age at which a request is removed from ``_in_flight``."""
         self._timer: Timer | None = None
@@ -118,7 +118,11 @@ class AppendBatcher:
             self._run(self._env.now())
 
     def replicated(self, key: Hashable, whole_round: bool) -> None:
-        """End the measurement of an append in ``timed``. Errors and duplicates may take less than a whole round."""
+        """End the measurement of an append in ``timed``.
+
+        The time counts only if ``whole_round`` is true, because a failed or duplicate append may end before its round
+        does.
+        """
         route = self.timed.pop(key)
         route.timed = None
         if whole_round:

@@ -30,7 +30,10 @@ _OWN = re.compile(
     r"|CERTIFICATE_PASSWORD|TLS_(TYPE|TRUSTSTORE_FILE|(\w+_)?CLIENT_AUTH)|KRAFT_(CLUSTER_ID|VERSION)|ENABLE_KRAFT"
     r"|KRAFT_BOOTSTRAP_SCRAM_USERS|INITIAL_CONTROLLERS|SKIP_KRAFT_STORAGE_INIT|MOUNTED_CONF_DIR)(_FILE)?"
 )
-"""The variables that only Bitnami's image reads. With ``_FILE``, the value is in the file that the variable names."""
+"""The variables that only Bitnami's image reads.
+
+A variable that ends in ``_FILE`` names a file that holds the value.
+"""
 _HARMLESS = ("KAFKA_CLIENT_LISTENER_NAME", "KAFKA_CLIENT_SASL_MECHANISM", "KAFKA_ENABLE_KRAFT")
 """The variables that are skipped without a warning. The first two configure the image's command-line clients."""
 _ALIASES = {

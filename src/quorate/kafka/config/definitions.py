@@ -258,7 +258,11 @@ def described_key(name: str) -> ConfigKey | None:
 
 
 def parse_broker(name: str, value: str) -> Any:
-    """Parse a broker setting. A topic default must be valid for topics too. Raises KafkaError (INVALID_CONFIG)."""
+    """Parse a broker setting.
+
+    If it is the default of a topic setting, its value must be valid for that setting too. Raises KafkaError
+    (INVALID_CONFIG).
+    """
     parsed = (broker_key(name) or broker()[name]).parse(value)
     if name == OVERRIDES:
         parse_overrides(parsed)

@@ -54,7 +54,7 @@ class DynamicBrokerConfig:
             try:
                 self._set(name, text)
             except KafkaError as error:
-                # Apache Kafka may have stored a value that our AlterConfigs refuses.
+                # Only warn, because Apache Kafka may have stored a value that our AlterConfigs refuses.
                 self._values.pop(name, None)
                 log.warning("the dynamic setting %s is ignored: %s", name, error.message)
         for name in self._values.keys() - texts.keys():

@@ -120,7 +120,7 @@ def build(
 
 
 def _is_secret(name: str) -> bool:
-    """Return whether only ``SecurityConfig`` may have the value of this setting."""
+    """Return whether the setting may be a secret, which only ``SecurityConfig`` is allowed to hold."""
     definition = definitions.described_key(name)
     return definition is None or definition.type == definitions.PASSWORD
 
@@ -199,7 +199,8 @@ def _review_listener_setting(
     """Validate a setting of the form ``listener.name.LISTENER.[MECHANISM.]KEY``. LISTENER is in lower case."""
     key = setting.key
     prefixes = [prefix for name in own.protocols if key.startswith(prefix := f"{_LISTENER_PREFIX}{name.lower()}.")]
-    # Without a protocol map, the four protocols are listener names too, although no node uses them.
+    # Look for typos by comparing with this node's listeners. Without a protocol map, ``own.protocols`` also has the
+    # four protocols as listener names, although no node uses them.
     used = [each.name for each in (*own.brokers, *own.controllers)]
     if not any(key.startswith(f"{_LISTENER_PREFIX}{name.lower()}.") for name in used):
         unsafe.check_listener_name(settings, setting, used)

@@ -28,8 +28,8 @@ def resolve(
 ) -> tuple[dict[str, Setting], dict[str, str]]:
     """Replace the references in all values.
 
-    As in Kafka, a reference without a value stays as it is. In a security setting it is an error, because the text of
-    the reference would otherwise serve as a password.
+    As in Kafka, a reference that cannot be resolved stays as it is. In a security setting, such a reference is an
+    error, because the text of the reference would otherwise serve as a password.
 
     Returns:
         The settings without those that configure the providers, and the original text of each value that has changed.
@@ -45,7 +45,7 @@ def resolve(
         provider = providers.get(reference["name"])
         if provider is None:
             if setting.key.startswith(security.PREFIXES):
-                # The reference is not shown, because it may be a part of a password after all.
+                # The reference is not shown, because it may be part of a password that only looks like a reference.
                 raise setting.error(f"has a reference ${{NAME:KEY}} to a provider that {PROVIDERS} does not list")
             return reference[0]
         try:

@@ -68,7 +68,10 @@ _BITNAMI_LOGINS = {
     "KAFKA_CLIENT_USERS": "user",
     **{f"KAFKA_{name}": "bitnami" for name in ("CLIENT_PASSWORDS", "INTER_BROKER_PASSWORD", "CONTROLLER_PASSWORD")},
 }
-"""The well-known defaults of Bitnami's image. Quorate's own image lacks them, because it listens beyond loopback."""
+"""The publicly known default credentials of Bitnami's image.
+
+Quorate's own image does not set them, because it listens beyond loopback.
+"""
 _DEBEZIUM_ROLES = {"combined": "broker,controller", "broker": "broker", "controller": "controller"}
 
 
@@ -118,7 +121,7 @@ def translate(environ: Mapping[str, str], ignored: IgnoredSettings) -> dict[str,
     result = dict(environ)
     if _is_debezium(environ):
         for own, usual in _DEBEZIUM.items():
-            # Kubernetes sets KAFKA_PORT to a URL.
+            # Treat a URL as unset, because Kubernetes sets KAFKA_PORT to one.
             if environ.get(own) and (not result.get(usual) or "://" in result[usual]):
                 result[usual] = environ[own]
         result.setdefault("KAFKA_BROKER_ID", "1")

@@ -112,7 +112,10 @@ class SecurityConfig:
         self.jaas_sections: Mapping[str, list[jaas.LoginModule]] = {}
         """The sections of the JAAS file that ``KAFKA_OPTS`` names."""
         self.key_source: Callable[[str, int], KeySource] = _no_key_source
-        """A factory for the JWKS source, from a URL and a refresh interval in milliseconds. The process sets it."""
+        """A factory for the JWKS source, from a URL and a refresh interval in milliseconds.
+
+        The node sets this attribute at startup.
+        """
 
     # ---- lookup
 
@@ -200,7 +203,7 @@ class SecurityConfig:
         return self._number(listener, "sasl.server.max.receive.size", 524288)
 
     def max_reauth_ms(self, listener: str, mechanism: str, default: int) -> int:
-        """Return the longest session of a mechanism in milliseconds, or 0 for no limit. Raises ConfigError."""
+        """Return a mechanism's maximum session lifetime in milliseconds, or 0 for no limit. Raises ConfigError."""
         key = self.mechanism_key(listener, mechanism, "connections.max.reauth.ms")
         return 0 if re.fullmatch(r"-\d+", self.get("", key)) else self._number("", key, default)
 
@@ -232,7 +235,7 @@ class SecurityConfig:
         audience = self.get_list("", key("sasl.oauthbearer.expected.audience"))
         issuer = get("sasl.oauthbearer.expected.issuer")
         if bool(url) != (handler == _SIGNED) or ((audience or issuer) and not url):
-            # Kafka would accept unsigned tokens with this configuration.
+            # Refuse this configuration, with which Kafka would accept unsigned tokens.
             raise invalid(
                 "sasl.oauthbearer.jwks.endpoint.url",
                 f"signed tokens need it together with {CALLBACK_HANDLER}={_SIGNED}",

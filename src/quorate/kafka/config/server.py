@@ -11,7 +11,7 @@ from quorate.kafka.security.login import Login
 
 PLAINTEXT = "PLAINTEXT"
 SAFEGUARDS = "quorate.safeguards"
-"""With ``false``, a broker protects its clients no more than Kafka does (docs/internals/safeguards.md)."""
+"""Setting this to ``false`` turns off the client protections that Kafka lacks (docs/internals/safeguards.md)."""
 ZOOKEEPER_ERRORS = "quorate.zookeeper.errors"
 """With ``true``, a topic that is being created gets the error code that Kafka returns in ZooKeeper mode.
 
@@ -119,11 +119,11 @@ class ServerConfig:
         """The start of the command that formats this node's directories, for messages."""
         self.initial_topics: Sequence[InitialTopic] = ()
         self.locate: Callable[[ConfigError], ConfigError] = lambda error: error
-        """Adds the line or the variable to an error about a setting. The parser sets it."""
+        """Adds a setting's origin (its line or variable) to an error. The parser sets this attribute."""
         self.resolve: Callable[[str, Callable[[Sequence[str]], None]], None] = lambda host, done: done(())
-        """Looks up a host name and passes its IP addresses to a callback. The process sets it."""
+        """Looks up a host name and passes its IP addresses to a callback. The node sets this at startup."""
         self.ignores_case = False
-        """True if a log directory is on a file system that ignores the case of names. The process sets it."""
+        """True if a log directory is on a file system that ignores the case of names. It is set at startup."""
         self.salvage: Sequence[str] = ()
         """The partitions (such as ``orders-0``) whose damaged records are discarded at this start."""
         self.security = security or SecurityConfig()
@@ -159,7 +159,7 @@ class ServerConfig:
 
     @property
     def is_dynamic_controller(self) -> bool:
-        """Whether this is a controller whose file has no voters, but only addresses to look for them (KIP-853)."""
+        """Whether this is a controller whose file has no voters, but only addresses at which to find them (KIP-853)."""
         return self.controller and self.node_id not in self.voters
 
     @property

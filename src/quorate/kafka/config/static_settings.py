@@ -36,7 +36,7 @@ class StaticSettings:
         return self.found[name].value if name in self.found else ""
 
     def get(self, name: str) -> Any:
-        """Return the parsed value of a Kafka setting, or its default. An empty value is not the default."""
+        """Return the parsed value of a Kafka setting, or its default. An empty value counts as set."""
         return self.values[name] if name in self.values else definitions.broker()[name].default
 
     def parse(self, name: str, definition: str) -> Any:
@@ -51,7 +51,10 @@ class StaticSettings:
             raise self.error(name, f"invalid value {self.shown(name, '')}{reason}") from None
 
     def shown(self, name: str, part: object) -> str:
-        """Return how a message may quote ``part`` of a setting's value."""
+        """Quote ``part`` of a setting's value for a message.
+
+        If the value came from a config provider, return the reference instead.
+        """
         return f"(from {self._references[name]})" if name in self._references else repr(part)
 
     def error(self, name: str, message: str) -> ConfigError:
@@ -61,7 +64,10 @@ class StaticSettings:
         return ConfigError(f"{name}: {message}", self.file)
 
     def conflict(self, names: tuple[str, ...], message: str) -> ConfigError:
-        """Return an error about settings that contradict each other, at the first of them that is set."""
+        """Return an error about settings that contradict each other.
+
+        The error names the origin of the first one that is set.
+        """
         if any(name in self._references for name in names):
             message = f"the values of {' and '.join(names)} contradict each other"
         return self.error(next((name for name in names if name in self.found), names[0]), message)

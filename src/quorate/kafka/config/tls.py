@@ -21,7 +21,7 @@ OLD_PROTOCOLS: Final = ("SSLv2Hello", "SSLv3", "TLSv1", "TLSv1.1")
 """Names that current JVMs accept, but never negotiate (``jdk.tls.disabledAlgorithms``)."""
 _CLIENT_AUTH: Final = {"none": NONE, "requested": OPTIONAL, "required": REQUIRED}
 _SIGNALING_SUITE: Final = "TLS_EMPTY_RENEGOTIATION_INFO_SCSV"
-"""Java lists it among the cipher suites. OpenSSL always sends it."""
+"""A signaling value that Java lists among the cipher suites. OpenSSL always sends it."""
 
 
 def tls_settings(security: SecurityConfig, listener: str, protocol: str) -> TlsSettings:
@@ -66,7 +66,7 @@ def _protocols(security: SecurityConfig, listener: str) -> tuple[str, ...]:
 
 def _suites(security: SecurityConfig, listener: str) -> tuple[str, ...]:
     name = "ssl.cipher.suites"
-    # Java still accepts the names that suites had before TLS.
+    # Translate the old prefix SSL_, which Java still accepts, to TLS_.
     suites = tuple(f"TLS_{suite[4:]}" if suite[:4] == "SSL_" else suite for suite in security.get_list(listener, name))
     for suite in suites:
         if suite != _SIGNALING_SUITE and not openssl_suite(suite):

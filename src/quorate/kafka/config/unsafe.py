@@ -93,7 +93,7 @@ def check_listener_name(settings: StaticSettings, setting: Setting, listeners: I
 
 
 def _is_default(settings: StaticSettings, meant: str, setting: Setting) -> bool:
-    """Return whether the value is the one that applies anyway."""
+    """Return whether the misspelled ``setting`` has the value that the setting ``meant`` already has."""
     return setting.value == (settings.text(meant) if meant in settings else definitions.broker()[meant].default_text)
 
 

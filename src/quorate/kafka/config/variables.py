@@ -329,7 +329,7 @@ def _is_only_controller(found: Mapping[str, Setting]) -> bool:
 
 
 def _log_dir() -> str:
-    """Return the images' log directory that is formatted, or else one on a volume, or else one that exists.
+    """Choose among the images' log directories: a formatted one, or else one on a volume, or else one that exists.
 
     The variables do not decide this, because compose files often mix those of several images.
     """

@@ -81,7 +81,7 @@ class ZooKeeperSettings:
         connect: The setting ``zookeeper.connect``.
         chroot: The path that precedes all znodes, or an empty string.
         broker_id: The configured id, or None if it is to be generated.
-        generated_id: The id of an empty broker without ``broker_id``.
+        generated_id: The id that the broker gets if it has no data yet and ``broker_id`` is None.
     """
 
     def __init__(self, found: Mapping[str, Setting], ignored: IgnoredSettings) -> None:

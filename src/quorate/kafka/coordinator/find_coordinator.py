@@ -60,7 +60,7 @@ class FindCoordinatorApi:
             self._row(request, topic, key) for key in (message["coordinator_keys"] if batched else [message["key"]])
         ]
         request.respond({"coordinators": rows} if batched else rows[0])
-        # A request without keys has passed no ACL, so it creates nothing.
+        # A request without keys has not been checked against any ACL, so it must not create the topic.
         if rows and topic is not None and topic.name not in self._image.topics:
             self.create(topic.name)
 

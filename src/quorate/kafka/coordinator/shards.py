@@ -73,7 +73,8 @@ class CoordinatorShards(Generic[S]):
     def metadata_changed(self, delta: MetadataDelta) -> None:
         """Follow the metadata. Call this after the replicas have seen the change.
 
-        Changes of brokers count too, because this broker may get its replicas only with its own registration.
+        A change of brokers also causes an update, because this broker may not get its replicas until its own
+        registration appears in the metadata.
         """
         if delta.is_snapshot or delta.brokers or delta.deleted or self._topic.name in delta.topics:
             self.update()

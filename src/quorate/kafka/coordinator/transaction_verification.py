@@ -86,7 +86,8 @@ class AddPartitionsToTxnManager:
         ``callback`` is called once with the result, possibly within this call. ``add`` is true if the producer uses
         ``transaction.version`` 2.
         """
-        key = (replica.partition, producer_id)  # The partition object outlives a move between log directories.
+        # Use the partition object in the key, because it stays the same after a move between log directories.
+        key = (replica.partition, producer_id)
         waiting = self._waiting.get(key)
         if waiting is not None:
             waiting.append((transactional_id, epoch, add, callback))

@@ -51,7 +51,8 @@ class CheckpointFile:
         if self._writing:
             self._waiting.append(resume)
         else:
-            self._volume.enqueue((), resume)  # A write barrier that superseded the save may still be queued.
+            # Wait for the disk's queue, which may still hold a write barrier that superseded the save.
+            self._volume.enqueue((), resume)
 
     def _save(self) -> Steps:
         failed: StorageError | None = None

@@ -85,18 +85,22 @@ _RECENT_TIME: Final = 5 * SECOND
 
 
 def _close_unless_deleted(partition: PartitionLog) -> Steps:
-    """Close a log as one of its own tasks, because a move may still delete it. Raises StorageError."""
+    """Close a log.
+
+    This runs as a task of the log itself, because a move between log directories may still delete the log. Raises
+    StorageError.
+    """
 
     def close() -> Generator[Step, Any, StorageError | bool]:
         try:
             yield from partition.close()
         except StorageError as error:
-            return error  # As the result of a step, it is raised in the waiting task.
+            return error  # A StorageError that a step returns is raised in the waiting task.
         return True
 
     closed = yield partition.tasks.run_as_step(close())
     if partition.deleted:
-        yield partition.volume.pause  # The step has ended within the call that deletes the log.
+        yield partition.volume.pause  # Pause, because this code is running inside the call that deletes the log.
     elif not closed:
         raise StorageError(f"{partition.folder} may not be synced: an unexpected error has ended its close")
 
@@ -208,7 +212,10 @@ class LogDirectory:
         return self._volume.write_delay
 
     def set_full(self, full: bool) -> None:
-        """Set ``Volume.full``. If that is true when the directory opens, retention runs often until it is false."""
+        """Set ``Volume.full``.
+
+        If the disk is full when the directory opens, retention runs often until there is room.
+        """
         self._volume.full = full
 
     def fail(self, error: StorageError) -> None:
@@ -265,7 +272,7 @@ class LogDirectory:
             # Treat the shutdown as unclean. Without the high watermark checkpoint, a lost log would go unnoticed and
             # count as complete.
             self.broker_epoch = -1
-        # A log takes precedence over a copy in the same directory.
+        # A log takes precedence over a move's copy of it in the same directory.
         present = {key: name for parse in (parse_future, parse_folder) for name in names if (key := parse(name))}
         self.missing = {key: offset for key, offset in high_watermarks.items() if key not in present}
         lowered = False
@@ -329,7 +336,7 @@ class LogDirectory:
             yield volume.gather([_close_unless_deleted(partition) for partition in self.logs.values()])
             self._delete()  # A log that was deleted meanwhile is not clean, so it must not keep its name.
             yield volume.submit(*self._checkpoint_barrier())
-            if volume.error is not None:  # Work that nothing waits for has failed meanwhile.
+            if volume.error is not None:  # A background operation has failed meanwhile.
                 raise StorageError(str(volume.error))
             yield from replace(volume, CLEAN_SHUTDOWN, pack_clean_shutdown(broker_epoch))
         except StorageError as error:
@@ -348,7 +355,7 @@ class LogDirectory:
             self._volume.enqueue([Write(METADATA_POSITION, 0, [content])], self._volume.check)
 
     def sync_position(self) -> None:
-        """Make the position durable before any later write. Call it before the metadata has an effect on a log."""
+        """Make the position durable before any later write. Call this before applying the metadata to a log."""
         if self._position != self._synced_position and not self.offline:
             folder = [] if self._synced_position else [Sync("")]
             self._synced_position = self._position
@@ -420,7 +427,10 @@ class LogDirectory:
             return len(self._volume.set_aside)
 
     def confirm_topic_id(self, partition: PartitionLog) -> None:
-        """Record that the metadata has this log's topic id. The checkpoint outlives the partition's directory."""
+        """Record that the metadata has this log's topic id.
+
+        The id goes into a checkpoint, so it stays known even if the partition's directory is lost.
+        """
         self._topic_ids[partition.topic, partition.partition] = int.from_bytes(partition.topic_id)
         self._packed_topic_ids = None
 
@@ -509,7 +519,7 @@ class LogDirectory:
         return len(self.logs) // _LOGS_PER_MS * MILLISECOND
 
     def _hold_for_checkpoints(self) -> None:
-        """Hold the write queue until the checkpoints are lowered, so that many truncations share one write of them.
+        """Hold the write queue until the checkpointed offsets are lowered, so that truncations share one write.
 
         A truncation waits only for the current turn, unless it closely follows others.
         """
@@ -629,10 +639,10 @@ class LogDirectory:
             delay = self._volume.schedule.retention
 
     def delete_old(self, done: Callable[[], None]) -> None:
-        """Start a retention pass by this host's clock, and call ``done`` after it. The pass needs a controller quorum.
+        """Start a retention pass that uses this host's clock, and call ``done`` after it.
 
-        This method is for tests that have advanced all clocks. The cluster's time follows only with the next
-        heartbeats.
+        This method is for tests that have advanced all clocks, because the cluster's time catches up only with the next
+        heartbeats. The pass needs a controller quorum.
         """
 
         def work() -> Steps:

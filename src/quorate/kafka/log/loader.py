@@ -5,7 +5,8 @@
 3. From the first segment that is not synced or does not match, ``recovery`` reads every batch. It skips that segment's
    synced prefix if the files agree with the manifest.
 4. The repairs that recovery has collected are written, and unused files are removed.
-5. The log end offset is compared with all evidence of its previous value. A shorter log is *incomplete*.
+5. The log end offset is compared with the offsets in the manifest and the checkpoints. A log that has become shorter is
+   *incomplete*.
 
 Leader epochs after the recovery point are taken only from the batches. Kafka keeps those of the checkpoint file, which
 may belong to lost batches.
@@ -136,7 +137,8 @@ class _LogLoader:
 
     def open_synced_segments(self) -> Steps:
         """Open the segments that were durable and still match the manifest."""
-        # If both files are missing, only the batches have the leader epochs, so recovery must read them all.
+        # If the manifest and ``leader-epoch-checkpoint`` are both missing, only the batches have the leader epochs, so
+        # recovery must read all segments.
         if self._stored is not None or self._file_epochs is not None:
             prefix = self._manifest.synced_prefix
             end = self._synced if self._known.clean or prefix is None else prefix.base
@@ -279,7 +281,8 @@ def _start_offset(
     # A manifest from before the first roll lists no segment.
     listed = [summary.base for summary in manifest.segments] or [manifest.written_from]
     first = max([base for base in listed if base <= start], default=min(listed))
-    # Retention may have deleted segments past the start offset, with a crash before the manifest was saved.
+    # Retention may have deleted segments past the start offset, and the broker may have crashed before it saved the
+    # manifest.
     deleted = any(first <= base < bases[0] for base in _bases(names, LOG + DELETED))
     if max(start, first) < bases[0] and not deleted:
         bases.insert(0, max(start, first))
@@ -409,7 +412,7 @@ def _open_prefix(
         size = file_size(volume, segment, suffix)
         if size < synced:
             return None
-        if size > synced:  # a power loss may have left anything in the later entries
+        if size > synced:  # a power loss may have left garbage in the later entries
             yield volume.submit(Truncate(path_of(folder, prefix.base, suffix), synced))
     try:
         yield from reopen(volume, segment, prefix.size)
@@ -510,7 +513,7 @@ def _save_findings(loaded: PartitionLog, manifest: Manifest, adopted: bool, name
 
 
 def _complete_interrupted_swaps(volume: Volume, folder: str, names: list[str]) -> Steps:
-    """Remove unfinished temporary files, and let complete cleaned segments replace their source segments."""
+    """Remove unfinished temporary files, and replace source segments by their cleaned copies if those are complete."""
     unfinished = min([base_of(name) or 0 for name in names if name.endswith(CLEANED)], default=None)
     swaps = []
     operations: list[Operation] = []
@@ -528,7 +531,7 @@ def _complete_interrupted_swaps(volume: Volume, folder: str, names: list[str]) -
             segment.path += SWAP
             scan = SegmentScanner(volume, segment, volume.disk.size(segment.path))
             while scan.position < scan.end:
-                with suppress(DamageError):  # recovery reports it when the file has its final name
+                with suppress(DamageError):  # recovery reports the damage when the file has its final name
                     yield from scan.next()
             end = max(end, scan.next_offset)
         for name in names:

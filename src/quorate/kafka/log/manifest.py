@@ -1,7 +1,7 @@
 """The manifest of a partition's directory: a checksummed record of what the other files must contain.
 
 Kafka's formats cannot show that a segment is missing, shortened or replaced by an old copy, and its indexes and
-checkpoints have no checksums. The manifest adds that evidence, and it moves with the directory.
+checkpoints have no checksums. The manifest adds the facts that reveal such damage, and it moves with the directory.
 docs/internals/formats.md describes the file.
 """
 
@@ -17,7 +17,7 @@ _EVIDENCE: Final = Struct(">iqq")
 
 
 class SegmentSummary(NamedTuple):
-    """The summary of one segment. ``size`` is in bytes, ``end`` follows its last batch, and ``max_time`` is in ms."""
+    """The summary of one segment. ``size`` is in bytes, ``end`` is its end offset, and ``max_time`` is in ms."""
 
     base: int
     size: int

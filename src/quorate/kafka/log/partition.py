@@ -84,7 +84,8 @@ def _is_retry(sent: Data, stored: bytes, max_timestamp: int) -> bool:
     """Return whether the batch ``sent`` has the keys and values of ``stored``. Raises KafkaError if one is corrupt.
 
     The bytes may differ: some clients encode a retry again with the current time, and the broker may have stamped,
-    recompressed or compacted the batch. If no record of it is left, its ``max_timestamp`` is the only evidence.
+    recompressed or compacted the batch. If no record of the stored batch is left, only its ``max_timestamp`` is
+    compared.
     """
     if stored[CRC_FROM:] == bytes(sent[CRC_FROM:]):
         return True
@@ -144,7 +145,7 @@ class PartitionLog(LogFiles):
 
     @property
     def incomplete(self) -> bool:
-        """Whether records were lost from the end of the log, or may have been lost because the log has rejoined."""
+        """Whether records were lost from the end of the log, or may have been lost (see ``LogHealth.rejoined``)."""
         return self.health.expected_end >= 0 or self.health.rejoined
 
     @property
@@ -413,7 +414,8 @@ class PartitionLog(LogFiles):
         try:
             file = self.volume.disk.file(segment.path)
         except TooManyOpenFilesError:
-            self.volume.run(find(self, offset, max_bytes, below, done, at_least_one))  # It waits for a descriptor.
+            # ``find`` waits until a file descriptor is free.
+            self.volume.run(find(self, offset, max_bytes, below, done, at_least_one))
         except StorageError as error:
             self.volume.fail(error)
             done(self.volume.failure())
@@ -462,7 +464,10 @@ class PartitionLog(LogFiles):
             truncation.truncate(self, offset)
 
     def set_aside(self, offset: int, *, tail: bool = False) -> None:
-        """Truncate as ``truncate`` does, but keep the removed records as ``*.damaged``, or as a ``TAIL``."""
+        """Truncate as ``truncate`` does, but keep the removed records in ``*.damaged`` files.
+
+        With ``tail``, the files get the suffix ``TAIL`` instead.
+        """
         if self.volume.error is not None:
             raise self.volume.failure()
         self.tasks.cancel_truncation()
@@ -476,7 +481,7 @@ class PartitionLog(LogFiles):
         truncation.repair(self)
 
     def check_epochs(self, current: int, *, replicated: bool) -> None:
-        """Report batches whose leader epoch is above ``current`` or contradicts the recorded one. Call it at start.
+        """Report batches whose leader epoch is above ``current`` or contradicts the recorded one. Call it at start-up.
 
         Recovery takes epochs from the batches, where a flipped bit can hide that a log has diverged. A log without
         other replicas is served as it is, because the cluster may be running on older metadata.
@@ -525,7 +530,10 @@ class PartitionLog(LogFiles):
         self.tasks.on_change()
 
     def discard_set_aside(self) -> None:
-        """Delete the files that ``repair`` set aside if the log has their records. Call it once back in the ISR."""
+        """Delete the files that ``repair`` set aside if the log has their records.
+
+        Call this method after the replica has returned to the ISR.
+        """
         for each in self.health.take_set_aside():
             paths, last = [segment.path for segment in each.segments], each.end - 1
             epoch = each.epochs.epoch_of(last)
@@ -538,7 +546,7 @@ class PartitionLog(LogFiles):
                 )
 
     def _discard_once_synced(self, paths: list[str]) -> Steps:
-        """Delete old copies of records, which may be the only durable ones until this log is synced."""
+        """Sync this log, and then delete the set-aside files. Until the sync, they may be the only durable copy."""
         yield from self.flush_all()
         yield from self.volume.discard_later(paths, 0)
 
@@ -607,7 +615,8 @@ class PartitionLog(LogFiles):
         # Set aside an empty file in place of the lost segments, so that the operator sees the loss.
         note = self.volume.aside_path(self.segments.containing(self.start_offset).path)
         self.volume.enqueue([Allocate(note, 0)], self.volume.check)
-        self.high_watermark = max(self.high_watermark, offset)  # After a crash, its checkpoint may be older.
+        # After a crash, the checkpointed high watermark may be below ``offset``.
+        self.high_watermark = max(self.high_watermark, offset)
         self.increment_start_offset(offset)
 
     def truncate_fully(self, start: int) -> None:

@@ -46,7 +46,7 @@ _STATE: Final = Struct(f"<{_BATCHES_RETAINED * _BATCH.size}shiqqiqQ")
 """The fields of ``ProducerStateEntry``. The structs below are views of the same layout, for the frequent operations."""
 _IDLE_AT: Final = _STATE.size - 8
 _unpack_expected: Final = Struct(f"<{_BATCHES_RETAINED * _BATCH.size}xhiq8x12s8x").unpack
-"""Return the epoch, the next sequence number, the transaction start, and the two fields that few batches change."""
+"""Return the epoch, the next sequence number, the transaction start, and two rarely changed fields as raw bytes."""
 _pack_added: Final = Struct(f"{_BATCH.format}{(_BATCHES_RETAINED - 1) * _BATCH.size}shiqq12s8x").pack
 """Pack a state from the new batch, the four newest batches of the old state, and the other fields."""
 _IDLE: Final = Struct("<Q")
@@ -115,7 +115,7 @@ class ProducerStateEntry(NamedTuple):
     last_marker_offset: int = -1
     """The offset of the producer's last marker, or -1 if this process has seen none."""
     idle_since: int = 0
-    """One more than the time of the first expiration check after the last write, or 0 if there was none yet."""
+    """The time (ms) of the first expiration check after the last write, plus 1. It is 0 before that check."""
 
     @property
     def batches(self) -> list[BatchMetadata]:
@@ -234,7 +234,7 @@ class ProducerStateManager:
         elif epoch < state.epoch:
             raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH)
         elif epoch == state.epoch:
-            # The log has only a marker, as when the topic was created again during a transaction.
+            # The log has only a marker of this producer, as when the topic was created again during a transaction.
             self._check_first_batch(producer_id, epoch, first, outdated)
         elif first != 0 and not outdated:
             raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
@@ -267,7 +267,8 @@ class ProducerStateManager:
 
         A producer retries its batches in order. So if it retries a rejected batch without first sending an earlier one,
         that batch is its oldest, and is accepted. If the log may have ``forgotten`` the producer, the first attempt is
-        accepted, unless this leader has rejected an earlier batch. The error is one that every client retries.
+        accepted, unless this leader has rejected an earlier batch. Any other batch gets NOT_ENOUGH_REPLICAS, because
+        every client retries after that error.
         """
         known = self.rejected.get(producer_id)
         if not first or (known[1] == first if known is not None and known[0] == epoch else forgotten):
@@ -463,10 +464,10 @@ class ProducerStateManager:
 
         An entry of Kafka's format has only one batch, but after a restart the producer may retry any of five. So the
         older batches precede it as extra entries, and Kafka keeps the last entry. No extra entry has a later timestamp
-        than the last entry, because Kafka could then keep it after the last one has expired. An entry with the producer
-        id -1 represents ``forgotten``.
+        than the last entry, because Kafka could otherwise keep the extra entry after the last one has expired. An entry
+        with the producer id -1 represents ``forgotten``.
         """
-        # A state is replaced and never changed, so the references are enough.
+        # A state is replaced and never changed, so it is enough to copy the references.
         producer_ids, states = [*self._packed], [*self._packed.values()]
         pieces = [_ENTRY.pack(-1, -1, -1, -1, 0, -1, -1, -1)] if self.forgotten else []
         for first in range(0, len(states), STEP_PRODUCERS):

@@ -27,12 +27,12 @@ logger = getLogger(__name__)
 
 _EMPTY: Final = array("i")
 _LARGE_GAP_BYTES: Final = 1 << 14
-"""If two index entries are more bytes apart than this, it is worth trying the later one first."""
+"""If the index entries around an offset are more than this many bytes apart, a lookup tries the later entry first."""
 _ATTEMPTS: Final = 3
 """The number of index entries that are tried before a search starts at the beginning of the segment."""
 _ABORTED_CHUNK: Final = 4096 * ENTRY_SIZE
 SCARCE_FILES_MAX: Final = 2
-"""The maximum slices that one response may hold while file descriptors are running low (``File.scarce``).
+"""The maximum number of slices that one response may hold while file descriptors are running low (``File.scarce``).
 
 The remaining records wait for the next response.
 """
@@ -178,7 +178,7 @@ def scan_of(log: LogFiles, segment: LogSegment) -> SegmentScanner:
 
 
 def check_end(log: LogFiles, segment: LogSegment, scan: SegmentScanner) -> None:
-    """Raise DamageError if records are missing after a scanner that has reached the end of its segment."""
+    """Raise DamageError if records are missing after a segment. The scanner must have reached the segment's end."""
     if (
         log.evidence.written_from <= scan.next_offset < scan.limit > log.start_offset
         and segment is not log.segments.active
@@ -208,7 +208,7 @@ def seek(log: LogFiles, segment: LogSegment, offset: int, read_bytes: int = 0) -
     scan.chunk = min(scan.chunk + read_bytes, CHUNK)
     at = bisect_left(offsets, offset - segment.base_offset)
     entries = [(positions[each], segment.base_offset + offsets[each]) for each in range(max(at - _ATTEMPTS, 0), at)]
-    entries = [entry for entry in entries if entry[1] < offset]  # a damaged index is not sorted
+    entries = [entry for entry in entries if entry[1] < offset]  # a damaged index may be out of order
     if at < len(offsets) and positions[at] - (entries[-1][0] if entries else 0) > _LARGE_GAP_BYTES:
         # Try the later index entry first, because a large batch has an entry of its own.
         near = scan_of(log, segment)
@@ -279,7 +279,7 @@ def _reindex(log: LogFiles, segment: LogSegment) -> Steps:
             try:
                 yield from scan.next()
             except DamageError:
-                continue  # readers and the scrubber report it
+                continue  # readers and the scrubber report the damage
             if scan.batch is not None:
                 index_batch(rebuilt, scan.position, scan.batch)
         return rebuilt
@@ -296,7 +296,7 @@ def _reindex(log: LogFiles, segment: LogSegment) -> Steps:
     segment.pending_rewrites += 1
     try:
         yield volume.submit(*stale, *operations)
-    finally:  # Reads wait for this count, even if the log is deleted meanwhile.
+    finally:  # Reads wait for ``pending_rewrites``, so decrement it even if the log is deleted meanwhile.
         volume.evict_index(segment)
         segment.pending_rewrites -= 1
     log.save_manifest()

@@ -38,9 +38,9 @@ def delete_old_segments(partition: PartitionLog, now_ms: int) -> None:
 
 
 def _newest(partition: PartitionLog, segment: LogSegment, following: int) -> int:
-    """Return the maximum timestamp (ms) before ``following``.
+    """Return the segment's maximum timestamp (ms). ``following`` is the next segment's base offset, or the log end.
 
-    Lost records count as being as new as the next segment.
+    If records are missing between the two segments, they are assumed to be as new as the next segment.
     """
     newest = partition.largest_time(segment)
     if segment.end < following:

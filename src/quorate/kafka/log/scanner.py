@@ -145,7 +145,7 @@ class SegmentScanner:
         return starts
 
     def _read(self, position: int, length: int) -> Generator[Step, Any, bytes]:
-        """Read from the file. In an open log, an unreadable segment in a directory that still exists is damage."""
+        """Read from the file. In an open log, a read error counts as damage if the log's directory still exists."""
         try:
             data: bytes = yield self._volume.read(self.path, position, length)
         except TooManyOpenFilesError:
@@ -294,7 +294,8 @@ def copy_aside(volume: Volume, path: str, start: int, end: int, *, tail: bool) -
 def read_set_aside(volume: Volume, old: SetAsideSegments, offset: int) -> Generator[Step, Any, bytes]:
     """Return valid, contiguous batches from set-aside segments that start exactly at ``offset``, or no bytes.
 
-    Nothing is taken from a compacted log, which may have records whose tombstones or markers the leader has dropped.
+    Nothing is taken from a compacted log, because its segments may have records whose tombstones or markers the leader
+    has dropped.
     """
     segment = next((segment for segment in reversed(old.segments) if segment.base_offset <= offset), None)
     if segment is None or old.compacted or offset >= old.end:

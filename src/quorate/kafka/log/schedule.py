@@ -29,7 +29,7 @@ class Schedule(NamedTuple):
     scrub_rate: int = 4 << 20
     """The scrubber's read rate in bytes per second. 0 disables the scrubber."""
     recovery_bytes: int = 2 << 30
-    """The directory's share of the limit on the work after a crash, in the unit of ``recovery_cost``."""
+    """The directory's share of the limit on the recovery work after a crash, in the unit of ``recovery_cost``."""
     safeguards: bool = True
     """False if the state of producers is retained and checked exactly as in Kafka."""
 
@@ -41,7 +41,7 @@ def schedule_of(get: Callable[[str], Any], directories: int) -> Schedule:
         retention=get("log.retention.check.interval.ms"),
         dedupe_buffer=min(get("log.cleaner.dedupe.buffer.size") // directories, _DEDUPE_BUFFER_MAX),
         dedupe_load_factor=min(max(0.0, get("log.cleaner.io.buffer.load.factor")), _LOAD_FACTOR_MAX),
-        # Kafka allows 0 for these four, which would cause a busy loop here.
+        # Kafka allows 0 for these four intervals, but 0 would cause a busy loop here.
         cleaner_backoff=max(1, get("log.cleaner.backoff.ms")),
         high_watermarks=max(1, get("replica.high.watermark.checkpoint.interval.ms")),
         recovery_points=max(1, get("log.flush.offset.checkpoint.interval.ms")),

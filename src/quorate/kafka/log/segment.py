@@ -247,7 +247,7 @@ class LogSegment:
         return self.save_all()
 
     def save_all(self) -> list[Operation]:
-        """Return the writes of ``save``, after operations that create the index files if they are missing."""
+        """Return operations that create any missing index files, followed by the writes of ``save``."""
         # A segment without entries needs the files too: Kafka rereads the whole segment if they are missing.
         return [
             Allocate(path_of(self.folder, self.base_offset, INDEX), 0),

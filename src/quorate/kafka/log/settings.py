@@ -17,9 +17,12 @@ class LogConfig:
     """
 
     def __init__(self, values: Mapping[str, Any] | None = None, known: bool = True) -> None:
-        """Take parsed values by Kafka's names. Missing ones get Kafka's defaults, and unknown ones are ignored."""
+        """Read parsed ``values``, keyed by Kafka's setting names.
+
+        Missing settings get Kafka's defaults, and unknown settings are ignored.
+        """
         self.known = known
-        """False until the cluster metadata has arrived. Until then, the topic may have other settings."""
+        """False until the cluster metadata has arrived. Until then, the topic's real settings may differ from these."""
         get = (values or {}).get
         policy = get("cleanup.policy", "delete")
         policies = policy.split(",") if isinstance(policy, str) else policy

@@ -48,7 +48,7 @@ class Tail:
 
 
 class TailCache:
-    """The memory limit that the tails of a directory share.
+    """The memory limit that the cached tails of all logs in a directory share.
 
     Each time the new chunks fill half of the limit, all older chunks are evicted. That needs no bookkeeping per chunk.
     """

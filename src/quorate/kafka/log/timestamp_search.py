@@ -30,7 +30,7 @@ TimestampSearch = Generator[Step, Any, TimestampAndOffset | None]
 def search(
     log: LogFiles, attempt: Callable[[], TimestampSearch], done: Callable[[TimestampAndOffset | KafkaError], None]
 ) -> Steps:
-    """Run ``attempt`` on a stable log, and pass its result or error to ``done``."""
+    """Run ``attempt`` with ``retry_until_stable``, and pass its result or error to ``done``."""
     result: TimestampAndOffset | KafkaError
     try:
         result = (yield from retry_until_stable(log, attempt)) or TimestampAndOffset(-1, -1, -1)

@@ -66,7 +66,7 @@ def set_aside(log: LogFiles, offset: int, *, tail: bool = False) -> None:
 
 
 def _truncate(log: LogFiles, offset: int, *, keeps: bool, tail: bool = False) -> Steps:
-    damage = log.health.damage  # the offset of a repair holds only for this damage
+    damage = log.health.damage  # if the known damage changes meanwhile, a repair's ``offset`` is invalid
     yield log.volume.pause
     try:
         plan = yield from retry_until_stable(log, partial(_plan, log, offset, keeps, tail))

@@ -35,7 +35,7 @@ from quorate.kafka.protocol.varints import Data, pack_varint, read_varint, read_
 DECOMPRESSED_MAX: Final = 64 << 20
 """The maximum size of a decompressed batch in bytes. Unlike Kafka's codecs, Quorate's do not stream."""
 _COPIED_BELOW: Final = 32 << 10
-"""Records with a smaller average size in bytes are read from a copy, because ``check_records`` cannot read a view."""
+"""Records that average fewer bytes than this are read from a copy, because ``check_records`` cannot read a view."""
 _SLICED_MAX: Final = 4096
 """A batch up to this size is sliced directly, because copying it is cheaper than creating views."""
 _ERRORS_MAX: Final = 1000
@@ -105,7 +105,7 @@ class ClientBatch:
                 if next(self._steps, False):
                     return True
             except KafkaError as error:
-                # The traceback would keep the decompressed records alive.
+                # Drop the traceback, which would keep the decompressed records alive.
                 error.__context__ = None
                 self._error = error.with_traceback(None)
             self._steps = None
@@ -300,8 +300,8 @@ class ClientBatch:
 def _renumbered(data: Data, count: int) -> Generator[bool, None, bytearray]:
     """Return the well-formed records in ``data`` with consecutive offsets.
 
-    Kafka 4.4 does this only when it recompresses. Otherwise it stores such a batch unchanged, so that consumers see
-    wrong offsets, or rejects it if it is compressed.
+    Kafka 4.4 renumbers records only when it recompresses. Otherwise it rejects a compressed batch with wrong offsets,
+    and stores an uncompressed one unchanged, so that consumers see the wrong offsets.
     """
     records = bytearray()
     end = 0

@@ -32,7 +32,7 @@ Steps = Generator[Step, Any, None]
 Result = TypeVar("Result")
 
 _CACHED_ENTRIES_MAX: Final = 1 << 20
-"""The maximum number of cached index entries over all logs of the directory, which take 8 MB."""
+"""The maximum number of cached index entries over all logs of the directory. That many entries take 8 MB."""
 _REOPEN_DELAY: Final = 20 * MILLISECOND
 
 
@@ -72,7 +72,7 @@ class Volume:
         self.on_start_offset_change: Callable[[], None] = lambda: None
         """The directory's callback for when a log start offset has increased."""
         self.on_truncation: Callable[[], None] = lambda: None
-        """The directory's callback for when its checkpoints overstate a log that is being truncated.
+        """The directory's callback for when a log is being truncated below its checkpointed offsets.
 
         Operations that are submitted after the call are not executed before the checkpoints are lowered durably.
         """
@@ -104,7 +104,7 @@ class Volume:
     def aside_path(self, path: str, *, tail: bool = False) -> str:
         """Return the name under which a segment, or a part of it, is set aside.
 
-        Unless it is a ``TAIL``, the name is also added to ``set_aside``.
+        Unless ``tail`` is true, the name is also added to ``set_aside``.
         """
         target = f"{path}.{self.env.wall_ms()}{TAIL if tail else DAMAGED}"
         if not tail:
@@ -305,7 +305,7 @@ class Volume:
 
 
 def essential(steps: Steps) -> Steps:
-    """Run steps without which the logs would not become durable. An unexpected exception counts as a disk failure."""
+    """Run steps that the logs need in order to become durable. An unexpected exception counts as a disk failure."""
     try:
         yield from steps
     except StorageError:

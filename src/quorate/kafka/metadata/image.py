@@ -16,7 +16,7 @@ CLIENT_METRICS = 16
 GROUP = 32
 """The config resource types of DescribeConfigs."""
 QuotaEntity = tuple[tuple[str, str | None], ...]
-"""The types and names of the clients that a quota applies to, sorted by type. A default has the name None."""
+"""The types and names of the clients that a quota applies to, sorted by type. None is the name in a default quota."""
 
 NO_LEADER = -1
 
@@ -87,7 +87,7 @@ class TopicImage:
 
 
 def folded_name(topic: str) -> str:
-    """Return a key that is equal for topic names that may collide, in metrics or in a file system that ignores case."""
+    """Return a key that is equal for topic names that may collide in metrics or in a file system that ignores case."""
     return topic.lower().replace(".", "_")
 
 

@@ -40,8 +40,8 @@ class ControllerClient(Protocol):
 
         ``callback`` is called once, on the event loop, and never from within this call. After a leader change, a write
         may have been executed twice. The response is then that of the second attempt, for example that the topic
-        already exists. Errors for which the response has a field come in the response. REQUEST_TIMED_OUT and
-        NOT_CONTROLLER come as a KafkaError.
+        already exists. An error is reported in the response if the response has a field for it. REQUEST_TIMED_OUT and
+        NOT_CONTROLLER are passed to ``callback`` as a KafkaError.
 
         ``client`` is the sender of a request that is being forwarded. Without it, the rights of this node apply.
         """
@@ -72,9 +72,10 @@ class MetadataSource(Protocol):
         """Return the part of the node's health report that concerns the controllers."""
 
     def suspects(self, broker: int) -> bool:
-        """Return whether the broker may have just died, which will soon be known for certain.
+        """Return whether the broker is suspected to have just died. The suspicion lasts only briefly.
 
-        A client that gets no leader retries soon, whereas one that is sent to a dead leader keeps trying for a second.
+        Metadata responses do not name a suspected broker as a leader. A client that gets no leader retries soon,
+        whereas one that is sent to a dead leader keeps trying for a second.
         """
 
     def listen(self, listener: MetadataListener) -> None:

@@ -31,9 +31,9 @@ class PartitionState:
             watermark.
         former_isr: The other replicas that have all committed records: the controller has removed them from the ISR,
             and no record has been committed since. Only Quorate has this field and the next.
-        crashed_elr: The replicas that would be in ``elr`` or ``former_isr`` but for an unclean shutdown. Each was given
-            every committed record, but may have lost the end of its log.
-        last_known_elr: The last leader of a partition that has none.
+        crashed_elr: The replicas that would be in ``elr`` or ``former_isr`` if they had shut down cleanly. Each was
+            given every committed record, but may have lost the end of its log.
+        last_known_elr: The previous leader, if the partition currently has no leader.
         recovering: Whether the leader was elected uncleanly and has not yet reported that it has recovered.
         accepted_epoch: The last leader epoch for which an operator has accepted a loss of records, or -1.
         directories: The log directory id (16 bytes) of each replica, in the order of ``replicas``. Zeros if unknown.

@@ -1,7 +1,8 @@
 """A broker's position in the history of the metadata log (decision 45).
 
-A broker keeps its position in memory and in each log directory, and sends all of them with each registration, heartbeat
-and request for metadata. A controller serves only a broker whose positions are all in its own history.
+A broker keeps its position in memory and in each log directory, and sends all these positions with each registration,
+heartbeat and request for metadata. A controller serves only a broker whose positions are all in the controller's own
+history.
 """
 
 from struct import Struct
@@ -35,7 +36,8 @@ class MetadataPosition(NamedTuple):
     def is_in(self, history: TermHistory, image: MetadataImage) -> bool:
         """Return whether a controller with this applied history and image has everything up to this position."""
         if history.terms and differ(self.origin, history.terms[0].id):
-            # An export and an import continue the metadata in a new log. Each export raises the epoch.
+            # After an export to Apache Kafka and an import back, the metadata continues in a new log. Each such round
+            # trip raises ``kraft_epoch``.
             return image.kraft_epoch > self.kraft_epoch and image.kraft_offset >= self.offset
         return self.entry <= history.end and not self.is_contradicted_by(history)
 

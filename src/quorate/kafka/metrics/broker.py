@@ -52,7 +52,7 @@ _GROUPS: Final = (
 
 
 class IdleRatio:
-    """The fraction of time in which the event loop was idle since an earlier scrape, at least one second ago."""
+    """The fraction of time in which the event loop was idle, measured between scrapes at least one second apart."""
 
     def __init__(self, env: Environment, busy: Callable[[], float]) -> None:
         self._env = env

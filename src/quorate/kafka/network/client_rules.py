@@ -45,7 +45,7 @@ BrokerVersions = dict[int, tuple[int, int]]
 
 
 def next_backoff(previous: float) -> float:
-    """Return the seconds to wait before a retry. ``previous`` is the last result, or 0 before the first retry."""
+    """Return the seconds to wait before a retry. ``previous`` is the previous delay, or 0 before the first retry."""
     return min(previous * 2, _BACKOFF_MAX / SECOND) or _BACKOFF / SECOND
 
 

@@ -175,7 +175,9 @@ class Dispatcher:
             }
         )
         if self._node is None and request.frame == KAFKA_REQUEST:
-            request.connection.close()  # The rest of the probe is for brokers, and would cause a warning.
+            # The remaining requests of the ``quorate status`` probe are for brokers, and would cause a warning on a
+            # controller listener.
+            request.connection.close()
 
     def _health_features(self, request: Request) -> list[Message]:
         """Report the build and the health to ``quorate status`` only.

@@ -91,7 +91,7 @@ def controller_error_response(api: Api, request: Message, error: KafkaError) -> 
 
 
 def upgrade_request(api: Api, message: Message) -> None:
-    """Convert the fields of older request versions to those of the newest, in which the controller is called."""
+    """Convert the fields of older request versions to the newest version, which is used to call the controller."""
     if api is Api.DELETE_TOPICS and message["topic_names"]:
         message["topics"] = [{"name": name, "topic_id": ZERO_UUID} for name in message["topic_names"]]
         message["topic_names"] = []

@@ -115,7 +115,7 @@ class Request:
 
     @property
     def has_rights(self) -> bool:
-        """False if the client is denied everything. No resource needs to be visited for such a client."""
+        """False if the client is denied everything. A handler then need not check individual resources."""
         authorizer = self.connection.authorizer
         return authorizer is None or authorizer.has_rights(self.principal)
 

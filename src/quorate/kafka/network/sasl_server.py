@@ -133,7 +133,7 @@ class SaslServerAuthenticator:
     def credential_expires_at(self, connection: RequestChannel) -> int | None:
         """Return when the client must prove its credential again, in nanoseconds, or None if it never must.
 
-        PLAIN passwords do not change while the process runs, so a second check could only repeat the first.
+        PLAIN passwords do not change while the process runs, so checking one again would give the same result.
         """
         session = self._sessions.get(connection)
         return None if session is None or session.mechanism == "PLAIN" else session.expires_at

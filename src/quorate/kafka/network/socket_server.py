@@ -2,9 +2,9 @@
 
 As in Kafka, a connection runs its next request only after the previous one has its response, so that a client reads its
 own writes. Produce requests are the exception: they are appended in order anyway, so a Produce request need not wait
-until the previous one is replicated. A follower's waiting Fetch ends when its next request arrives, because that is how
-a follower reports a new offset (``replication.replica_fetcher``). A consumer's Fetch waits as long as it has asked to,
-but holds back a later request only for ``STALL_TIMEOUT``.
+until the previous one is replicated. A follower's waiting Fetch ends when the follower's next request arrives, because
+that is how a follower reports a new offset (``replication.replica_fetcher``). A consumer's Fetch waits as long as it
+has asked to, but holds back a later request only for ``STALL_TIMEOUT``.
 
 Nothing is read from a client that has queued requests or does not read its responses. A connection therefore buffers at
 most one read of requests, plus one incomplete request of up to ``socket.request.max.bytes``. Memory is allocated as
@@ -90,7 +90,7 @@ class ClientConnection:
         self.close_callbacks: dict[Callable[[], None], None] = {}
         """The callbacks to call when the connection closes."""
         self.token_handler: Callable[[bytes], bytes | None] | None = None
-        """While it is set, frames are SASL tokens without a header. It returns the response to each, if any."""
+        """While this callback is set, frames are SASL tokens without a header. It returns each response, if any."""
         self.hand_over: Callable[[bytes], None] | None = None
         """If set, this callback gets the bytes that follow the SASL login. They are then not run as requests here."""
         self.unsent = 0
@@ -281,7 +281,8 @@ class ClientConnection:
                 try:
                     header, body = read_header(frame)
                 except UnsupportedVersionError as error:
-                    # The dispatcher handles this: clients start with the newest ApiVersions that they know.
+                    # Leave the unknown version to the dispatcher, because clients start with the newest ApiVersions
+                    # that they know.
                     header, body = error.header, len(frame)
                 request = Request(self, header, frame, body, {})
                 in_flight.append(request)
@@ -346,7 +347,7 @@ class ClientConnection:
                     )
                     self.abort()
                     connection = None
-            request.response_parts = ()  # the parts keep files open, even deleted ones
+            request.response_parts = ()  # drop the parts, because they keep files open, even deleted ones
         if not in_flight:
             self.last_active_at = now
         if self._frames.complete and not self._busy:
@@ -420,7 +421,10 @@ class SocketServer:
         )
 
     def _fail_stalled(self, request: Request) -> None:
-        """Fail a request that has been pending since an internal error, once no legitimate wait can explain it."""
+        """Fail a request that has been pending since an internal error.
+
+        JoinGroup and SyncGroup may be waiting for other members, so they fail only after ``_REBALANCE_TIMEOUT``.
+        """
         if request.force_complete is not None and not request.responded:
             request.force_complete()
         due = request.received_at + _REBALANCE_TIMEOUT if request.header.api in (Api.JOIN_GROUP, Api.SYNC_GROUP) else 0
@@ -517,7 +521,9 @@ class SocketServer:
             elif 0 < self._max_idle < idle_time:
                 client.close()
             elif idle_time > STALL_TIMEOUT:
-                client.end_blocking_fetch()  # Reading is paused meanwhile, so a disconnect would go unnoticed.
+                # Reading is paused while a request is queued behind a waiting Fetch, so a disconnect would go
+                # unnoticed.
+                client.end_blocking_fetch()
         self._timer = self.env.call_at(now + self._idle_check_interval, self._close_idle)
 
     def close(self) -> None:

@@ -25,7 +25,8 @@ _CLOSED_HERE: Final = ("closed here", "dropped here")
 class Transports:
     """The plaintext transports of a node. A subclass adds TLS.
 
-    ``brokers`` connects to other brokers. ``controllers`` connects to controllers, which also listen with it.
+    ``brokers`` is the environment for connections to other brokers, and ``controllers`` is the one for connections to
+    controllers. A controller also opens its listener in ``controllers``.
     """
 
     def __init__(self, env: Environment) -> None:

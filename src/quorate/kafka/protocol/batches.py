@@ -271,7 +271,7 @@ def open_cursor(data: Data, at: int, batch: BatchHeader, limit: int) -> RecordCu
 
 
 def cursor_error(batch: BatchHeader, error: ValueError | OverflowError) -> KafkaError:
-    """Return the error that ``records`` raises where a ``RecordCursor`` has raised ``error``."""
+    """Convert the ``error`` of a ``RecordCursor`` to the error that ``records`` raises for the same data."""
     if isinstance(error, OverflowError):
         return too_many_items()
     return KafkaError(ErrorCode.CORRUPT_MESSAGE, f"batch at offset {batch.base_offset} holds {error}")

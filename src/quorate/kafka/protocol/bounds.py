@@ -1,8 +1,8 @@
 """The upper bound on offsets received from other brokers (decision 25).
 
 A log that accepted an offset near the maximum could not append any more records. The bound leaves half of all offsets
-free. It grows with the clock, so that a log that a faulty peer has pushed to the bound can continue from there. It is
-this high because one producer batch may claim 2**31 records.
+free. The bound grows with the wall clock, so a log can continue even after a faulty peer has pushed it to the bound.
+The bound is this high because one producer batch may claim 2**31 records.
 """
 
 from collections.abc import Callable

@@ -1,7 +1,7 @@
 """The compression codecs of record batches. Validation, compaction and timestamp searches use them.
 
-Snappy has two formats. Java clients write snappy-java's stream: a header, then blocks of a length and raw Snappy data.
-Other clients write one raw block.
+Snappy has two formats. Java clients write snappy-java's stream: a header, then blocks that each consist of a length and
+raw Snappy data. Other clients write one raw block.
 """
 
 from collections.abc import Iterator

@@ -2,8 +2,8 @@
 
 A frame starts with its length (int32), which the connection has already removed. A request header has api_key,
 api_version, correlation_id and client_id, followed by tagged fields in flexible versions. A response header has the
-correlation id, and tagged fields in flexible versions. ApiVersions responses never have them, because the client may
-not know yet which versions the broker supports (KIP-511).
+correlation id, and tagged fields in flexible versions. ApiVersions responses never have tagged fields in their header,
+because the client may not know yet which versions the broker supports (KIP-511).
 """
 
 from struct import Struct

@@ -7,8 +7,9 @@ Decoding returns every field that the message has in any version. A field that t
 Encoding fills in the defaults of missing fields.
 
 A field that this version lacks is dropped from a response, because the client cannot know it. Dropping it from a
-request or a record would change the meaning. There it is dropped only if Kafka marks it as ignorable or it has its
-default; otherwise LocalProtocolError is raised. A field name that no version has raises the same error.
+request or a record would change the meaning. So in requests and records, the field is dropped only if Kafka marks it as
+ignorable or it has its default; otherwise LocalProtocolError is raised. A field name that no version has raises the
+same error.
 """
 
 import struct

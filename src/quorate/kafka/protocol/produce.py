@@ -231,7 +231,7 @@ def write_produce_response(
 def _success_template(version: int, topic: str | bytes) -> tuple[Struct, int, bytes, bytes]:
     """Return the layout, size and constant parts of the usual response, which accepts one partition's batch.
 
-    The parts lie before and after the outcome. They are cut from an encoded example.
+    The parts lie before and after the fields of ``_OUTCOME``. They are cut from an encoded example.
     """
     example = _write_response(RequestHeader(Api.PRODUCE, version, 0, None), [ProducePartition(topic, -1)], 0, None)
     before, _, after = example[8:].rpartition(_OUTCOME.pack(-1, 0, -1, -1, -1))

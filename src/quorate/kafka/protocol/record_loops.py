@@ -19,7 +19,7 @@ from mypy_extensions import i64
 from xxhash import xxh3_128_digest
 
 STEP: Final = 2048
-"""The number of records and headers that one step reads. Interpreted, it takes a few milliseconds."""
+"""The number of records and headers that one step reads. Without compilation, a step takes a few milliseconds."""
 SLOT_BYTES: Final = 24
 """The size of an entry of an ``OffsetMap``: 16 bytes of digest, and the offset."""
 _BATCH_PREFIX: Final = Struct(">qiibI2xi")
@@ -29,9 +29,13 @@ _ORDINARY_TIME_MAX: Final = 1 << 55
 _ALLOCATION_STEP: Final = 1 << 14
 """The number of integers that one step adds to the table of an ``OffsetMap``."""
 _BIT: Final[list[i64]] = [1 << number for number in range(33)]
-"""The powers of two. mypyc compiles ``1 << n`` for an ``i64`` as a shift of 32 bits."""
+"""The powers of two. The table is needed because mypyc compiles ``1 << n`` for an ``i64`` as a 32-bit operation."""
 _FIRST_BYTE: Final[list[i64]] = [-1 << 20 if byte & 1 else (byte & 127) >> 1 for byte in range(256)]
-"""The value of a zigzag varint's first byte; a second byte adds 64 times its own. A negative varint stays negative."""
+"""The decoded value of each possible first byte of a zigzag varint.
+
+For a varint of two bytes, add 64 times the second byte. The entry for a negative varint is so low that the sum stays
+negative.
+"""
 
 
 def verify_batches(data: bytes, at: i64, end: i64, offset: int, below: int, epoch: i64) -> tuple[list[int], int, int]:
@@ -272,7 +276,7 @@ class RecordCursor:
         self._last_offset_delta: i64 = last_offset_delta
         self._headers_left: i64 = headers_max
         self._pause: i64 = STEP
-        """The number of records and headers that remain of this step."""
+        """The number of records and headers that this step may still read."""
         self.start: i64 = 0
         self.end: i64 = 0
         self.timestamp_delta = 0
@@ -338,7 +342,10 @@ class RecordCursor:
             raise OverflowError("too many records and headers")
 
     def find(self, timestamp_delta: int | None, offset_delta: int) -> bool:
-        """Run one step of a search, and return whether the cursor is at a record with at least these two deltas."""
+        """Run one step of a search for a record whose deltas are at least the given ones.
+
+        Return whether the cursor is at such a record.
+        """
         while self.next():
             is_late_enough = timestamp_delta is None or self.timestamp_delta >= timestamp_delta
             if is_late_enough and int(self.offset_delta) >= offset_delta:
@@ -409,7 +416,7 @@ class OffsetMap:
         return missing > _ALLOCATION_STEP
 
     def add(self, records: RecordCursor, base_offset: i64) -> bool:
-        """Add the keys of one step of ``records``, and return ``end_step()``. They must fit into the capacity."""
+        """Add the keys of one step of ``records``, and return ``end_step()``. The keys must fit into the capacity."""
         table = self._table
         while records.next():
             if records.key_start >= 0:
@@ -469,7 +476,7 @@ class RetainedRecords:
         self._pieces: list[bytes] = []
         self._start: i64 = 0
         self._end: i64 = 0
-        """With ``_start``, the range of the last adjacent records, which is not in ``_pieces`` yet."""
+        """``_start`` and ``_end`` delimit the last run of adjacent records, which is not in ``_pieces`` yet."""
         self.count = 0
         self.has_tombstone = False
         self.highest_timestamp_delta = 0

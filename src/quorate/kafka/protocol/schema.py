@@ -23,7 +23,7 @@ class Field:
     """One field of a message.
 
     Attributes:
-        type: The type, without the brackets that set ``array``.
+        type: The type without brackets. If the table has brackets around the type, ``array`` is true.
         null_from: The first version in which the field is nullable.
         tag: The tag, or -1 for an untagged field.
         default: The default value. A mutable one must be copied for each use (``default_code``).

@@ -28,7 +28,7 @@ _IMPLIED_BY: Final = {
     DESCRIBE: frozenset((DESCRIBE, READ, WRITE, DELETE, ALTER)),
     DESCRIBE_CONFIGS: frozenset((DESCRIBE_CONFIGS, ALTER_CONFIGS)),
 }
-"""For an operation, the operations whose permission implies it."""
+"""Maps an operation to the operations that imply it. For example, an ACL that allows READ also allows DESCRIBE."""
 _CACHE_MAX: Final = 100_000
 """The maximum number of cached decisions."""
 _PRINCIPALS_MAX: Final = 10_000
@@ -79,7 +79,7 @@ class Authorizer:
         found = self._cache.get(key)
         if found is None:
             if not self.has_rights(principal):
-                return False  # Such a client must not fill the cache.
+                return False  # Not cached, so that a client without any rights cannot fill the cache.
             if len(name) > _CACHED_NAME_MAX:
                 return self._decide(*key)
             if len(self._cache) >= _CACHE_MAX:

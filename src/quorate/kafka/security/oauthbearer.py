@@ -23,7 +23,7 @@ ALGORITHMS: Final = {
 """The accepted signature algorithms by key type. None of them uses a shared secret."""
 _INVALID: Final = "invalid_token"
 _EXPIRY_MAX: Final = 1 << 33
-"""Later expiry times (seconds, after the year 2242) are capped. Clients count the lifetime in 64-bit nanoseconds."""
+"""The cap on expiry times, in seconds (the year 2242), because clients count the lifetime in 64-bit nanoseconds."""
 
 
 class TokenError(Exception):
@@ -111,7 +111,7 @@ class JwksValidator:
     def __init__(self, source: KeySource, expected: ExpectedClaims) -> None:
         """Import PyJWT. Raises UsageError if it is not installed."""
         with importing("oauth", "the validation of signed tokens"):
-            # PyJWT imports without cryptography, but then rejects every key.
+            # PyJWT can be imported without the ``cryptography`` package, but then rejects every key.
             import cryptography  # noqa: F401
             import jwt
         self._jwt = jwt

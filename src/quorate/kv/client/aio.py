@@ -198,7 +198,7 @@ class Client:
         """List the keys with a prefix, or in a range.
 
         The keys come from one consistent state. Pass ``revision`` to read the same state in several calls. Without it,
-        the listing starts again if its state is compacted before the last page is read.
+        the listing starts again if the revision that it reads is compacted before the last page is read.
 
         Args:
             prefix: The prefix of the keys. If it is not empty, ``start`` and ``end`` are ignored.

@@ -100,7 +100,7 @@ class Channel(asyncio.Protocol):
         for waiting in pending.values():
             if not waiting.done():
                 waiting.set_exception(ConnectionLostError())
-                waiting.exception()  # Mark it as retrieved, in case the caller has stopped waiting.
+                waiting.exception()  # Mark the exception as retrieved, in case the caller has stopped waiting.
         watches, self._watches = self._watches, {}
         for events in watches.values():
             events(LOST, b"")
@@ -143,8 +143,8 @@ class Channel(asyncio.Protocol):
     def _prove(self, deadline: float) -> None:
         """Authenticate as a coordinator (see ``kv.protocol.coordinator_auth``), if the member still needs the proof.
 
-        If there is no key or the proof is rejected, the member rejects the next request with a reason. The request
-        after that tries again.
+        If there is no key or the proof is rejected, the member rejects the next request with a reason. The client then
+        tries to authenticate again with the following request.
         """
         make = self.proof
         proof = make() if make is not None else b""

@@ -79,7 +79,7 @@ class AsyncCoordinatorClient:
         return result.numbers[0], result.numbers[1]
 
     async def finish(self, id_: str, commit: bool, until: float, *, timeout: float | None = None) -> tuple[int, int]:
-        """Commit or abort an intent. Aborting an intent that is not prepared yet prevents it from being prepared.
+        """Commit or abort an intent. If an intent is aborted before it is prepared, it cannot be prepared later.
 
         The other arguments are those of ``prepare``.
 

@@ -21,9 +21,9 @@ from quorate.runtime.process import fork
 
 _STALE = (1 << 63) - 1
 _RESERVE = 500 * MILLISECOND
-"""The time before the deadline in which a write to a locked key is not resent.
+"""A write to a locked key is not resent if less than this time remains before the deadline.
 
-It is at most a quarter of the time left.
+This reserve is capped at a quarter of the time that is left when the wait begins.
 
 An attempt that the deadline cuts short would turn ``LockedError`` (not applied) into ``DeadlineExceededError``
 (possibly applied).

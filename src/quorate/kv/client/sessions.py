@@ -98,7 +98,7 @@ class Session:
                     if status == wire.DONE:
                         return response
                 except (ConnectionLostError, TimeoutError):
-                    """The general path below resends it with the same sequence number."""
+                    """The general path below resends the command with the same sequence number."""
             sent = channel is not None
             _, response = await router.call(operation, wire.WRITE, data, deadline, seconds, write=True, sent=sent)
             return response

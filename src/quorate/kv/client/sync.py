@@ -204,7 +204,7 @@ class Client:
         return self._thread.run(self._inner.transact(attempt, timeout=timeout))
 
     def lease(self, ttl: float, *, timeout: float | None = None) -> Lease:
-        """Create a lease of ``ttl`` seconds, which the client renews until it is closed. See ``aio.Client.lease``."""
+        """Create a lease of ``ttl`` seconds, which is renewed until the client is closed. See ``aio.Client.lease``."""
         return Lease(self._thread, self._thread.run(self._inner.lease(ttl, timeout=timeout)))
 
     def watch(self, prefix: Key = b"", **options: Any) -> Iterator[Event]:

@@ -4,8 +4,8 @@ The commit succeeds only if nothing that was read has changed. All reads use one
 transaction sees a consistent snapshot, and a read-only transaction needs no commit.
 
 If that revision is compacted, the transaction repeats its reads at the current one, and continues at that revision if
-the results are unchanged. This is called *extending* the snapshot. So a transaction fails only by a conflict, however
-many other keys are written in the meantime.
+the results are unchanged. This is called *extending* the snapshot. So a transaction fails only if it has a conflict, no
+matter how many other keys are written in the meantime.
 
 Source: Kung and Robinson, "On Optimistic Methods for Concurrency Control" (1981). Riegel, Felber and Fetzer,
 "A Lazy Snapshot Algorithm with Eager Validation" (2006), for the extension of a snapshot.
@@ -111,7 +111,7 @@ class AsyncTransaction:
     # ---- The snapshot
 
     async def _read(self, read_at: Callable[[int], Awaitable[tuple[Value, int]]]) -> Value:
-        """Read at the transaction's revision, which a concurrent read may choose or extend in the meantime."""
+        """Read at the transaction's revision. Read again if a concurrent read has changed that revision meanwhile."""
         while True:
             try:
                 value, revision = await read_at(self.revision)
@@ -138,7 +138,7 @@ class AsyncTransaction:
         return True
 
     async def _get_at(self, key: bytes, revision: int) -> tuple[Item | None, int]:
-        """Read a key at a revision, or at the current one for 0. Return that revision too."""
+        """Read a key at a revision, where 0 means the current one. Also return the revision that was read."""
         item, current = await self._requests.read(
             key, revision, self._deadline, self._seconds, staleness=self._staleness, leader=True
         )

@@ -11,12 +11,12 @@ none is.
 A PREPARE stores a commit as an *intent* and locks its keys (``kv.store.intents``). A FINISH with the same id applies or
 drops the intent. A TIDY deletes the outcomes of transactions whose deadline is long past.
 
-A CHANGE_ROWS changes the registry's rows (``rows``). STAGE commands collect another state beside the current one, and a
-RESTORE replaces the current one with it (``kv.store.staging``).
+A CHANGE_ROWS changes the registry's rows (``rows``). STAGE commands build a second state of the store without changing
+the current one, and a RESTORE makes that second state current (``kv.store.staging``).
 
 Each kind of body has an encoder, ``..._body``, and a decoder, ``..._of``. The decoder raises RemoteProtocolError or
-struct.error unless the body is exactly one of that kind. ``validation`` checks the limits once, when a command arrives,
-and ``kv.store.state_machine`` executes the command.
+struct.error unless the body is exactly one well-formed body of that kind. ``validation`` checks the limits once, when a
+command arrives, and ``kv.store.state_machine`` executes the command.
 """
 
 from collections.abc import Sequence
@@ -84,10 +84,10 @@ KEEP_EQUAL: Final = 4
 """The options of PUT: keep the key's lease, keep its flags, and skip the write if it would change nothing."""
 
 DELETE_KEYS, RELEASE_LOCKS, DELETE_LOCKED = range(3)
-"""The behaviours of a lease at its end.
+"""The options for what happens when a lease ends.
 
-Keys that were put with the lease are always deleted. Its locks are released, or with DELETE_LOCKED their keys are
-deleted too.
+Keys that were put with the lease are always deleted. The lease's locks are released. With DELETE_LOCKED, the locked
+keys are deleted too.
 """
 
 OK: Final = 0
@@ -147,10 +147,10 @@ RESTORE_HEAD: Final = Struct(">QQ")
 STAGED_ITEM, STAGED_LEASE, STAGED_ROW = b"i", b"l", b"r"
 """The first byte of a staged record. An item, the body of a GRANT_LEASE, or a row follows."""
 _first: Final = Struct(">IBQQQHHHBH").unpack_from
-"""Unpacks a COMMIT up to the key of its first part: HEAD, COUNTS and KIND_KEY in one call."""
+"""Unpacks a COMMIT up to the key of its first condition or write: HEAD, COUNTS and KIND_KEY in one call."""
 _FIRST_SIZE: Final = 38
 _number_key: Final = Struct(">QBH").unpack_from
-"""Unpacks a condition's number, and the next part up to its key."""
+"""Unpacks a condition's number, and the next condition or write up to its key."""
 _size: Final = U32.unpack_from
 _put_tail: Final = PUT_TAIL.unpack_from
 
@@ -486,7 +486,7 @@ def prepare_body(id_: bytes, deadline_ms: int, commit: bytes, at_once: bool = Fa
         id_: The intent's id.
         deadline_ms: The transaction's deadline, in milliseconds since the Unix epoch.
         commit: The body of a COMMIT.
-        at_once: If true, commit in one phase and record the outcome. This is for the only branch of a transaction.
+        at_once: If true, commit in one phase and record the outcome. Use this if the transaction has only one branch.
     """
     return b"".join((PREPARE_HEAD.pack(len(id_), deadline_ms, at_once), id_, commit))
 

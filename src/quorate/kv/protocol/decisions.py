@@ -10,13 +10,13 @@ The decision log (``transactions.logs.kv``) writes them::
 A *space* is a namespace of transactions, and a *gtid* is a global transaction id (see ``transactions.gtid``).
 ``transactions.protocol.decision_log`` describes the records and registers.
 
-A record is written once, on two conditions: no record exists, and the horizon is still the one that the deadline was
-compared with. So the first writer decides. A transaction that has no record and a deadline before the horizon is
-aborted. To conclude that, a reader must read the horizon first and the record *afterwards*. In the other order, the
-record could be written, and the horizon raised past it, between the two reads.
+A record is written once, on two conditions: no record exists, and the horizon has not changed since the writer compared
+the deadline with it. So the first writer decides. A transaction is aborted if it has no record and its deadline is
+before the horizon. To conclude that, a reader must read the horizon first and the record *afterwards*. In the other
+order, the record could be written, and the horizon raised past it, between the two reads.
 
 A record moves from ``d/`` to ``f/`` in one commit, and stays there until it is deleted. If it becomes unsettled again,
-it is under both. So a reader that tries ``d/`` and then ``f/`` cannot miss it.
+it is stored under both prefixes. So a reader that tries ``d/`` and then ``f/`` cannot miss it.
 """
 
 from quorate.kv.protocol import commands

@@ -24,7 +24,8 @@ class LockWait:
 
     Args:
         seconds: The time limit.
-        own_intent: The id of the intent that the command prepares or decides. It yields to older intents.
+        own_intent: The id of the intent that the command prepares or decides. If an older intent holds a lock, the
+            command waits for at most ``WAIT_DIE``.
     """
 
     def __init__(self, seconds: float, own_intent: bytes = b"") -> None:

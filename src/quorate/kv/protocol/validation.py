@@ -61,7 +61,8 @@ def concerns_decisions(command: bytes, kind: int, keys: Sequence[bytes], ranges:
     if kind not in (COMMIT, commands.SEQUENCE) or not any(overlaps_decisions(*found) for found in ranges):
         return False
     body = command[HEAD.size :]
-    # Only reads of such a range count. Any client may use it in UNCHANGED, or in DELETE_RANGE, which skips decisions.
+    # A range that overlaps the decisions counts only if it is read. Any client may use such a range in UNCHANGED, or in
+    # DELETE_RANGE, which skips decisions.
     return any(
         end is not None and overlaps_decisions(start, end)
         for _, _, reads in map(commands.commit_of, [body] if kind == COMMIT else commands.sequence_of(body))
@@ -130,7 +131,7 @@ def _check_body(kind: int, body: bytes, keys: list[bytes], ranges: list[Range]) 
     elif kind == commands.COMPACT:
         _count("numbers", len(commands.numbers_of(body)), 1, 1)
     elif kind in (commands.CLOSE_SESSIONS, commands.REVOKE_LEASES):
-        # The count has no limit, because the leader may expire many at once.
+        # The count has no limit, because the leader may expire many sessions or leases at once.
         commands.numbers_of(body)
     elif kind == commands.GRANT_LEASE:
         _, _, behaviour, _, meta = commands.grant_of(body)

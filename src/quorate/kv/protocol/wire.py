@@ -124,7 +124,7 @@ def pack_range(start: bytes, end: bytes) -> bytes:
 
 
 def unpack_range(body: bytes, at: int) -> tuple[bytes, bytes]:
-    """Return the start and end of a range that ends the body. Raises RemoteProtocolError."""
+    """Return the start and end of the range that is the body's last field. Raises RemoteProtocolError."""
     start, at = unpack_key(body, at)
     end, at = unpack_key(body, at)
     if at != len(body):

@@ -46,7 +46,7 @@ SOCKET = "admin.sock"
 """The name of the socket in the data directory."""
 PREFIX = "/quorate/v1/"
 SNAPSHOT = "snapshot"
-"""The last segment of the path that exposes all data."""
+"""The last segment of the snapshot's URL path. That endpoint exposes all data of the store."""
 STATUS = f"{PREFIX}status"
 HEALTH = "/health"
 _CHANGE_TIMEOUT = 30 * SECOND

@@ -1,4 +1,4 @@
-"""Waits until a member's copy of the store is current, so that an election is only a delay for its clients."""
+"""Waits until a member's copy of the store is current, so that an election only delays clients' requests."""
 
 from collections.abc import Callable
 from functools import partial
@@ -20,9 +20,9 @@ class ReadBarrier:
 
     Attributes:
         passed: True once the copy has been current.
-        cut_off: The callbacks of requests that wait for a change. A call means that no change can arrive. ``close``
-            calls all of them. Those with the value True are also called when the member has had no leader for
-            ``HOLD_TIMEOUT``.
+        cut_off: The callbacks of requests that wait for a change. Each is called to tell its request that no change can
+            arrive. ``close`` calls all callbacks. Those with the value True are also called when the member has had no
+            leader for ``HOLD_TIMEOUT``.
     """
 
     def __init__(self, env: Environment, read: Callable[[_Callback, int], None]) -> None:
@@ -33,7 +33,10 @@ class ReadBarrier:
         self._held: list[tuple[int, _Callback]] = []
 
     def wait(self, callback: _Callback, staleness: int = 0) -> None:
-        """Call ``callback`` once the copy is at most ``staleness`` ns old, or with False after ``HOLD_TIMEOUT``."""
+        """Call ``callback(True)`` when the copy is at most ``staleness`` ns old.
+
+        If there is no leader for ``HOLD_TIMEOUT``, call ``callback(False)`` instead.
+        """
         self._read(partial(self._finish, 0, callback), staleness)
 
     def refresh(self, callback: _Callback) -> None:

@@ -3,9 +3,9 @@
 A connection's responses are buffered while a batch of events is handled, and then written at once.
 
 A client gets new responses only as fast as it reads them. While more than ``FLUSH_BYTES`` plus the network's queue is
-waiting for a client, the member handles none of its requests, sends it no watch events, and stops reading from it. A
-client is disconnected if it reads nothing for ``STALL_TIMEOUT``, or leaves a request incomplete for that long. Large
-values are written without a copy, so that many connections can wait for the same bytes.
+waiting for a client, the member handles none of that client's requests, sends it no watch events, and stops reading
+from it. A client is disconnected if it reads nothing for ``STALL_TIMEOUT``, or leaves a request incomplete for that
+long. Large values are written without a copy, so that many connections can wait for the same bytes.
 """
 
 import logging
@@ -23,12 +23,12 @@ from quorate.net.time_slicing import TimeSlicer
 log = logging.getLogger(__name__)
 
 UNREAD_MAX: Final = 64 << 20
-"""The maximum bytes queued for a client that does not read, before it is dropped.
+"""A client that does not read its responses is dropped when more than this many bytes are queued for it.
 
 Flow control alone does not bound the queue, because the results of earlier writes are still added to it.
 """
 FLUSH_BYTES: Final = 256 << 10
-"""The buffer size at which responses are written, which reveals whether the client is reading."""
+"""The buffer size at which responses are written. The write reveals whether the client is reading."""
 LARGE: Final = 32 << 10
 """The size from which a value is written without a copy."""
 STALL_TIMEOUT: Final = 1 * MINUTE
@@ -37,7 +37,7 @@ STALL_TIMEOUT: Final = 1 * MINUTE
 This applies if it reads none of its responses, adds nothing to an incomplete request, or sends no first request.
 """
 IN_FLIGHT_MAX: Final = 4096
-"""The maximum number of unfinished requests of a connection. Above it, the member stops reading from it."""
+"""The maximum number of unfinished requests of a connection. With more, the member stops reading the connection."""
 
 
 class Connections:
@@ -225,7 +225,7 @@ class ClientConnection:
     # ---- Implemented by the subclass
 
     def _handle(self, requests: deque[tuple[int, int, bytes]]) -> None:
-        """Handle the requests in order. If some must wait, the deque itself becomes ``_requests``."""
+        """Handle the requests in order. If some must wait, store this same deque in ``_requests``."""
         raise NotImplementedError
 
     def _catch_up(self) -> None:

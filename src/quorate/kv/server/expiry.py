@@ -14,13 +14,13 @@ from quorate.kv.protocol import commands
 from quorate.kv.store.state_machine import DELAY, LEASE, SESSION, KvStateMachine, Timed
 
 _DUE_MAX: Final = 1000
-"""The number of entries that one call of ``due`` handles, which bounds the work of one command."""
+"""The number of leases, sessions and lock delays that one call of ``due`` handles. It bounds a command's work."""
 _START_MAX: Final = 5000
 """The number of timers that one call of ``start_timers`` starts."""
 
 
 class ExpiryTracker:
-    """The leader's deadlines for leases, sessions and lock delays. Times are in nanoseconds."""
+    """The leader's deadlines for leases, sessions and lock delays, here called *entries*. Times are in nanoseconds."""
 
     __slots__ = ("_begun", "_deadlines", "_heap", "_leading", "_machine", "_proposed", "_queued")
 

@@ -5,8 +5,8 @@ long time. Backoff with jitter makes that rarer, but is not fair. So after a few
 its keys from the leader.
 
 Turns on the same key are granted in the order of the requests. During a turn, the leader holds back other clients'
-conditional commits on its keys. It submits them when the turn ends, either by the owner's commit or by its time limit.
-Turns are advisory: versions still decide conflicts, and a new leader knows of no turns.
+conditional commits on the turn's keys. It submits those commits when the turn ends, either by the owner's commit or by
+its time limit. Turns are advisory: versions still decide conflicts, and a new leader knows of no turns.
 """
 
 from collections import deque
@@ -36,7 +36,7 @@ class Turn:
 
 
 class FairQueue:
-    """The queues of turns, by key. It is false if there are no turns."""
+    """The queues of turns, by key. The object is falsy if there are no turns."""
 
     def __init__(self) -> None:
         self._of_key: dict[bytes, deque[Turn]] = {}

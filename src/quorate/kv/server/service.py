@@ -242,7 +242,8 @@ class KvService:
         """Renew leases and sessions.
 
         ``callback`` gets the ids of those that no longer exist, or None if this member is not the leader. A majority
-        first confirms the leadership, because a deposed leader could otherwise renew what its successor has expired.
+        first confirms the leadership, because a deposed leader could otherwise renew a lease that the new leader has
+        ended.
         """
 
         def ready(fresh: bool) -> None:
@@ -430,7 +431,7 @@ class KvService:
         self.schedule_timer()
 
     def age(self, duration: int) -> None:
-        """Advance the time of leases, sessions and lock delays by ``duration`` nanoseconds."""
+        """Make leases, sessions and lock delays end ``duration`` nanoseconds earlier."""
         self.expiry.age(duration)
         self.schedule_timer()
 

@@ -69,7 +69,7 @@ def _shared_prefix(watch: Watch) -> bytes:
     length = 0
     while length < shorter and start[length] == end[length]:
         length += 1
-    # The end is excluded, so all keys from "a/" to "a0" also share the byte in which these two differ.
+    # The end is excluded, so the prefix can be one byte longer: all keys from "a/" up to "a0" start with "a/".
     if length < shorter and length == len(end) - 1 and start[length] + 1 == end[length]:
         length += 1
     return start[:length]
@@ -231,7 +231,8 @@ class Watches:
     def progress(self, store: MvccStore, history: int) -> None:
         """Send the current revision to idle watches, so that they can resume after a reconnect.
 
-        This happens four times in the ``history`` revisions that a compaction keeps.
+        This happens about every ``history / 4`` revisions. ``history`` is the number of revisions that a compaction
+        keeps.
         """
         if not history or horizon(store, history // 4 + 1) < self._progress_revision:
             return

@@ -9,8 +9,8 @@ A client that runs into a lock gets the intent's id, and waits (``kv.protocol.lo
 replicated state. The method is two-phase locking with validation at prepare time (Bernstein, Hadzilacos and Goodman,
 "Concurrency Control and Recovery in Database Systems", 1987, chapters 4 and 7).
 
-Outcomes are kept until a TIDY, for two reasons: participants can query them, and a prepare that arrives after the abort
-is rejected (fencing).
+Outcomes are kept until a TIDY command deletes them. They have two uses: participants can query them, and a prepare that
+arrives after the abort is rejected (fencing).
 """
 
 from collections.abc import Iterable

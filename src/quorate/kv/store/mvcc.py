@@ -4,12 +4,12 @@ An item is never modified, only replaced. The replaced item stays in the key's h
 the revision of its successor. Tombstones are kept in the same way. So a reader of an old revision needs no copy and
 blocks no writer: it skips newer items.
 
-A compaction takes effect at once, but its memory is reclaimed in steps. No result depends on how much has been
-reclaimed.
+A compaction takes effect at once, but the memory of the compacted items is reclaimed in steps. No result depends on how
+much has been reclaimed.
 
 A member bounds its memory by discarding old values, starting with the keys whose old values take the most space. The
 items stay without their values, and all other keys remain readable at every revision. No command reads an old value, so
-the members need not agree on this.
+the members need not discard the same values.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -43,7 +43,7 @@ class KeyIndex:
         self._bounds: list[bytes] = []
         """The inclusive lower bound of each block but the first."""
         self._shared: list[bool] = [False]
-        """Whether ``frozen`` has returned each block, which must then be copied before a change."""
+        """For each block, whether ``frozen`` has returned it. Such a block must be copied before a change."""
 
     def _writable(self, number: int) -> list[bytes]:
         if self._shared[number]:

@@ -1,8 +1,8 @@
 """The staging area of a restore, in which the new state is built beside the current one.
 
 STAGE commands build the state over many log entries, so that a single RESTORE can adopt it. All staged data gets the
-restore's revision, which is above every revision that a client has seen. So no index, version or fencing token goes
-back, and every watch starts again.
+restore's revision, which is above every revision that a client has seen. So no index, version or fencing token
+decreases, and every watch starts again.
 """
 
 from collections.abc import Iterable, Sequence

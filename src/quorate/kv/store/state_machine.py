@@ -645,10 +645,10 @@ class KvStateMachine:
         return pack_done(self.store.revision, [0])
 
     def _restore(self, body: bytes) -> bytes:
-        """Replace the keys, the rows and the leases that have a row.
+        """Replace the keys and the rows with the staged ones. A lease is replaced only if it has a row.
 
-        Other leases belong to running clients of the store's own protocol. They stay with their keys and locks, and so
-        do the decisions of transactions.
+        Other leases belong to running clients of the store's own protocol. Those leases are kept, with their keys and
+        locks. The decisions of transactions are kept too.
         """
         id_, stages, deleted = commands.restore_of(body)
         store, staged = self.store, self.staged.get(id_)

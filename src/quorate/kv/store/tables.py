@@ -13,7 +13,7 @@ class RowChange(NamedTuple):
     row: Row | None
     revision: int
     renewed: bytes | None = None
-    """The label, if the change is only a renewal."""
+    """If the change is only a renewal, the label that was renewed, such as the id of a check."""
 
 
 class Tables:
@@ -42,7 +42,7 @@ class Tables:
         return self._children.get(parent, ())
 
     def hold(self, operations: Iterable[RowOperation]) -> bool:
-        """Return whether the expectations among the operations hold."""
+        """Return whether the conditions of all EXPECT and EXPECT_RENEWALS operations hold."""
         for kind, name, number, label, _ in operations:
             if kind == EXPECT:
                 row = self.rows.get(name)

@@ -16,10 +16,13 @@ from quorate.net.http.server_state import IDLE_TIMEOUT
 BODY_MAX: Final = 4 << 10
 """The default limit for a response body, in bytes. An ``Exchange`` does not wait for the rest."""
 _REUSE_MAX: Final = IDLE_TIMEOUT - 5 * SECOND
-"""The longest time between two requests on one connection. A later one could cross the server's idle timeout."""
+"""The longest time between two requests on one connection.
+
+After a longer time, the server could close the idle connection while the request is on its way.
+"""
 
 ResponseCallback = Callable[[int, bytes], None]
-"""Receives the status and the start of the body, or 0 and a short reason if there was no response."""
+"""Receives the status and the first bytes of the body, or 0 and a short reason if there was no response."""
 
 
 class ClientProtocol:

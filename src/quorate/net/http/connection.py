@@ -2,8 +2,9 @@
 
 ``fast_parser`` parses most requests, and ``parser`` the rest.
 
-A body that is too large is rejected before it is read. The rest of it is then read and discarded until the client
-disconnects. A client that is still sending would lose the response if the server closed first (RFC 9112, 9.6).
+A body that is too large is rejected before it is read. After the rejection, the server discards all input until the
+client disconnects or the idle timeout expires. If the server closed at once, a client that is still sending would lose
+the response (RFC 9112, 9.6).
 """
 
 import logging

@@ -13,7 +13,7 @@ from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 _NODE_ID = "node-id"
-"""The file has Consul's name and format, so a node keeps its ID when the program is replaced."""
+"""The file has Consul's name and format, so a node keeps its ID when Quorate replaces Consul."""
 
 
 class DataDir:

@@ -26,7 +26,10 @@ def format_line(record: logging.LogRecord, message: str, as_json: bool) -> str:
 
 
 def configure(config: LogConfig) -> None:
-    """Add the file and syslog to the log on standard error. Raises ConfigError if the file cannot be written."""
+    """Send the log to the configured file and syslog, as well as to standard error.
+
+    Raises ConfigError if the file cannot be written.
+    """
     root = logging.getLogger()
     if config.file:
         root.addHandler(RotatingFile(config))

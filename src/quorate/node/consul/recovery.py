@@ -3,8 +3,8 @@
 The listed servers wait for one another before they start their stores. The server with the most up-to-date log writes
 that log as the snapshot of a new cluster, and ``server_membership`` makes the others join that cluster. The old files
 are not modified, so after a crash these steps are simply repeated. A server removes ``peers.json`` after it has stored
-its new state, and before its store starts. So if the file exists beside a new state that has never served, it is left
-over from a completed recovery.
+its new state, and before its store starts. So if a server has the new state but has never served with it, any
+``peers.json`` is left over from a completed recovery.
 """
 
 import json

@@ -1,7 +1,7 @@
 """The server of ``quorate consul agent -server``: a member of the store with the registry.
 
 It has two ports. The server port carries all traffic between servers. The agent port serves the HTTP API to agents.
-Nothing else reaches the store, because its protocol has no ACL tokens.
+The store has no client port here, because its client protocol has no ACL tokens.
 """
 
 import logging
@@ -236,7 +236,10 @@ class ServerComponent:
         return self._store is not None and self._store.host is not None and self._store.host.ready
 
     def _health(self) -> Health:
-        """Return the store's health for ``quorate status``. The role shows if the rest of the server has started."""
+        """Return the store's health for ``quorate status``.
+
+        This covers only the store. The reported role shows whether the rest of the server has started.
+        """
         host = None if self._store is None else self._store.host
         if host is None:
             return Health("it has not joined a cluster. Start the other servers, and check retry_join and its log")

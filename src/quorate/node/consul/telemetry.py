@@ -28,7 +28,7 @@ _LEVELS: Final = {
 }
 
 Gauge = tuple[str, str, float]
-"""A name with dots and without the prefix ``consul``, a help text, and a value."""
+"""A gauge's name, help text and value. The name is dotted, and omits the prefix ``consul``."""
 
 
 class LogMonitor(logging.Handler):

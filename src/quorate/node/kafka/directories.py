@@ -72,8 +72,8 @@ def format_member(
     """Format an empty node of ``quorate up``, where the directories of the whole ``cluster`` are on this machine.
 
     If any node has metadata, this node is formatted to join the existing cluster. Otherwise all nodes are formatted as
-    founders of a new cluster with ``users``. Its id is ``first_id``, unless a node already has a cluster id. A new
-    cluster with a dynamic quorum is not formatted here. Raises the same errors as ``format_node``.
+    founders of a new cluster with ``users``. The cluster's id is ``first_id``, unless a node already has a cluster id.
+    A new cluster with a dynamic quorum is not formatted here. Raises the same errors as ``format_node``.
     """
     nodes = [*map(survey, cluster)]
     cluster_id = max(node.cluster_id for node in nodes) or first_id

@@ -30,7 +30,7 @@ def staged(root: str) -> tuple[int, int] | None:
     try:
         names = os.listdir(f"{root}/{kraft_import.FOLDER}")
     except OSError:
-        return None  # The directory is new, or its next reader reports the error.
+        return None  # Either the directory is new, or the code that reads it next will report the error.
     return next(((int(found[1]), int(found[2])) for found in map(_STAGED.fullmatch, names) if found), None)
 
 

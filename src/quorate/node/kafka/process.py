@@ -33,7 +33,10 @@ from quorate.runtime.process.sd_notify import ELECTING
 log = logging.getLogger(__name__)
 
 _STOP_TIMEOUT = 80 * SECOND
-"""Syncing thousands of logs takes time. Service managers wait 90 seconds by default."""
+"""The time limit for shutdown.
+
+It is long because thousands of logs may need a sync, but below the 90 seconds that service managers wait by default.
+"""
 _ALLOCATOR_RETAINED_BYTES = 32 << 20
 """The freed memory to keep for reuse. A follower's fetch returns up to 10 MiB by default, in pieces that are joined."""
 _METRICS_CONNECTIONS_MAX = 32
@@ -55,7 +58,7 @@ def serve(main: Callable[[AsyncioEnvironment], loop.Stopper]) -> int:
 class KafkaProcess:
     """The resources of a Kafka process. The constructor starts it.
 
-    ``controllers`` wraps the environment of the controller listener. ``ready`` is called as by ``KafkaNode``.
+    ``controllers`` wraps the environment of the controller listener. See ``KafkaNode`` for when ``ready`` is called.
     """
 
     def __init__(
@@ -136,7 +139,8 @@ class KafkaProcess:
     def _release_reserves(self) -> list[DiskReserve]:
         """Release and return the reserves of the full directories, if the node cannot run without those directories.
 
-        If it can, nothing is released: a full directory fails at its next write, and the others keep serving.
+        If the node can run without them, nothing is released: a full directory fails at its next write, and the others
+        keep serving.
         """
         config = self._config
         full = [each for each in self._reserves if each.is_disk_full()]
@@ -301,7 +305,7 @@ def open_ports(config: ServerConfig) -> Iterator[OpenPort]:
 
 
 def _socket_options(config: ServerConfig) -> SocketOptions:
-    """Return the sizes that differ from Kafka's defaults.
+    """Return the socket buffer and backlog sizes that differ from Kafka's defaults.
 
     A value that equals the default is ignored, because Kafka's sample file sets the defaults explicitly, and they are
     smaller than the buffers that the kernel would choose.

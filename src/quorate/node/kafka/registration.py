@@ -1,9 +1,9 @@
 """The znodes of a broker with ZooKeeper-mode settings. They keep a second broker from starting (decision 50).
 
-``/quorate-kafka`` names the broker and its cluster, also while it is stopped. Its process holds the ephemeral
-``/quorate-kafka/lock``. That znode outlives a crash, so it does not prove that the holder runs. Another process of the
-same broker therefore writes a challenge into it. If the holder erases the challenge, the other process refuses to run.
-If the holder's session ends instead, the other process takes the lock.
+``/quorate-kafka`` names the broker and its cluster, even while the broker is stopped. The broker's process holds the
+ephemeral ``/quorate-kafka/lock``. That znode outlives a crash, so it does not prove that the holder runs. Another
+process of the same broker therefore writes a challenge into it. If the holder erases the challenge, the other process
+refuses to run. If the holder's session ends instead, the other process takes the lock.
 
 Nothing is written to a ZooKeeper that Apache Kafka uses.
 """
@@ -130,7 +130,7 @@ class Registration:
         """Keep the znodes current, also after ZooKeeper has lost its data.
 
         Raises:
-            ConfigError: ZooKeeper has another broker, or refuses a request. This is the only way in which it ends.
+            ConfigError: ZooKeeper has another broker, or refuses a request. The method ends in no other way.
         """
         path = f"{self._settings.chroot}/brokers/ids/{self._own.id}"
         while True:
@@ -155,7 +155,10 @@ class Registration:
         return False
 
     async def _hold_lock(self, *, is_empty: bool) -> None:
-        """Return if this session holds the lock, with a watch on it. Raises _RetryError or ConfigError."""
+        """Try to take or keep the lock.
+
+        A normal return means that this session holds the lock and watches it. Raises _RetryError or ConfigError.
+        """
         owner, version, lock = await self._read()
         # A broker with neither a configured id nor data is identified by its listeners, because all generated ids are
         # equal.
@@ -241,7 +244,7 @@ class Registration:
             raise _RetryError
 
     async def _send(self, *batch: Request) -> list[Reply]:
-        """Return the replies, whose only errors are ``_RACES``. Raises _RetryError or ConfigError."""
+        """Send the requests and return the replies. An error not in ``_RACES`` raises _RetryError or ConfigError."""
         try:
             async with asyncio.timeout(self._settings.session_timeout_ms / 1000):
                 replies = await self._client.send_all(batch)
@@ -260,7 +263,7 @@ class Registration:
 
     async def _wait(self, error: _RetryError) -> None:
         reason, now = str(error), asyncio.get_running_loop().time()
-        # The text of a connection failure varies between attempts.
+        # Treat all connection failures as the same reason to wait, because their text varies between attempts.
         key = self._name if isinstance(error, _UnreachableError) else reason
         last, since, warned = self._waiting
         if key and key != last:

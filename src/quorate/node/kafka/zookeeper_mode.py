@@ -119,7 +119,7 @@ class _Process:
 
 
 class _WithoutPort(DelegatingEnvironment):
-    """The environment of the controller listener, which stays closed.
+    """The environment of the controller listener. It opens no port.
 
     The broker calls its own controller directly, and an open port would bypass the security of the other listeners.
     """

@@ -18,7 +18,7 @@ from quorate.runtime.net import container
 
 
 def load(file: str | None, overrides: Sequence[str] = ()) -> ServerConfig:
-    """Return the configuration from a file, or else from the images' variables. Raises UsageError."""
+    """Return the configuration from a file, or else from a container image's variables. Raises UsageError."""
     ignored, added = IgnoredSettings(False), parser.overrides([*overrides])
     if file is None:
         image = variables.read(os.environ, added, ignored)

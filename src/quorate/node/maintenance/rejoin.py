@@ -157,8 +157,8 @@ def _awaits_import(folder: str, log: str) -> bool:
 def _has_followed(config: ServerConfig) -> bool:
     """Return whether the broker's logs may have been written under the history of this node's controller.
 
-    If not, they may be the only complete copies in the history that is kept. They keep their positions, which the
-    controllers check. Raises StorageError.
+    If they were not, the logs may be the only complete copies of their partitions in the history that is kept. Their
+    positions then stay in place, for the controllers to check. Raises StorageError.
     """
     contents = []
     for folder in config.log_dirs:

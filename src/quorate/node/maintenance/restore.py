@@ -158,7 +158,7 @@ def _kv(file: str, backup: str, times: int) -> str:
     """Restore a member of the key-value store. ``times`` is as in ``_zookeeper``."""
     config = nodeconfig.load(file)
     in_place = os.path.realpath(backup) == os.path.realpath(config.data_dir)
-    # A joiner that has never received a log has nothing to lose.
+    # Refuse a directory with data, unless its member is still joining and has never received a log.
     if (
         not in_place
         and directory.has_data(config)
@@ -170,7 +170,7 @@ def _kv(file: str, backup: str, times: int) -> str:
         )
     _require_stopped([split_host_port(member.addresses[PEER]) for member in config.members])
     with opened(backup) as disk:
-        # A copy of a member's directory has the entries after the snapshot in its journal.
+        # If the backup is a copy of a member's directory, its journal has the entries that follow the snapshot.
         durable = superblock.read(disk, 0, f"{backup}/")
         has_journal = durable or disk.list(journal.FOLDER)
         found = journal.Journal(disk, folder=f"{backup}/").recover(durable)[0] if has_journal else journal.GroupLog()

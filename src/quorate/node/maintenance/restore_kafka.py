@@ -85,7 +85,8 @@ def restore_controller(config: ServerConfig, paths: Sequence[str]) -> str:
         directories.execute(f"{folder}/{_STAGED}", [])
         asyncio.run(_write(config, f"{folder}/{_STAGED}", found.identities[config.metadata_dir].directory_id, source))
         if not found.with_partitions:
-            # Any positions are those of an empty cluster that a container image has created on the new disk.
+            # Any metadata position files (see ``rejoin``) belong to an empty cluster that a container image has created
+            # on the new disk.
             rejoin.set_positions_aside(config.log_dirs)
         # The guard file keeps this node from creating a new cluster if the command is interrupted.
         Path(folder, kraft_import.GUARD).touch()
@@ -100,8 +101,8 @@ def restore_controller(config: ServerConfig, paths: Sequence[str]) -> str:
 def restore_copied_folder(config: ServerConfig) -> str:
     """Restore the only voter from the metadata that the operator has copied from another node, as in Apache Kafka.
 
-    Nothing is restored if the voter has a log, or if the copy is the node's own, which shows only that it once was a
-    broker. Return the summary, or "" in those cases. Raises the same errors as ``restore_controller``.
+    Nothing is restored if the voter has a log, or if the copy was written by this node itself when it was a broker.
+    Return the summary, or "" if nothing is restored. Raises the same errors as ``restore_controller``.
     """
     path, found = Path(config.metadata_dir, kraft_import.FOLDER, COPY), directories.survey(config)
     if found.unformatted or path.with_name(_LOG).joinpath(journal.FOLDER).exists():
@@ -140,7 +141,7 @@ def _read_copy(path: Path) -> StoredCopy:
 
 
 def _read_log(path: Path, cluster_id: str) -> _Source:
-    """Read all that a controller has accepted. Without its ``meta.properties``, the cluster is ``cluster_id``."""
+    """Read all entries that a controller has accepted. ``cluster_id`` is used if ``meta.properties`` is missing."""
     loader = SnapshotLoader(next(_cluster_ids(path), cluster_id))
     if not loader.image.cluster_id:
         raise UsageError(f"{path}: the cluster is unknown: put that node's {PROPERTIES} beside {kraft_import.FOLDER}")

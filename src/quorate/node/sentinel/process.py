@@ -108,7 +108,10 @@ class SentinelProcess:
         env.report_role(_ROLE)
 
     def _schedule_disk_check(self) -> None:
-        """Notice a full disk before a failover needs it, and save the state once there is room again."""
+        """Schedule a check that detects a full disk before a failover has to write to it.
+
+        The state is saved once there is room again.
+        """
         persistence = self._monitor.persistence
 
         def checked(error: StorageError | None) -> None:

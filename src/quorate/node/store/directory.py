@@ -29,7 +29,7 @@ DATA: Final = (journal.FOLDER, snapshots.FOLDER, superblock.FILE)
 """The entries of the directory that hold a history."""
 
 MemberList = dict[str, dict[str, str]]
-"""The addresses of each member by name. The keys are the members' ids, as JSON has them."""
+"""The members' addresses, by member id and then by port name. The ids are strings, as JSON requires for keys."""
 
 
 class Identity(NamedTuple):

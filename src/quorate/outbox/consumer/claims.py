@@ -73,7 +73,7 @@ class Claim(ABC):
 
 
 class _PostgresClaim(Claim):
-    """Makes the server refuse a COMMIT of the handler.
+    """Makes the server refuse a COMMIT that the handler sends.
 
     A commit runs the query of each cursor that is declared ``WITH HOLD``, so the claim declares such a cursor with a
     query that always fails. Closing the cursor allows the commit, and proves that the transaction is the same one. That
@@ -110,7 +110,7 @@ class _DatedClaim(Claim):
         if self._dialect is MYSQL:
             await self._adapter.execute("set @quorate_wait = @@innodb_lock_wait_timeout, innodb_lock_wait_timeout = 1")
         is_new = await self._adapter.execute(self._dialect.insert_new.format(row), *self._key)
-        if self._dialect is MYSQL:  # After an error, the connection is closed instead.
+        if self._dialect is MYSQL:  # Restore the timeout. An error skips this, but the connection is then closed.
             await self._adapter.execute("set innodb_lock_wait_timeout = @quorate_wait")
         if is_new:
             return True

@@ -56,7 +56,7 @@ def from_message(message: Any) -> Event:
     try:
         message.headers()
     except (SystemError, ValueError):
-        # One such record would otherwise end the consumer at each start.
+        # Drop unreadable headers. Otherwise this one record would stop the consumer again after each restart.
         log.warning("ignoring unreadable headers at %s/%s/%s", message.topic(), message.partition(), message.offset())
         message.set_headers([])
     headers = {name: _text(value) for name, value in dict(message.headers() or ()).items() if value is not None}

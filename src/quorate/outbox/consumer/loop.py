@@ -302,7 +302,8 @@ class AsyncConsumer(_Loop):
     async def run(self) -> None:
         """Consume until ``stop``, or until a cancellation, which rolls the current event back. See ``Consumer.run``.
 
-        If SIGTERM has no handler, it still ends the process, but only after the main thread's consumers have stopped.
+        If the application has installed no signal handler, SIGTERM still ends the process, but only after the main
+        thread's consumers have stopped.
         """
         thread, task = ThreadPoolExecutor(1, "quorate-consumer"), asyncio.current_task()
 

@@ -120,7 +120,7 @@ class Processor:
         return int(row["total"])
 
     async def next_replay(self, topics: Sequence[str]) -> Event | None:
-        """Return the oldest dead letter that an operator has marked."""
+        """Return the oldest dead letter that an operator has marked for replay."""
         marked = f"{_DEAD_LETTERS} and replay = true and topic in ({', '.join(['%s'] * len(topics))})"
         sql = f"select event {marked} order by failed_at limit 1"
         async with self._transactions.begin() as transaction:

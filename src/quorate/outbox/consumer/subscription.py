@@ -97,7 +97,7 @@ class Subscription:
             self.paused.remove(partition)
 
     def _on_revoke(self, _: object, partitions: Sequence[Any]) -> None:
-        # librdkafka would keep a partition paused when it is assigned again.
+        # Resume the revoked partitions, because librdkafka would keep them paused when they are assigned again.
         for one in partitions:
             self.resume((one.topic, one.partition))
 

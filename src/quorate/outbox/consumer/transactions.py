@@ -4,7 +4,8 @@ A connection is closed after any failure. There are two reasons: after a failove
 server, and a task that the failed handler started may still be using it.
 
 The handler must leave the end of the transaction to the consumer. psycopg and Django enforce that by themselves, and
-asyncpg has no method to commit. For SQLAlchemy, listeners do it, and the MySQL drivers get a wrapper.
+asyncpg has no method to commit. For SQLAlchemy, event listeners enforce the rule. For the MySQL drivers, a wrapper
+around the connection enforces it.
 """
 
 import logging
@@ -75,7 +76,7 @@ class Transactions:
         try:
             adapter = self._adapter or await self._open(connect)
             if adapter.vendor == "postgresql" and await adapter.in_transaction():
-                # Our transaction would be a savepoint in that one, and would never commit.
+                # A transaction is already open. Ours would become a savepoint in it, and would never commit.
                 raise ConnectionError("the connection is lost, or a task has used it after the end of its handler")
             lent = _LentConnection(adapter.connection) if adapter.vendor == "mysql" else adapter.connection
             async with adapter.transaction():
@@ -143,7 +144,7 @@ def _for_handler(connect: "partial[Any]", dialect: Dialect, is_async: bool) -> C
     return partial(
         aiomysql.connect,
         **{name: getattr(parsed, name) for name in names},
-        password=parsed.password.decode("latin-1"),  # aiomysql encodes it in this way.
+        password=parsed.password.decode("latin-1"),  # aiomysql encodes the password as Latin-1.
         ssl=parsed.ctx if connect.keywords.get("ssl_ca") else None,
     )
 
@@ -225,7 +226,7 @@ async def _in_django(connection: Any) -> AsyncIterator[Transaction]:
         async with adapter.transaction():
             yield Transaction(adapter, lambda: nullcontext(adapter.connection))
     except Exception:
-        connections.close_all()  # The handler may also read from other databases.
+        connections.close_all()  # Close all connections, because the handler may also read from other databases.
         if adapter.stage is not Stage.COMMITTED:
             raise
         log.exception("an on_commit hook has failed, and the later hooks of its event were skipped")

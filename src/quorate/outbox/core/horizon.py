@@ -1,7 +1,8 @@
 """Finds the sequence numbers that no transaction can commit any more.
 
-Numbers are assigned in ascending order, but commit in any order. Once a number has been seen, only the transactions
-that are then open can commit a lower one. When those have ended, the numbers up to it are final.
+Events get their numbers in ascending order, but their transactions commit in any order. Once the number N has been
+seen, only the transactions that are open at that time can commit a lower number. When those transactions have ended, no
+new event can appear with a number up to N. The highest such N is called the *horizon*.
 
 A transaction that only reads, such as a dump, does not hold the horizon back.
 """

@@ -66,7 +66,10 @@ class Lane:
         self.quarantine_ends = 0
         self.retry_at = 0
         self.retry_credit = 0
-        """The retries that need not wait for ``retry_at``. Each success allows two, so a recovery is exponential."""
+        """The number of retries that need not wait for ``retry_at``.
+
+        Each success allows two more, so the retries speed up exponentially when a topic recovers.
+        """
 
         # Only for a key:
         self.until: int | None = None
@@ -201,8 +204,8 @@ class Lanes:
     def replace_pause(self, duration: int, now: int) -> LongPoll | None:
         """Return a long poll that replaces the pause after an empty page, or None if the pause remains.
 
-        A long poll blocks the relay and ends at any event, so the main lane must be the only one. It repeats the query
-        that has taken ``duration``, so that query must be cheap.
+        A long poll blocks the relay and ends at any event, so the main lane must be the only lane. The long poll
+        repeats the query that has taken ``duration``, so that query must be cheap.
         """
         lane = self._main
         is_idle = now >= lane.sent_at + timings.IDLE_AFTER

@@ -154,7 +154,8 @@ class Client:
     async def deregister(self, id: str, *, node: str = "") -> bool:
         """Deregister the instance with this ID, and return whether it existed.
 
-        The instance is at the agent, or on ``node``. If that node has an agent, the agent registers it again.
+        By default, the instance is removed from the agent that gets the request. With ``node``, it is removed from that
+        node in the catalog. If that node has an agent, that agent then registers the instance again.
         """
         if node:
             found = require_registry(await self._request("GET", f"/v1/catalog/node/{escaped(node)}")).json()

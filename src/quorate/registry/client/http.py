@@ -96,7 +96,8 @@ def require_registry(response: Response) -> Response:
 
 
 def _reason(error: Exception) -> str:
-    # asyncio replaces the system's error text. TLS errors have errno 1, and resolver errors a negative one.
+    # Look up the system's error text by errno, because asyncio replaces that text. Skip the lookup for TLS errors
+    # (errno 1) and resolver errors (a negative errno).
     number = getattr(error, "errno", None) or 0
     return os.strerror(number) if number > 1 else getattr(error, "strerror", None) or str(error)
 

@@ -2,7 +2,7 @@
 
 Curator's znodes are::
 
-    <base>/<service>/<id>     one instance, in Curator's JSON; a published one has its ``unique_id``
+    <base>/<service>/<id>     one instance, in Curator's JSON; if published, <id> is its ``unique_id``
 
 An instance that a Curator client registers is imported into the catalog, for as long as its znode exists. It is placed
 on the node that stands for its address. A catalog instance that is not critical is published as a znode. That znode is
@@ -10,10 +10,10 @@ persistent, so a member's failure does not affect it. It has the field ``registr
 again. If both sides register the same instance (see ``_is_twin``), the Curator client keeps the znode and the catalog
 shows its own record. Every member follows the znodes, and the leader writes in both directions.
 
-Other frameworks, such as Dubbo, keep their own payloads under the same base, and their clients fail on ours. So each
-service is published in the format of the znodes that others keep under its name. A format that the registry cannot
-write is *foreign*. A service with foreign znodes is *withheld*: the registry publishes nothing there and deletes its
-own znodes.
+Other frameworks, such as Dubbo, keep their own payloads under the same base, and their clients cannot read our
+payloads. So each service is published in the format of the znodes that others keep under its name. A format that the
+registry cannot write is *foreign*. A service with foreign znodes is *withheld*: the registry publishes nothing there
+and deletes its own znodes.
 
 Curator deletes and recreates each znode when its client reconnects, so removals are delayed briefly.
 
@@ -188,7 +188,7 @@ class CuratorBridge:
     # ---- importing
 
     def _found(self, found: list[ChildData], whole: bool) -> Iterator[None]:
-        """Apply one batch from ``TreeCache``. A whole subtree is applied in steps, while nothing is written."""
+        """Apply one batch from ``TreeCache``. A whole subtree is applied in steps, with no writes meanwhile."""
         nodes = {node.path: node for node in found if node.path}
         if whole:
             for path in (*self._published, *self._formats):
@@ -323,7 +323,7 @@ class CuratorBridge:
         return changes
 
     def _newest(self, key: Key) -> Instance:
-        """Return the instance in the latest of a Curator client's znodes, on its address's node."""
+        """Return the instance in a Curator client's latest znode, placed on the node that stands for its address."""
         newest = max((self._imported[path] for path in self._paths[key]), key=lambda instance: instance.modified)
         return newest._replace(node=node_name(newest.address))
 

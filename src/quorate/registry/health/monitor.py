@@ -1,10 +1,11 @@
 """Expires TTL checks that get no heartbeats, and removes instances that stay critical.
 
-A heartbeat is an entry in the log, so every member knows every deadline, and a new leader need not start them again.
-The leader writes an expiry on the condition that no heartbeat precedes it in the log. An acknowledged heartbeat is
-therefore valid for a whole TTL (decision 48).
+A heartbeat is an entry in the log, so every member knows every deadline, and a new leader need not restart the TTLs.
+The leader writes an expiry on the condition that no further heartbeat reaches the log first. An acknowledged heartbeat
+is therefore valid for a whole TTL (decision 48).
 
-An agent runs and expires the checks of its node. Only its ``serfHealth`` and Eureka's leases expire here.
+An agent runs and expires the checks of its node. This module expires only each agent's ``serfHealth`` check, and the
+TTL checks on nodes without an agent, such as Eureka's leases.
 """
 
 import logging
@@ -30,7 +31,7 @@ _BACKOFF_LEASES: Final = 4
 """After an outage, a Eureka lease is extended by the outage's length, but by at most this many lease durations.
 
 Netflix's client doubles its delay after each heartbeat that times out, up to ten renewal intervals. That is at most
-five leases, if a lease has two intervals or more.
+five lease durations, if a lease lasts at least two renewal intervals.
 """
 _UNKNOWN_OUTAGE: Final = 1 << 62
 """The assumed length of the outage at start-up, when a member cannot know how long the others had no leader."""

@@ -203,7 +203,7 @@ def is_imported(instance: Instance) -> bool:
 
 
 def without_check(before: _Record, check: str) -> _Record:
-    """Return the record without the check, whose ID may differ in case."""
+    """Return the record without the check that has this ID, ignoring case."""
     kept = tuple(found for found in before.checks if found.id.lower() != check.lower())
     return cast("_Record", before._replace(checks=kept))
 
@@ -320,7 +320,8 @@ def _check(stored: Mapping[str, Any]) -> Check:
 def _verified(kind: type[Instance] | type[Node] | type[Check], stored: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a JSON object, without those of a later format version.
 
-    Raises TypeError if a value has the wrong type. It may come from an agent or a snapshot.
+    Raises TypeError if a value has the wrong type. The types are checked because the object may come from an agent or a
+    snapshot.
     """
     types = _TYPES[kind]
     values: dict[str, Any] = {}

@@ -1,10 +1,11 @@
 """One member's copy of the registry: it follows the rows of the store, and commits transactions.
 
 A transaction that writes is checked by the state machine. One that writes nothing, or is rejected, may have seen an
-outdated copy, so it is planned again behind a read barrier. No result comes from a copy that may be outdated.
+outdated copy, so it is planned again after a read barrier has brought the copy up to date. No result comes from a copy
+that may be outdated.
 
-The leader sees each change first, so its own attempts would win every conflict. A member's writers of a contended row
-therefore take turns, and pause between turns so that the writers on other members can succeed.
+The leader sees each change first, so its own attempts would win every conflict. On each member, the writers of a
+contended row therefore take turns, and pause between turns so that the writers on other members can succeed.
 """
 
 import json

@@ -113,12 +113,12 @@ def split_row(name: bytes) -> tuple[str, str]:
 
 
 def on_node(node: str) -> bytes:
-    """Return the parent of the rows that end when a node is deregistered."""
+    """Return the parent of the rows that are deleted when a node is deregistered."""
     return f"on {encode_name(node.lower())}".encode()
 
 
 def while_healthy(node: str, check: str) -> bytes:
-    """Return the parent of the rows that end when a check turns critical or is removed."""
+    """Return the parent of the rows that are deleted when a check turns critical or is removed."""
     return f"healthy {_on(node, check)}".encode()
 
 

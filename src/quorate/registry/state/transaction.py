@@ -1,10 +1,11 @@
 """Plans one atomic change on a member's copy of the registry.
 
-A transaction notes the revision of each row that it reads. The state machine applies it only if all of them are
-unchanged, and the member otherwise plans it again. This is optimistic concurrency control, with the order of the
-leader's log as the serial order (Kung and Robinson, 1981).
+A transaction notes the revision of each row that it reads. The state machine applies the transaction only if all those
+rows are unchanged. Otherwise the member plans the transaction again. This is optimistic concurrency control, with the
+order of the leader's log as the serial order (Kung and Robinson, 1981).
 
-A plan must therefore find nodes, services and checks through the transaction. The catalog's indexes are not validated.
+A plan must therefore find nodes, services and checks through the transaction. Lookups that go directly to the catalog
+are not checked for conflicts.
 """
 
 from collections.abc import Mapping, Sequence
@@ -112,7 +113,7 @@ class Transaction:
         return self.with_id(Key("", id_, node)) or next(filter(None, others), None)
 
     def holder(self, node: str, check: str) -> Record | None:
-        """Return the node or the instance on it that has the check, ignoring case, or None."""
+        """Return the record that has the check (the node or one of its instances), or None. Case is ignored."""
         found = self._parent(check_row(node, check))
         if found is not None and find_check(found, check) is not None:
             return found
@@ -198,7 +199,10 @@ class Transaction:
     # ---- sessions
 
     def bind_session(self, lease: int, node: str, checks: Sequence[str]) -> None:
-        """End the lease when the node is deregistered or one of the checks fails. The caller must have read them."""
+        """End the lease when the node is deregistered or one of the checks fails.
+
+        The caller must have read the node and the checks.
+        """
         parents = (on_node(node), *[while_healthy(node, check) for check in checks])
         self._later.append(RowOperation(PUT, lease_row(lease), data=b"{}", parents=parents))
 
@@ -220,7 +224,10 @@ class Transaction:
         return None if found is None else self.get(table, found["Key"])
 
     def put(self, table: Table, key: str, document: Document, lease: int = 0) -> None:
-        """Add or replace a document, whose unique value the caller has looked up. It ends with ``lease``, if any."""
+        """Add or replace a document. If ``lease`` is given, the document is deleted when that lease ends.
+
+        The caller must have looked up the document's unique value.
+        """
         before, name = self.get(table, key), table.row(key)
         old, new = "" if before is None else table.unique(before), table.unique(document)
         fields = {field: value for field, value in document.items() if field not in _INDEXES}
@@ -312,7 +319,7 @@ def _cut(check: Check) -> Check:
 def _put_child(name: bytes, parent: bytes, check: Check | None) -> RowOperation:
     data = b"{}" if check is None else compact_json(to_fields(check)).encode()
     if check is not None and len(name) + len(data) > RECORD_MAX:
-        # Neither the output nor the length of a known status decides whether a check fits.
+        # Measure again, because the output and a known status do not count towards the size limit.
         plain = check._replace(status=check.status[len(CRITICAL) :], output="")
         _require_size(len(name) + len(compact_json(to_fields(plain)).encode()), RECORD_MAX)
     return RowOperation(PUT, name, 0, data, (parent,))

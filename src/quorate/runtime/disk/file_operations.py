@@ -1,6 +1,7 @@
 """Blocking execution of ``common.disk`` operations on the files under one directory.
 
-Syncs are batched, files stay open, and adjacent writes become one ``pwritev``. Only one thread may use it at a time.
+Syncs are batched, files stay open, and adjacent writes become one ``pwritev``. Only one thread may execute operations
+at a time.
 """
 
 import contextlib
@@ -102,7 +103,7 @@ class FileOperations:
     def _allocate(self, fd: int, min_size: int) -> None:
         """Extend the file sparsely.
 
-        Each restart begins a new log, so real allocation would waste the rest of the old one.
+        Each restart begins a new log file, so allocating real blocks would waste the unused part of the old file.
         """
         if os.fstat(fd).st_size < min_size:
             os.ftruncate(fd, min_size)

@@ -32,7 +32,10 @@ _ITSELF: Final = frozenset(("", "*", "0.0.0.0", "::", "localhost", "127.0.0.1", 
 _SUBNETS: Final = range(1 << 8, 255 << 8)
 """The middle bytes of the subnets 127.1.0.0/24 to 127.254.255.0/24. The system uses addresses in 127.0.0.0/16."""
 _LOCK_PORT: Final = 9_977
-"""The UDP port on a subnet's first address that reserves it. Unlike a file, it is the same for all users."""
+"""A process reserves a subnet by binding this UDP port on the subnet's first address.
+
+Unlike a lock file, the port is the same for all users.
+"""
 _TRIES: Final = 1000
 
 

@@ -2,14 +2,15 @@
 
 The parent passes a socket and names its descriptor in an environment variable (``sd_notify.FAULTS``); only then is this
 module loaded. The variable also has the first fault state, so that a restart needs no temporary file. Each datagram on
-the socket is the path of a file whose JSON is the new state, because a datagram on macOS holds only 2 KiB. The process
-responds with the state's checksum once the state is in effect.
+the socket is the path of a JSON file with the new state. The state is not sent directly, because a datagram on macOS
+holds only 2 KiB. The process responds with the state's checksum once the state is in effect.
 
 Advancing time moves the wall clock and ages what the process has registered (``AsyncioEnvironment.advancing``), such as
 the leases of clients. It does not move ``now()``, so no timeout between members fires.
 
-A cut behaves like a silent partition: connections stay open, nothing gets through, and the data arrives when the cut
-heals. Between two members, the side that opened the connection enforces the cut, because it knows the destination.
+A *cut* blocks the traffic to a destination, like a silent network partition: connections stay open, nothing gets
+through, and the data arrives when the cut heals. Between two members, the side that opened the connection enforces the
+cut, because it knows the destination.
 """
 
 import asyncio
@@ -39,7 +40,7 @@ _CLIENT: Final = 0
 _PATH_MAX: Final = 4096
 _ENDING_POLL: Final = 5 * MILLISECOND
 _ENDING_TIMEOUT: Final = 5 * SECOND
-"""The longest wait for expiries after time has advanced.
+"""The longest wait, after time has advanced, for leases and similar state to finish expiring.
 
 An expiry may never complete, because it may need a quorum that the test has made unreachable.
 """
@@ -75,7 +76,8 @@ class Faults:
             try:
                 with open(self._channel.recv(_PATH_MAX), "rb") as file:
                     message = file.read()
-            except (BlockingIOError, ConnectionResetError, FileNotFoundError):  # the last two after the parent's exit
+            # The last two errors occur after the parent has exited.
+            except (BlockingIOError, ConnectionResetError, FileNotFoundError):
                 return
             self._apply(message)
 

@@ -61,7 +61,8 @@ class StreamListener:
         self.address = address_of(sockets[0].getsockname())
         for sock in sockets:
             if sock.family == socket.AF_UNIX:
-                with suppress(OSError):  # A path that was too long to bind directly is not known here.
+                # If the path was too long to bind directly, the socket does not report its real path.
+                with suppress(OSError):
                     self._files[sock.getsockname()] = os.stat(sock.getsockname())
             sock.setblocking(False)
             sock.listen(backlog)
@@ -82,7 +83,7 @@ class StreamListener:
                 return
             self._failing = False
             host, admission = address_of(peer)[0], self._admission
-            # A rejected connection is closed before the next is accepted, so a crowd cannot use up the descriptors.
+            # Close a rejected connection at once, so that a burst of connections cannot use up the descriptors.
             if admission is not None and not admission.enter(sock.fileno(), host):
                 sock.close()
                 continue

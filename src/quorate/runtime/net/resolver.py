@@ -59,7 +59,7 @@ class _Names:
         self._running: dict[str, _Lookup] = {}
         self.known: dict[str, list[str]] = {}
         self.timed_out: dict[str, float] = {}
-        """By IP address, the time at which an attempt to connect was last cancelled."""
+        """For each IP address, the time at which an attempt to connect to it was last cancelled."""
 
     def look_up(self, host: str) -> _Lookup:
         """Start a lookup of ``host``, or join the one in progress."""
@@ -117,10 +117,12 @@ async def resolve(host: str) -> Resolved:
 async def connect(host: str, attempt: Callable[[str], Awaitable[Connected]], *, shuffle: bool = True) -> Connected:
     """Call ``attempt`` with each IP address of ``host`` until one call succeeds, and return its result.
 
-    An address whose attempt is cancelled comes last from then on, so a host that is down cannot use up every timeout.
+    If an attempt is cancelled, for example by the caller's timeout, later calls try that address last. Otherwise one
+    server that is down could make every call time out.
 
     With ``shuffle``, the addresses of the preferred IP version are tried in random order. So a caller that retries
-    reaches all servers of a name, as Kafka's and ZooKeeper's clients do, even if one accepts and then does not serve.
+    reaches all servers of a name, as Kafka's and ZooKeeper's clients do, even if one server accepts connections but
+    serves no requests.
 
     Raises:
         OSError: The name has no address, or every attempt failed (the error of the last one).

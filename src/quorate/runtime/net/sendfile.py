@@ -2,7 +2,8 @@
 
 Over plain TCP, sendfile(2) sends as much as the socket accepts at once. In measurements, that costs a quarter of the
 CPU time of reading and writing. When the socket is full, the next piece is read and written instead, because the
-transport then reports when it has been sent. The same applies with TLS, and to data that is not in the page cache.
+transport then reports when it has been sent. Ordinary reads and writes are also used with TLS, and for data that is not
+in the page cache.
 """
 
 import asyncio
@@ -111,7 +112,7 @@ class FileSender:
     def _read(self, data: bytes | StorageError) -> None:
         self._reading = False
         if not self._items:
-            return  # stopped
+            return  # ``stop`` was called during the read.
         part = self._items[0]
         assert isinstance(part, _Part)
         if isinstance(data, StorageError):

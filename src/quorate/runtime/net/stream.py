@@ -27,7 +27,7 @@ _log = logging.getLogger(__name__)
 WRITE_HIGH_WATER = 1 << 20
 WRITE_LOW_WATER = 1 << 18
 SHUTDOWN_TIMEOUT = 30 * SECOND
-"""How long the peer has after a local close to read more of the remaining data or, with TLS, to close its side."""
+"""How long a closing connection waits for the peer to read more data or, with TLS, to close its side."""
 KEEPALIVE = (60, 10, 3)
 """TCP keepalive probes a peer after a minute of silence, and drops it after another half minute."""
 _UNKNOWN_ADDRESS = ("?", 0)
@@ -111,7 +111,7 @@ class Stream(asyncio.BaseProtocol):
     def eof_received(self) -> bool:
         """Let the transport close, unless the handler relays the EOF, or reading is paused.
 
-        After a pause, the EOF is read again.
+        If reading is paused, the transport reports the EOF again when reading resumes.
         """
         if not self._closed and (not self._reading or relay_eof(self._handler)):
             return True

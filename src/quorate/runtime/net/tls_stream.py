@@ -21,7 +21,10 @@ _HANDSHAKE: Final = b"\x16"
 _RECORD: Final = 1 << 14
 """The maximum plaintext size of a record (RFC 8446, 5.1). A read of this size leaves nothing buffered in OpenSSL."""
 _CHUNK_BYTES: Final = 2 * _RECORD
-"""The most that is encrypted or decrypted at once. OpenSSL's buffers never shrink, even while a connection is idle."""
+"""The maximum number of bytes that are encrypted or decrypted at once.
+
+The limit saves memory, because OpenSSL's buffers never shrink, even while a connection is idle.
+"""
 
 ClientCheck = Callable[[dict[str, Any], str], Awaitable[None]]
 """Takes a client's verified certificate and its IP address, and raises ssl.SSLError to refuse the client."""
@@ -61,7 +64,7 @@ class TlsStream(Stream):
         self._peer_closed = False
         """True if close_notify arrived while reading was paused.
 
-        As without TLS, the handler first finishes its requests.
+        The handler finishes its requests before the connection closes, as it does without TLS.
         """
         self._settled = asyncio.Event()
         """Set when the handshake has succeeded or failed."""

@@ -33,7 +33,7 @@ class DatagramListener:
             if family == socket.AF_INET6:
                 self._socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0 if host == "::" else 1)
             if self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) < SIZE_MAX:
-                # macOS sends no datagram that is larger than the buffer, which has 9 KiB at first.
+                # Enlarge the send buffer (9 KiB by default on macOS), because macOS sends no datagram that exceeds it.
                 syscalls.set_buffer(self._socket, socket.SO_SNDBUF, SIZE_MAX)
             self._socket.bind((host, port))
         except (OSError, UnicodeError) as error:
@@ -52,7 +52,7 @@ class DatagramListener:
             try:
                 self._responder(data, partial(self._send, sender))
             except Exception:
-                # A bug costs only this response.
+                # A bug in the handler loses this response, but does not stop the server.
                 log.exception("failed to handle a datagram")
 
     def _send(self, receiver: tuple[str, int], response: bytes | None) -> None:

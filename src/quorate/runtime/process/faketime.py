@@ -1,4 +1,4 @@
-"""Starts a process with a later or a faster clock, through the system's libfaketime."""
+"""Starts a process with a clock that is ahead or runs faster, through the system's libfaketime."""
 
 import glob
 import os
@@ -50,7 +50,7 @@ class FakeClock:
     def __init__(self, library: Path, folder: Path) -> None:
         self._original = library
         self._usual, self._for_librdkafka = folder / "usual.so", folder / "for-librdkafka.so"
-        # Python's time.sleep needs its monotonic deadline unchanged.
+        # Do not fake clock_nanosleep, because Python's time.sleep passes it a monotonic deadline that must not change.
         usual = _without(library.read_bytes(), b"clock_nanosleep")
         self._usual.write_bytes(usual)
         # Do not fake these two functions for librdkafka. It uses them to compute deadlines for C11's cnd_timedwait,
@@ -76,6 +76,6 @@ def _without(library: bytes, function: bytes) -> bytes:
 
 
 def remove_remains(pid: int) -> None:
-    """Delete the shared memory that libfaketime creates in the first process of a tree. A kill leaves it behind."""
+    """Delete the shared memory that libfaketime creates in the first process of a tree. It remains after a kill."""
     for name in (f"faketime_shm_{pid}", f"sem.faketime_sem_{pid}"):
         unlink_shared_memory(name)

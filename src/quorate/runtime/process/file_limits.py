@@ -2,7 +2,7 @@
 
 Clients must not use up all descriptors: a member stops if its log cannot open the next file, and is isolated if it
 cannot connect to its peers. So clients are rejected when ``RESERVED`` or fewer descriptors are left, and connections to
-member ports when half as many are left. Files and outgoing connections may still use up the rest. For that
+member ports are rejected when half as many are left. Files and outgoing connections may still use up the rest. For that
 case, a few descriptors are held open as a reserve for files.
 """
 
@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 RESERVED: Final = 32
-"""The descriptors kept for files and member connections. With a low limit, a quarter of it is kept."""
+"""The number of descriptors kept for files and member connections. At most a quarter of the limit is kept."""
 EXHAUSTED: Final = (errno.EMFILE, errno.ENFILE)
 """The error numbers that mean that no descriptor is left."""
 _SPARE_DESCRIPTORS: Final = 8
@@ -27,7 +27,7 @@ Value = TypeVar("Value")
 def for_clients() -> int:
     """Return the lowest descriptor number that clients may not use.
 
-    The kernel assigns the lowest free number, so a higher one means that few are left.
+    The kernel assigns the lowest free number, so a high number means that few descriptors are left.
     """
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return 1 << 31 if limit == resource.RLIM_INFINITY else limit - min(RESERVED, limit // 4)
@@ -51,8 +51,8 @@ def for_files() -> int:
 def for_written_files() -> int:
     """Return the descriptor number below which files stay open for writing, even if their cache is at its capacity.
 
-    A broker writes to all of its partitions in turn, and would otherwise open a file for most writes. All caches
-    together take at most a quarter of the limit beyond their capacities.
+    A broker writes to all of its partitions in turn, and would otherwise open a file for most writes. The extra files
+    of all caches together use at most a quarter of the process's limit.
     """
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return 0 if limit == resource.RLIM_INFINITY else limit // 4

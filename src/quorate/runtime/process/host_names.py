@@ -23,7 +23,7 @@ _NSCD: Final = "/var/run/nscd/socket"
 
 @cache
 def is_supported() -> bool:
-    """Return whether a command can have names of its own, by trying it."""
+    """Return whether a command can have its own ``/etc/hosts``, by starting such a command."""
     if not syscalls.has_namespaces() or os.path.exists(_NSCD):
         return False
     try:
@@ -50,6 +50,6 @@ def provided(addresses: Mapping[str, str]) -> Iterator[dict[str, str]]:
 
 
 def preexec(environment: Mapping[str, str]) -> Callable[[], None] | None:
-    """Return the ``preexec_fn`` for a command with this environment, or None if it has no names of its own."""
+    """Return the ``preexec_fn`` for a command with this environment, or None if it needs no extra host names."""
     path = environment.get(_VARIABLE)
     return partial(syscalls.mount_privately, path, _HOSTS) if path else None

@@ -1,7 +1,7 @@
-"""A program that signals the children of a process when it ends, on systems without a parent-death signal.
+"""A program that signals a process's children when that process ends, on systems without a parent-death signal.
 
-Its argument is the PID of that process, which is also its own parent. Its input is a pipe, to which each child writes a
-``RECORD``. It runs with ``python -I -S``, so that it starts fast, and can import only the standard library.
+Its argument is the PID of that process, which is also the watchdog's parent. Its input is a pipe, to which each child
+writes a ``RECORD``. It runs with ``python -I -S``, so that it starts fast, and can import only the standard library.
 """
 
 import os

@@ -1,6 +1,7 @@
-"""Child processes that die with their parent, even if it is killed with SIGKILL.
+"""Child processes that die with their parent, even if the parent is killed with SIGKILL.
 
-Linux signals them itself. On other systems, one more child does that (``runtime.process.orphan_watchdog``).
+On Linux, the kernel signals the children. On other systems, a watchdog process does that
+(``runtime.process.orphan_watchdog``).
 """
 
 import contextlib

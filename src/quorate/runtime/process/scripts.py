@@ -19,8 +19,9 @@ ExitCallback = Callable[[int | None, bytes, int], None]
 class Script(asyncio.SubprocessProtocol):
     """A program that starts on construction. ``callback`` is called once, unless the script is cancelled.
 
-    The last ``output_max`` bytes of its standard output and standard error are kept. It reads ``stdin``, and has the
-    environment ``variables``, or else this process's. Without ``timeout_ms``, it may run for any time.
+    The last ``output_max`` bytes of its standard output and standard error are kept. The program reads ``stdin`` as its
+    input. Its environment is ``variables``, or by default the environment of this process. Without ``timeout_ms``, it
+    may run indefinitely.
     """
 
     def __init__(

@@ -106,10 +106,10 @@ def syncs() -> bool:
 
 @contextlib.contextmanager
 def without_syncs() -> Iterator[None]:
-    """Omit all syncs in this process and in its forks, for a directory that is deleted at the end of the block.
+    """Omit all syncs in this process and in its forks. Use this only if the data is deleted at the end of the block.
 
-    The kernel keeps the writes of a killed process, so only a crash of the machine loses them. The state is in memory
-    only. No variable or file can turn it on, and a program that is executed does not inherit it.
+    The kernel keeps the writes of a killed process, so only a crash of the machine loses them. This mode is a flag in
+    memory. No environment variable or file can turn it on, and a program that is executed does not inherit it.
     """
     global _syncs
     before, _syncs = _syncs, False
@@ -122,8 +122,9 @@ def without_syncs() -> Iterator[None]:
 def fsync(fd: int) -> None:
     """Make a file or a directory durable. Raises OSError.
 
-    On macOS, fsync(2) leaves the data in the drive's cache, and F_FULLFSYNC empties that. Some file systems, such as
-    network shares, have only the former. Any other error is raised, because a second sync could hide the loss.
+    On macOS, fsync(2) leaves the data in the drive's cache, and F_FULLFSYNC flushes that cache. Some file systems, such
+    as network shares, do not support F_FULLFSYNC, so fsync(2) is used there. Any other error from F_FULLFSYNC is
+    raised, because a second sync could succeed although data was lost.
     """
     if not _syncs:
         return
@@ -171,8 +172,8 @@ def aio_numbers() -> tuple[int, int, int, int] | None:
 def read_cached(fd: int, buffer: memoryview | bytearray, offset: int) -> int:
     """Read from the page cache without waiting for the drive.
 
-    Returns the number of bytes, or -1 if they are not cached or the system cannot report that. A thread must read them
-    then.
+    Returns the number of bytes, or -1 if they are not cached or the system cannot report that. In that case, the caller
+    must read them on a worker thread.
     """
     try:
         count: int = _os.preadv(fd, [buffer], offset, _os.RWF_NOWAIT) if _NOWAIT else -1
@@ -222,7 +223,7 @@ def ignores_case(path: str) -> bool:
 def raise_file_limit() -> None:
     """Raise the soft limit on open files as far as possible.
 
-    macOS starts at 256. It reports no hard limit, but has one.
+    On macOS, the default soft limit is 256. The hard limit is reported as unlimited, although there is a maximum.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     ceiling = _OPEN_MAX if hard == resource.RLIM_INFINITY else hard
@@ -295,8 +296,8 @@ def set_buffer(sock: socket.socket, option: int, size: int) -> None:
 def check_port(host: str, port: int) -> None:
     """Raise EADDRINUSE if another program serves the port, on a system whose bind(2) would not.
 
-    With SO_REUSEADDR, macOS lets a server bind one address while another listens on all. It then takes the other's
-    clients.
+    With SO_REUSEADDR, macOS lets a server bind one address while another server listens on the same port of all
+    addresses. The new server would then take the other server's clients.
     """
     if _LINUX:
         return
@@ -362,9 +363,9 @@ def default_source_address() -> str:
 
 
 def socket_folder_parent(room: int = 40) -> str:
-    """Return the directory for temporary directories of unix sockets: the usual one, unless its path is too long.
+    """Return the directory in which to create temporary directories for unix sockets.
 
-    There is room for ``room`` more bytes below it.
+    This is the usual temporary directory if its path plus ``room`` bytes fits into a socket address, or else ``/tmp``.
     """
     import tempfile
 
@@ -481,7 +482,10 @@ def wait_for_signal(numbers: Collection[int]) -> tuple[int, bool]:
 
 
 def adopt_orphans() -> None:
-    """Become the parent of each descendant whose own parent ends. Do nothing if ``process_ids`` could not list them."""
+    """Become the parent of each descendant whose own parent ends.
+
+    Do nothing on a system without procfs, where ``process_ids`` cannot list the adopted processes.
+    """
     if _PROCFS and (prctl := _c_function("prctl")) is not None:
         prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
@@ -548,7 +552,8 @@ def process_ids() -> list[int]:
     """Return the ids of all processes, roughly the oldest first, or none if the system has no procfs."""
     found = [int(name) for name in os.listdir("/proc") if name.isdigit()] if _PROCFS else []
     newest = int(read_procfs("loadavg").rpartition(" ")[2] or 0)
-    return sorted(found, key=lambda pid: pid <= newest)  # Higher ids are from before the counter wrapped around.
+    # Ids above ``newest`` were assigned before the counter wrapped around.
+    return sorted(found, key=lambda pid: pid <= newest)
 
 
 def process_status(name: str) -> list[bytes]:

@@ -4,9 +4,10 @@ The thread shares the GIL with the loop. CPython hands the GIL to a waiting thre
 which the holder never released it. A loop releases it briefly at every poll. In measurements, a loop with iterations of
 0.1 ms starved a thread for up to two seconds.
 
-So when a job has been pending for more than a millisecond, the switch interval is set to its minimum; the worker also
-has no timer slack. Its request for the GIL is then always made and always honored. Otherwise the interval stays long,
-because with a short one the two threads constantly take the GIL from each other.
+So when a job has been pending for more than a millisecond, the switch interval is set to its minimum. The worker also
+runs without timer slack (the delay that the kernel may add to a timed wait). The worker's wait then ends in time to
+request the GIL, and the loop must hand it over. At all other times the interval stays long, because with a short one
+the two threads constantly take the GIL from each other.
 """
 
 import asyncio

@@ -8,7 +8,7 @@ from quorate.runtime.tls.context import PemSource, Source, Tls, accepting, conne
 from quorate.security.tls_settings import SUITES_1_3, TLS_1_2, TLS_1_3, PemFiles, TlsSettings, openssl_suite
 
 _PREFERRED_1_3 = "TLS_AES_256_GCM_SHA384"
-"""The first of OpenSSL's TLS 1.3 suites."""
+"""The TLS 1.3 cipher suite that OpenSSL prefers."""
 
 
 class ContextBuilder(Tls):
@@ -63,7 +63,7 @@ def _source(settings: TlsSettings) -> Source:
 
 
 class _Restricted(ssl.SSLObject):
-    """A TLS connection whose handshake fails if it ends in a TLS 1.3 suite that is not one of ``suites``."""
+    """A TLS connection whose handshake fails if it negotiates a TLS 1.3 suite that is not one of ``suites``."""
 
     suites: frozenset[str]
 

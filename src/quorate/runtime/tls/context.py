@@ -266,10 +266,10 @@ class _WeakDigestError(UsageError):
 
 
 def _load_weak(source: Source, context: ssl.SSLContext) -> None:
-    """Load certificates at security level 1, which like Java needs keys of 1024 bits. Raises UsageError.
+    """Load certificates at security level 1, which accepts 1024-bit keys as Java does. Raises UsageError.
 
-    Java also accepts SHA-1, for which OpenSSL 3 has only level 0. That level checks nothing, so it is used only if the
-    server's own certificate needs it.
+    Java also accepts SHA-1, which OpenSSL 3 accepts only at level 0. That level checks nothing, so it is used only if
+    the server's own certificate needs it.
     """
     _set_security_level(context, 1)
     try:

@@ -156,7 +156,7 @@ def _read_pkcs12(data: bytes, password: str, path: str) -> _Content:
     chain, issuers = [store.cert.certificate], {other.certificate.subject: other.certificate for other in others}
     while chain[-1].issuer != chain[-1].subject and chain[-1].issuer in issuers:
         chain.append(issuers.pop(chain[-1].issuer))
-    # Certificates that are only part of the chain have no alias, or their subject as one. They are not trusted.
+    # Do not trust certificates that are only part of the chain. Their alias is missing, or is their subject name.
     named = [other.certificate for other in others if other.friendly_name and not _SUBJECT.match(other.friendly_name)]
     return _Content(
         key + b"".join([each.public_bytes(pem) for each in chain]),

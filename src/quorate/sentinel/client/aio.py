@@ -21,7 +21,7 @@ async def execute_confirmed(
     pipeline: Pipeline,
     *,
     replicas: int = 1,
-    timeout: float = 1.0,  # noqa: ASYNC109  # The server applies it.
+    timeout: float = 1.0,  # noqa: ASYNC109  # The server applies the timeout.
     raise_on_error: bool = True,
 ) -> list[Any]:
     """Execute a pipeline of ``redis.asyncio``, and wait until replicas have its writes.
@@ -30,7 +30,7 @@ async def execute_confirmed(
     unknown, and the connection is closed.
 
     Args:
-        pipeline: The commands. It may be a transaction, watch keys and call scripts.
+        pipeline: The pipeline to execute. Transactions, watched keys and scripts are supported.
         replicas: The number of replicas that must acknowledge the writes.
         timeout: The seconds to wait for the replicas. It must be less than the client's ``socket_timeout``.
         raise_on_error: If False, the error of a command that failed is returned as its result.
@@ -87,7 +87,7 @@ async def _exchange(pipeline: Pipeline, connection: Any, batch: Batch) -> list[A
             except ResponseError as error:
                 replies.append(error)
     except BaseException as error:
-        await connection.disconnect(nowait=True)  # Its next user must not read the remaining replies.
+        await connection.disconnect(nowait=True)  # The connection's next user must not read the remaining replies.
         if isinstance(error, Exception):
             raise outcome_unknown(describe(error)) from error
         raise

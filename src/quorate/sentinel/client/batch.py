@@ -56,14 +56,15 @@ def get_connection(pool: Any) -> Any:
 
 
 def watching_socket(pipeline: Any) -> object:
-    """Return the socket that holds the pipeline's WATCH, or None if it watches nothing. Raises WatchError if closed.
+    """Return the socket that holds the pipeline's WATCH, or None if the pipeline watches no keys.
 
-    If the socket is closed, redis-py would reconnect silently, and run the transaction without the WATCH. It has no
-    public name for the socket.
+    Raises WatchError if the socket is closed, because redis-py would reconnect silently, and run the transaction
+    without the WATCH. This function reads private attributes, because redis-py does not expose the socket.
     """
     if not pipeline.watching:
         return None
-    connection = getattr(pipeline.connection, "_conn", pipeline.connection)  # The client-side cache wraps it.
+    # With client-side caching, the real connection is inside a wrapper.
+    connection = getattr(pipeline.connection, "_conn", pipeline.connection)
     socket = connection._sock if hasattr(connection, "_sock") else connection._writer
     if socket is None:
         raise WatchError(WATCH_LOST)

@@ -25,7 +25,7 @@ def execute_confirmed(
     most once, whatever the client's ``retry`` setting. The pipeline is empty afterwards.
 
     Args:
-        pipeline: The commands. It may be a transaction, watch keys and call scripts.
+        pipeline: The pipeline to execute. Transactions, watched keys and scripts are supported.
         replicas: The number of replicas that must acknowledge the writes.
         timeout: The seconds to wait for the replicas. It must be less than the client's ``socket_timeout``.
         raise_on_error: If False, the error of a command that failed is returned as its result.
@@ -92,7 +92,7 @@ def _exchange(pipeline: Pipeline, connection: Any, batch: Batch) -> list[Any]:
             except ResponseError as error:
                 replies.append(error)
     except BaseException as error:
-        connection.disconnect()  # Its next user must not read the remaining replies.
+        connection.disconnect()  # The connection's next user must not read the remaining replies.
         if isinstance(error, Exception):
             raise outcome_unknown(describe(error)) from error
         raise

@@ -29,7 +29,10 @@ HANDLERS: dict[str, Handler] = {
 
 _WHILE_SUBSCRIBED = frozenset(("ping", "subscribe", "unsubscribe", "psubscribe", "punsubscribe"))
 _HTTP_WORDS = frozenset((b"post", b"host:"))
-"""The words that start an HTTP request or header. A web page may have made a browser send the request."""
+"""The words that start an HTTP request or header.
+
+A client that sends one is disconnected, because a web page may have made a browser send the request.
+"""
 
 
 def run(client: Client, request: list[bytes]) -> CommandResult:
@@ -48,7 +51,7 @@ def run(client: Client, request: list[bytes]) -> CommandResult:
     if not client.authenticated and not server.users.open and "no_auth" not in command.flags:
         return ReplyError("NOAUTH Authentication required.")
     client.last_command = command.name
-    user = server.users.by_name[client.username]  # The deletion of a user ends its connections.
+    user = server.users.by_name[client.username]  # The user exists, because deleting a user closes its connections.
     denial = None if "no_auth" in command.flags else user.denial(command, arguments)
     if denial is not None:
         server.users.log_denial(*denial, client.username, client_line(client), server.env.now())

@@ -196,7 +196,7 @@ def failover(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def _is_sentinel(client: Client) -> bool:
-    """Return whether the client is another sentinel's link. A command from there was forwarded once already."""
+    """Return whether the client is another sentinel's link, whose commands must not be forwarded a second time."""
     return client.name.startswith(b"sentinel-") and client.name.endswith(b"-cmd")
 
 

@@ -25,7 +25,7 @@ _CHECKSUM = Struct(">I")
 
 
 class Snapshot(NamedTuple):
-    """The result of the log up to index ``last``: the voters, and the value with its version."""
+    """The state after applying the log up to index ``last``: the voters, and the value with its version."""
 
     last: int
     voters: Members
@@ -56,7 +56,7 @@ class AgreementState(NamedTuple):
     group: int
     """The random id of the group."""
     token: int
-    """A random number that names this voter. A sentinel that has lost its state gets another one."""
+    """A random number that names this voter. A sentinel that has lost its state gets a new number."""
     snapshot: Snapshot
     promised: int = 0
     accepted: int = 0

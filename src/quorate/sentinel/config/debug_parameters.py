@@ -26,7 +26,7 @@ class DebugParameters:
         self.tilt_trigger = 2000
         self.tilt_period = 30_000
         self.slave_reconf_timeout = 10_000
-        """The time that a replica has to apply REPLICAOF before the next replica is reconfigured."""
+        """The longest wait for a replica to apply REPLICAOF before the next replica is reconfigured."""
         self.min_link_reconnect_period = 15_000
         """The minimum age at which a silent connection is replaced."""
         self.election_timeout = 10_000

@@ -65,7 +65,10 @@ class MasterConfig:
 
     config_epoch: int = 0
     leader_epoch: int = 0
-    """The last epoch in which this sentinel voted. The candidate is not saved, since there is no second vote."""
+    """The last epoch in which this sentinel voted.
+
+    The candidate is not saved, because the sentinel never votes again in that epoch.
+    """
     replicas: list[Address] = field(default_factory=list)
     sentinels: list[KnownSentinel] = field(default_factory=list)
     agreement: AgreementState | None = None

@@ -1,7 +1,7 @@
 """Glob patterns with Redis's syntax (``stringmatchlen``): ``*``, ``?``, ``[abc]``, ``[^a-z]`` and backslash escapes.
 
-For any pattern, the time to match is bounded by the product of both lengths. The pieces between stars are searched in
-order, and each is matched at its first occurrence.
+For any pattern, the time to match is bounded by the length of the pattern times the length of the text. The pieces
+between stars are searched in order, and each is matched at its first occurrence.
 """
 
 import re

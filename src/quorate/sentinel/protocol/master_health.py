@@ -54,7 +54,7 @@ class MasterHealth(NamedTuple):
 
 
 def parse_health(reply: Value) -> list[MasterHealth]:
-    """Parse a reply in RESP2. An error, such as that of a redis-sentinel, has no entries."""
+    """Parse a reply in RESP2. Return no entries for an error reply, such as redis-sentinel sends."""
     found = []
     for entry in map(_array, _array(reply)):
         fields = dict(zip(map(_text, entry[::2]), entry[1::2], strict=False))

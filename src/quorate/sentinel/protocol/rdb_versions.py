@@ -8,7 +8,7 @@ Valkey 8.1 and 9.1, and from the release notes of later versions.
 from quorate.sentinel.protocol.info_parser import parse_number
 
 _REDIS = (((8, 8), 14), ((8, 6), 13), ((7, 4), 12), ((7, 2), 11), ((7, 0), 10), ((5, 0), 9))
-"""The RDB format by the first version that writes it. A server reads all formats up to its own."""
+"""Each RDB format, with the first server version that writes it. A server reads all formats up to its own."""
 _VALKEY = 11
 
 

@@ -299,7 +299,7 @@ unsubscribe                          -1  subscribe                    -         
     channel?+
     Unsubscribe from events
 """
-"""The commands. Each has three lines, and a line with a deeper indentation continues the previous one.
+"""The commands, with three lines for each. A line with a deeper indentation continues the previous line.
 
 The first line has the name (with ' if it is not listed), the arity (including the name; a negative arity is a minimum),
 the flags, the categories that the flags do not imply, the first Redis version, and the complexity. The second line has

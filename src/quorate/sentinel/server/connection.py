@@ -34,7 +34,7 @@ from quorate.sentinel.server.users import Users
 log = getLogger(__name__)
 
 TURN_BYTES = 64 * 1024
-"""The reply bytes after which a client yields to other clients."""
+"""After this many bytes of replies to one client, the server lets other clients have a turn."""
 UNREAD_MAX = 32 << 20
 """The hard output limit of a subscriber, in bytes. Beyond it, the subscriber is dropped."""
 UNREAD_LONG_MAX = 8 << 20

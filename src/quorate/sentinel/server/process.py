@@ -60,7 +60,7 @@ class ServerStats:
         self.rates = 0.0, 0.0, 0.0
 
     def current_rates(self, now: int) -> tuple[float, float, float]:
-        """Return the commands, input bytes and output bytes per second. A new sample needs at least one second."""
+        """Return the commands, input bytes and output bytes per second. The rates change at most once a second."""
         then, *before = self.since
         if now - then >= SECOND:
             counts = self.commands, self.input, self.output

@@ -85,7 +85,7 @@ class Users:
     def authenticate(self, name: str, password: bytes) -> User | None:
         user = self.by_name.get(name)
         if user is None:
-            password_hash(password)  # An unknown user must take as long as a wrong password.
+            password_hash(password)  # Rejecting an unknown user must take as long as rejecting a wrong password.
             return None
         return user if user.accepts(password) else None
 

@@ -112,7 +112,7 @@ class Operator:
         self.by = by
 
     def gtid(self, text: str) -> Gtid:
-        """Parse a transaction id. Raises UsageError if it is foreign or belongs to another space."""
+        """Parse a transaction id. Raises UsageError if it is not a Quorate id, or belongs to another space."""
         found = parse(text)
         if found is None:
             raise UsageError(
@@ -186,7 +186,7 @@ class Operator:
                 found.blocking_error = str(error)
         if locks and found.outcome is not Outcome.COMMITTED and hasattr(participant, "entry_of"):
             entry = yield from invoke(f"{name}: entry", participant, participant.entry_of, found.branch)
-            # An entry is emptied when its branch has ended as decided.
+            # Skip an empty entry. An entry is emptied when its branch has ended as decided.
             if entry is not None and (entry.events is None or entry.events or entry.offsets):
                 found.entry = entry
         return found
@@ -340,7 +340,8 @@ class Operator:
             outcome = yield from self._outcome(participant, kept, record)
             if outcome not in (Outcome.COMMITTED, Outcome.ABORTED):
                 if record.decision is Decision.ABORT:
-                    # Nothing is prepared, and not every participant remembers a rollback.
+                    # Assume that the branch is gone: it is not prepared, and not every participant remembers a
+                    # rollback.
                     return None
                 raise QuorateError("its outcome cannot be determined")
         return outcome

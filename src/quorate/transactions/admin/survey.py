@@ -139,7 +139,7 @@ def _take(
 
 
 def why_foreign(prepared: Prepared, participants: Mapping[str, Participant], space: str) -> str | None:
-    """Return the reason why a branch is foreign.
+    """Return the reason why a branch is *foreign*, which means that recovery leaves it alone.
 
     Return None if it belongs to another participant on the same server, which lists it too.
     """

@@ -44,7 +44,7 @@ class _Server:
 
     Attributes:
         created: The time at which the log was created.
-        incarnation: The last incarnation of the log's server that a sweep has seen.
+        incarnation: The last incarnation (``protocol.incarnations``) of the log's server that a sweep has seen.
         noticed: The time at which a sweep first saw that incarnation.
         compared: The participants whose witnesses have all been compared with the log since then.
     """
@@ -56,7 +56,7 @@ class _Server:
 
 
 class LossCheck:
-    """One process's checks for lost decisions. Each raises QuorateError if it could not be completed."""
+    """One process's checks for lost decisions. Each check raises QuorateError if it could not be completed."""
 
     def __init__(self, decisions: DatabaseLog, space: str) -> None:
         self._log = decisions
@@ -68,7 +68,7 @@ class LossCheck:
         """The number of commits at the end of ``_seen`` that have not been checked yet."""
 
     def forked(self) -> None:
-        """Leave the parent's commits to the parent."""
+        """Forget the inherited commits in a forked child, because the parent checks them."""
         self._log.commits.clear()
         self._seen = {}
 
@@ -78,7 +78,7 @@ class LossCheck:
             try:
                 latest = self._log.commits.popleft()
             except IndexError:
-                # Another thread's sweep has taken the last one.
+                # Another thread's sweep has emptied the queue.
                 break
             self._seen[latest.gtid] = latest
             self._unchecked += 1
@@ -129,7 +129,7 @@ class LossCheck:
         record = amended(record, heuristic=heuristic if took_part else {})
         stored = yield from self._log.restore(record)
         if stored.reason != TOO_LATE and stored is not record and (took_part or stored.decision is Decision.ABORT):
-            # Recovery has aborted it meanwhile, or another process has restored it.
+            # Recovery has aborted the transaction meanwhile, or another process has restored it.
             took_part = True
             yield from self._log.amend([amended(stored, heuristic=heuristic)])
         extra = {"gtid": record.gtid.text, "participant": self._name}

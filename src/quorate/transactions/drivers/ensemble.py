@@ -4,7 +4,7 @@ Requests have a time limit and are never resent. If the response to a write is l
 and the caller must check.
 
 A session's reads are monotonic on any server, but a new session may see an older state than the previous one did. So
-requests that must see one history are sent together, and are served in one session or not at all.
+requests that must see a consistent sequence of states are sent together, and are served in one session or not at all.
 """
 
 import re

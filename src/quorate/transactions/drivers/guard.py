@@ -16,8 +16,8 @@ from quorate.errors import UsageError
 MYSQL_ENDINGS = ("commit", "rollback", "begin", "change_user", "connect", "_connect")
 """The guarded methods of PyMySQL and similar drivers. The server rejects the equivalent statements.
 
-The last three replace the session, so later statements would run outside the transaction. ``ping`` reconnects through
-``connect`` or ``_connect``.
+The last three methods replace the session, so later statements would run outside the transaction. ``ping`` reconnects
+through ``connect`` or ``_connect``.
 """
 _WORDS = ("commit", "rollback", "abort", "end", "begin", "start", "prepare")
 _QUOTED = re.compile(

@@ -29,7 +29,7 @@ _INCLUDE_DEPTH = 10
 
 
 def resolve(parameters: Mapping[str, Any]) -> tuple[dict[str, Any], str]:
-    """Return PyMySQL's arguments, and the TLS mode or "". Pass the resulting context to ``enforce``.
+    """Return PyMySQL's arguments, and the TLS mode or "". Pass the SSL context that PyMySQL builds to ``enforce``.
 
     Arguments override the same options of the file. If several modes are set, the strictest applies, unless an argument
     disables TLS.
@@ -61,7 +61,8 @@ def resolve(parameters: Mapping[str, Any]) -> tuple[dict[str, Any], str]:
     if single and verifies is False:
         ssl_options["verify_mode"] = False
     if isinstance(own, Mapping):
-        # PyMySQL checks the host name against a CA in ``ssl``. Only an argument may turn that off.
+        # PyMySQL checks the host name if ``ssl`` names a CA. An argument may turn that off, but the option file may
+        # not.
         if own and not single and not parameters.get("ssl_mode"):
             ssl_options.pop("check_hostname", None)
         ssl_options |= own

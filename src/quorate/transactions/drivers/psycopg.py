@@ -45,7 +45,7 @@ _RESET = (
     "pg_advisory_unlock_all(); discard temp; discard sequences; "
     "select name from pg_prepared_statements where from_sql and name not like 'quorate%'"
 )
-"""DISCARD ALL, except for the statements that the driver has prepared and still uses.
+"""The equivalent of DISCARD ALL, except that it keeps the statements that the driver has prepared and still uses.
 
 The query lists the application's prepared statements, so that they can be deallocated.
 """

@@ -284,7 +284,11 @@ class PyMySQLScript(PyMySQLRequest):
             sock.settimeout(timeout)
 
     def _read(self, first: int, switches: bool) -> Iterator[bool]:
-        """Read one response at each step, and yield False if another follows. Raises the statements' error last."""
+        """Read one response at each step, and yield False if another response follows.
+
+        If a statement of the script failed, its error is raised after all responses have been read. An error in the
+        ``first`` responses, which precede those of the script, is raised at once.
+        """
         connection = self._connection
         for _ in range(first):
             yield from self._read_results([])

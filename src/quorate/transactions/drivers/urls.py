@@ -16,7 +16,7 @@ _MYSQL_TEXTS = (
 )  # fmt: skip
 _MYSQL_FLAGS = ("ssl_disabled", "ssl_verify_cert", "ssl_verify_identity")
 _MYSQL_IGNORED = ("binary_prefix", "connect_timeout", "local_infile", "read_timeout", "use_unicode", "write_timeout")
-"""These options concern only the engine's own connections."""
+"""The URL options that are ignored, because they concern only the SQLAlchemy engine's own connections."""
 
 
 def _parse(name: str, url: Any, *backends: str) -> Any:

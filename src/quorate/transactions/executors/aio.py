@@ -78,7 +78,8 @@ class AsyncExecutor:
         try:
             return list(await asyncio.gather(*tasks))
         except BaseException:
-            # If the caller is cancelled, cancel all flows, and let them release their resources before it continues.
+            # If the caller is cancelled, cancel all flows, and let them release their resources before the caller
+            # continues.
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)

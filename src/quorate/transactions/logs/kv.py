@@ -167,8 +167,8 @@ class KvLog:
     def amend(self, records: Sequence[DecisionRecord]) -> Flow[None]:
         """Amend the records.
 
-        Most records are still as they were decided, and are overwritten in batches. A record that another process has
-        changed is read and merged first, and a deleted one stays deleted.
+        Most records have not changed since they were first written, so they are overwritten in batches. A record that
+        another process has changed is read and merged first, and a deleted one stays deleted.
         """
         for at in range(0, len(records), _CHUNK):
             chunk = {record.gtid.text: record for record in records[at : at + _CHUNK]}

@@ -386,7 +386,8 @@ class LocalLog:
         while True:
             data = os.pread(self._descriptor, read, self._at)
             found = data.rstrip(b"\0")
-            # No entry has a run of zeros as long as its two headers.
+            # A run of zeros that has the length of an entry's two headers marks the end, because no entry contains such
+            # a run.
             if len(data) - len(found) >= _HEAD.size + _KIND.size or self._at + len(data) >= size:
                 return found
             read *= 4
@@ -505,7 +506,8 @@ class LocalLog:
                     self._in_flush = False
                     self._flushing.notify_all()
                 raise
-            # The kernel may have dropped the pages that it could not write, so nothing can be promised any more.
+            # Mark the log as failed. The kernel may have dropped the pages that it could not write, so a later flush
+            # would not prove that the data is on disk.
             with self._flushing:
                 self._failed = error
                 self._in_flush = False
@@ -541,7 +543,8 @@ class LocalLog:
         old = os.fstat(self._descriptor)
         new.unlink(missing_ok=True)
         with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
-            # Registers hold application data, so the permissions are kept. Only root can keep another user as owner.
+            # Registers hold application data, so copy the old file's permissions and owner. Only root can make another
+            # user the owner.
             for owner in ((-1, old.st_gid), (old.st_uid, -1)):
                 with suppress(PermissionError):
                     os.fchown(file.fileno(), *owner)

@@ -3,13 +3,14 @@
 The layout is::
 
     /quorate/txn/<space>/d/<bucket>/<gtid>    the record; one of 256 buckets, by the CRC-32 of the id
-    /quorate/txn/<space>/f/<a>/<b>/<c>/<gtid>    the record once it is settled, by the digits of its start
+    /quorate/txn/<space>/f/<a>/<b>/<c>/<gtid>    the record once it is settled, by its transaction's start time
     /quorate/txn/<space>/horizon              a transaction with an earlier deadline can no longer be decided
     /quorate/txn/<space>/r/<participant>/<name>    a register: its version as 8 bytes, and its value
 
-A decision is one multi. It creates the record, and checks that the horizon has not changed since it was compared with
-the transaction's deadline. The transaction's own writes to other znodes are attached to that multi. So the
-transaction's conditions, its writes and the decision are one entry of the ensemble's log.
+A decision is written with one multi (ZooKeeper's atomic batch of operations). The multi creates the record, and checks
+that the horizon has not changed since it was compared with the transaction's deadline. The transaction's own writes to
+other znodes are attached to that multi. So the transaction's conditions, its writes and the decision are one entry of
+the ensemble's log.
 
 The record is created first in the multi, because ZooKeeper reports only the first operation that fails. A retry after a
 lost response must learn that the record exists, rather than fail on a znode that its own first attempt changed.
@@ -23,8 +24,8 @@ records that it finds to the archive, so that later listings need not read them.
 An archived transaction must not be decided again, but a multi cannot check that a znode is missing. So the horizon's
 znode also stores the latest start time of any archived transaction. A transaction that began at or before that time is
 looked up in the archive before it is decided. A move has three steps: copy the records, write the horizon's znode, and
-delete the originals. So a concurrent decision fails because the original exists, or fails because the horizon's version
-has changed, or has seen the copy.
+delete the originals. So a process that tries to decide the transaction during a move cannot write a second decision.
+Either it sees the copy, or its multi fails because the original still exists or the horizon's version has changed.
 
 The copy stays until the record is deleted, and gets every amendment. A record that becomes unsettled again is in both
 places.
@@ -67,7 +68,7 @@ REQUEST_MAX = 1_000_000
 """The default size limit in bytes. A server disconnects a client that exceeds jute.maxbuffer (default: 1,048,575)."""
 _BUCKETS = 256
 _FOLDERS = (slice(0, 4), slice(4, 6), slice(6, 8))
-"""The digits of a transaction's start that name its folders in the archive."""
+"""The digits of a transaction's start time that name its folders in the archive."""
 _CHUNK = 500
 _CHUNK_BYTES = 200_000
 _WINDOW = 250
@@ -76,7 +77,10 @@ _REGISTER_WINDOW = 32
 """The maximum number of register reads in flight. Each response may have nearly 1 MB."""
 _REGISTER_VERSION = struct.Struct(">Q")
 _ZNODE_VERSIONS = 1 << 30
-"""A register's znode is created again after this many writes. A znode's version is an int32, and -1 matches any."""
+"""A register's znode is created again after this many writes, which resets the znode's version.
+
+That version is an int32. It must not wrap around to -1, which matches any version.
+"""
 
 
 class ZnodeWrites:
@@ -87,7 +91,7 @@ class ZnodeWrites:
 
 
 class _Horizon(NamedTuple):
-    """The horizon's znode. ``archived`` is the latest start of a transaction in the archive."""
+    """The horizon's znode. ``archived`` is the latest start time of a transaction in the archive."""
 
     version: int
     deadline: float
@@ -181,8 +185,8 @@ class ZooKeeperLog:
             writes = [create(path, record.pack()), check(self.root + "/horizon", version), *operations]
             self._check_size(writes)
             # If the response is lost, the multi may have been applied, or may still be applied after a reconnect. A
-            # retry then finds the record, which is final. Once the horizon has been raised, its check rejects a late
-            # multi.
+            # retry then finds the record, which is final. Once the horizon has been raised, a late multi fails its
+            # check of the horizon's version.
             refused = yield from self._call("commit", self.ensemble.multi, writes)
             if refused is None:
                 return record
@@ -210,12 +214,12 @@ class ZooKeeperLog:
     def read(self, gtid: Gtid) -> Flow[DecisionRecord | None]:
         """Return the transaction's record, or None.
 
-        None may be stale despite the sync, because a deposed leader may still respond to one. That is harmless: callers
-        only conclude that it is worth trying to decide, which is a compare-and-set.
+        A result of None may be stale although the read follows a sync, because a deposed leader may still respond to a
+        sync. That is harmless: callers only conclude that it is worth trying to decide, which is a compare-and-set.
 
-        A presumed abort, however, must be correct. The horizon is read first, and the record in the same session, whose
-        reads are monotonic. If the horizon was already past the deadline, nothing can have been decided between the two
-        reads.
+        A presumed abort, however, must be correct. The horizon is read first. The record is then read in the same
+        session, whose reads are monotonic. If the horizon was already past the deadline, nothing can have been decided
+        between the two reads.
         """
         reads = [get(self._path(gtid)), get(self._archived(gtid))]
         horizon, *results = yield from self._synced("read", get(self.root + "/horizon"), *reads)
@@ -234,8 +238,8 @@ class ZooKeeperLog:
 
         Records that are written during the listing may be missing.
 
-        The reads are synced, because recovery relies on this list to find the oldest unfinished decision. It lets
-        participants delete all older outcomes.
+        The reads are synced, because recovery relies on this list to find the oldest unfinished decision. Recovery then
+        lets participants delete all older outcomes.
         """
         buckets = [f"{self.root}/d/{number:02x}" for number in range(_BUCKETS)]
         listed = yield from self._synced("list", *[children(bucket) for bucket in buckets])
@@ -370,7 +374,7 @@ class ZooKeeperLog:
         yield from self._in_batches("forget", [[delete(one)] for one in reversed(self._folders(gtids))], alone=True)
 
     def _write_horizon(self, deadline: float, archived: float) -> Flow[None]:
-        """Raise both timestamps in the horizon's znode to at least these values. It always gets a new version."""
+        """Raise both timestamps in the horizon's znode to at least these values. The znode's version always grows."""
         while True:
             stored = yield from self._see_horizon()
             value = f"{max(stored.deadline, deadline)!r} {max(stored.archived, archived)!r}".encode()

@@ -47,7 +47,7 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
     tells_time: str
     """The SQL query that ``clock`` runs."""
     bound_to_session = False
-    """True if a prepared branch can be ended only on its own connection, or after that is closed."""
+    """True if a prepared branch can be ended only on its own connection, or after that connection is closed."""
     unknown_for_now = False
     """True if an UNKNOWN outcome is temporary: it resolves when a connection ends or the server restarts."""
     max_open = 0
@@ -62,7 +62,7 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
         self.pool = pool
         self.database = database
         self.warnings: list[str] = []
-        """Warnings about the server, which the coordinator removes and logs."""
+        """Warnings about the server. The coordinator takes them from this list and logs them."""
         self._begun: dict[str, AnyBranch] = {}
 
     def connect(self) -> Session:

@@ -32,7 +32,7 @@ from quorate.transactions.protocol.timings import QUERY_TIMEOUT, STORE_TIMEOUT_M
 from quorate.transactions.write_set import AsyncKv, SyncKv, WriteSet
 
 _TIDY_INTERVAL = 1 * MINUTE
-"""The store deletes outcomes in steps of one minute."""
+"""The minimum interval between two cleanups. The store deletes outcomes in steps of one minute."""
 _OUTCOMES = {
     commands.UNDECIDED: Outcome.UNKNOWN,
     commands.COMMITTED: Outcome.COMMITTED,
@@ -62,7 +62,8 @@ class Kv(Participant):
         name: The participant's name.
         store: The "host:port" of the store's members, or a client of the same kind (asyncio or blocking) as the
             coordinator.
-        key: The path of the store's key for coordinators. It is used if ``store`` has addresses.
+        key: The path of the secret key with which a coordinator authenticates to the store. It is used if ``store`` has
+            addresses.
 
     Raises:
         UsageError: The name is invalid.
@@ -124,7 +125,7 @@ class Kv(Participant):
 
     @property
     def _store(self) -> AsyncCoordinatorClient:
-        """The coordinator's requests. Those of a blocking client take the same arguments."""
+        """The client's methods for coordinators. A blocking client's methods take the same arguments."""
         requests: AsyncCoordinatorClient = self.client.coordinator
         return requests
 
@@ -261,7 +262,7 @@ class Kv(Participant):
         return _OUTCOMES[kind]
 
     def tidy(self, before: float, space: str) -> Flow[None]:
-        """Delete old outcomes. The call does nothing if ``before`` is close to that of the last cleanup.
+        """Delete old outcomes, if ``before`` has advanced by at least ``_TIDY_INTERVAL`` since the last cleanup.
 
         Args:
             before: Outcomes of transactions with an earlier deadline are deleted. In seconds since the Unix epoch.

@@ -1,10 +1,11 @@
 """MariaDB as a participant. ``xa`` has the protocol, and each of its steps is one compound statement here.
 
 While the connection that prepared a branch (its *owner*) is open, no other connection can end the branch (XAER_NOTA).
-An attempt just after the owner has disconnected may get OK, while the branch stays prepared, locked and unlisted until
-the server restarts. The protocol therefore waits for the owner's user lock. InnoDB releases the branch just after that
-lock is freed (``THD::free_connection``), which only a privileged user could observe. So the protocol waits a little
-longer, and reads the witness row after such a commit.
+An attempt to end it just after the owner has disconnected may get OK, while the branch stays prepared, locked and
+unlisted until the server restarts. The protocol therefore waits until the owner's user lock is freed. InnoDB releases
+the branch just after that lock is freed (``THD::free_connection``), but only a privileged user could observe that
+release. So the protocol waits a little longer, and verifies such a commit by reading the branch's witness row (see
+``xa``).
 
 Known defects: before 10.5.2, a prepared branch is rolled back when its connection is lost (MDEV-742). Galera Cluster
 has no XA. Quorate warns about two more defects if the binary log is on: a crash can leave the log and the storage
@@ -39,7 +40,10 @@ from quorate.transactions.protocol.participant import Blocking, Branch, Prepared
 OLDEST = (10, 5, 2)
 _NOT_ALLOWED = "1227"
 _INNODB_DELAY = 150 * MILLISECOND
-"""InnoDB's transaction tables repeat their result within 0.1 s (``CACHE_MIN_IDLE_TIME`` in its source)."""
+"""The wait for fresh data in InnoDB's transaction tables.
+
+InnoDB returns a cached result if they are read again within 0.1 s (``CACHE_MIN_IDLE_TIME`` in its source).
+"""
 _RELEASE_DELAY = 100 * MILLISECOND
 """The time that InnoDB gets to release a branch after its user lock is freed. An idle server needs microseconds.
 
@@ -86,7 +90,10 @@ class MariaDBParticipant(XaParticipant):
         super().__init__(name, pool, database, ignore_tables)
         self._listed_at = 0.0
         self._ownerless: frozenset[Gtid] = frozenset()
-        """The transactions whose branches had no owner at ``_listed_at``, so that a sweep waits once for all."""
+        """The transactions whose branches had no owner at ``_listed_at``.
+
+        Their ``_RELEASE_DELAY`` counts from that time, so a sweep waits only once, and not once per branch.
+        """
 
     def _script(self, *statements: str) -> str:
         return f"BEGIN NOT ATOMIC {'; '.join(statements)}; END"
@@ -148,8 +155,8 @@ class MariaDBParticipant(XaParticipant):
     def recover(self) -> Flow[Sequence[Prepared]]:
         """List the prepared branches, and complete the one-phase commits among them.
 
-        With a binary log, InnoDB prepares such a commit under the branch's xid, and does not flush its end. After a
-        crash the server lists it as prepared, even if it has reported success.
+        With a binary log, InnoDB prepares such a commit under the branch's xid, and does not flush the final commit
+        step. After a crash the server lists the branch as prepared, even if the commit was reported as successful.
         """
         found = []
         for prepared in (yield from super().recover()):
@@ -216,7 +223,8 @@ class MariaDBParticipant(XaParticipant):
     def measure(self) -> Flow[Mapping[str, float]]:
         """Return the number of prepared branches, and of those that the server keeps locked but does not list.
 
-        Only a restart brings the latter back. The result is empty if the user lacks the PROCESS privilege.
+        The unlisted branches are listed again only after the server restarts. The result is empty if the user lacks the
+        PROCESS privilege.
         """
         try:
             before = yield from self._detached()

@@ -95,7 +95,10 @@ class MySQLParticipant(XaParticipant):
                 yield from self._on_source("tidy, delete", NO_WAIT, delete, ignore=(LOCK_WAIT,))
 
     def _rows_of(self, keys: Sequence[Sequence[Any]]) -> str:
-        """Return a join that reads only the witness rows with these keys, as ``w``. With IN, MySQL reads them all."""
+        """Return a join that reads only the witness rows with these keys, as ``w``.
+
+        With an IN condition instead of the join, MySQL would read all witness rows.
+        """
         rows = ", ".join(f"ROW({until}, X'{gtrid.hex()}', X'{branch.hex()}')" for until, gtrid, branch in keys)
         return (
             f"(VALUES {rows}) k (until, gtrid, branch) STRAIGHT_JOIN {self._table} w FORCE INDEX (PRIMARY) "
@@ -107,8 +110,8 @@ class MySQLParticipant(XaParticipant):
     def blocking(self, branch: Branch) -> Flow[Blocking]:
         """Return the prepared branch's locks and their waiters.
 
-        InnoDB shows neither the xid nor the connection of a detached branch, so it is found by the lock on its witness
-        row. That lock is listed only after another transaction has tried to get it.
+        InnoDB shows neither the xid nor the connection of a detached branch, so the branch is found by the lock on its
+        witness row. That lock is listed only after another transaction has tried to get it.
         """
         key = ", ".join(["%", *(f"0x{part.encode().hex().upper()}" for part in (branch.gtid.text, branch.participant))])
         found = yield from self._on_source(

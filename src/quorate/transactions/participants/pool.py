@@ -23,7 +23,7 @@ class Pool:
         name: The participant's name.
         connect: Returns a new session, or raises ParticipantError. It may block or be a coroutine function.
         capacity: The maximum number of sessions in use. Further flows wait in order.
-        limit: The setting behind ``capacity``, for error messages.
+        limit: The name of the setting that determines ``capacity``, for error messages.
         resets: True if applications use the sessions, and may leave settings, locks and temporary tables behind.
     """
 
@@ -121,7 +121,7 @@ class Pool:
         self._open.release()
 
     def forked(self) -> None:
-        """Leave the idle sessions to the parent. See ``runtime.process.fork``."""
+        """Leave the idle sessions to the parent process after a fork. See ``runtime.process.fork``."""
         leave_to_parent(self._idle)
         self._idle = []
         self._open.forked()

@@ -1,7 +1,7 @@
 """PostgreSQL as a participant: PREPARE TRANSACTION, with workarounds for its undocumented pitfalls.
 
-- PREPARE TRANSACTION of a failed transaction succeeds, but rolls back. Only the command tag distinguishes a yes from a
-  no. The same holds for COMMIT.
+- PREPARE TRANSACTION of a failed transaction succeeds, but rolls back. Only the command tag distinguishes a real
+  prepare from such a rollback. The same holds for COMMIT.
 - Both statements can also take effect and then fail, if a cancel request is noticed while the slow statement is being
   logged.
 - Every branch is prepared, unless it was declared read-only. A transaction without an xid may still have effects:
@@ -105,9 +105,12 @@ WARNINGS_ON = (
     "case current_setting('client_min_messages') when 'error' then set_config('client_min_messages', 'warning', true) "
     "end"
 )
-"""Lets the warning of a cancelled wait for the standby reach the client. See ``session.REPLICATION_WAIT``."""
+"""Enables warnings, so that the client learns if its wait for the standby is cancelled.
+
+See ``session.REPLICATION_WAIT``.
+"""
 DURABLE = "case current_setting('synchronous_commit') when 'off' then set_config('synchronous_commit', 'on', true) end"
-"""Makes a commit durable, even if the application does not ask for that. Other branches rely on it."""
+"""Makes a commit durable, even if the application does not ask for that. Other branches rely on this commit."""
 _VOTE_QUERY = (
     f"select concat(pg_advisory_xact_lock_shared({{key}}), {WARNINGS_ON}, "
     "case when current_setting('synchronous_commit') in "
@@ -117,16 +120,17 @@ _VOTE_QUERY = (
     f"current_setting('{_NOT_OURS}') end, "
     f"pg_current_xact_id()::text || ' ' || {POSITION.format(lsn='pg_current_wal_insert_lsn()')}"
 )
-"""Makes the lock a transaction lock, and selects the xid both before and after forcing its assignment.
+"""Turns the branch's lock into a transaction lock, and selects the xid before and after forcing its assignment.
 
-It fails if this is not the transaction that was begun, or if the lock was released, so that no other work is committed.
-If the session has turned ``synchronous_commit`` off, the configured value applies again.
+The query fails if the current transaction is not the one that the branch began, or if the lock was released. This
+prevents other work from being committed in place of the branch. If the session has turned ``synchronous_commit`` off,
+the configured value applies again.
 """
 _CONFIRM = (
     f"set local lock_timeout = '2s'; select pg_advisory_xact_lock(1364345172, 1), {WARNINGS_ON}, "
     "pg_logical_emit_message(true, 'quorate', '') where current_setting('synchronous_standby_names') <> ''"
 )
-"""A transaction that writes only to the WAL, and so waits for the synchronous standbys.
+"""A transaction that writes nothing but a WAL message, which makes its commit wait for the synchronous standbys.
 
 The server keeps waiting even after the client has given up. The lock prevents such waiting sessions from piling up.
 """
@@ -136,7 +140,7 @@ _PREPARE_QUERIES = (
     f"prepare quorate_first(bigint, text) as {_BEGIN_QUERY.format(key='$1', name='$2')}; "
     f"prepare quorate_last(bigint, text) as {_VOTE_QUERY.format(key='$1', name='$2')}"
 )
-"""Run once on each pooled connection, because planning these queries takes longer than executing them."""
+"""Prepares both queries once per pooled connection, because planning them takes longer than executing them."""
 STATEMENT_MAX = 200
 """The number of characters of a waiting session's statement that are shown."""
 _LOCK_TAG = (
@@ -240,7 +244,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         if self._witnesses is not None:
             yield from self._witnesses.check()
         options = f"{getattr(session, 'begin_options', '')} {modes}".rstrip()
-        # A connection's own read-only setting counts as a declaration too.
+        # The branch also counts as declared read-only if the connection itself is set to read-only.
         begun = PostgresBranch(session, "read only" in options)
         session.attach(guard_message(self.name, branch.gtid.text))
         try:
@@ -595,7 +599,8 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             moved = vote.timeline != WalPosition.parse(state[0]).timeline
             if not moved and not self._crashed(incarnation, current_incarnation):
                 return outcome
-            # A branch without local writes may have changed foreign tables, which a crash does not undo.
+            # A branch without local writes may have changed foreign tables. A crash does not undo those changes, so a
+            # lost xid proves an abort only if the branch had local writes.
             undone = outcome is Outcome.ABORTED or (found == _UNASSIGNED and wrote == _WROTE and incarnation)
             return Outcome.ABORTED if undone else Outcome.UNKNOWN
         included = yield from self._history.includes(vote, state)

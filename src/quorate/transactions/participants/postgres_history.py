@@ -58,7 +58,7 @@ class History:
     def __init__(self, execute: Callable[[str, str], Flow[StatementResult]]) -> None:
         self._execute = execute
         self._forks: tuple[str, dict[int, int]] = ("", {})
-        """An incarnation, and the LSN at which it has left each earlier timeline."""
+        """A cache: the server's ``WalPosition.incarnation``, and the LSN at which it left each earlier timeline."""
 
     def includes(self, vote: WalPosition, state: Sequence[Any]) -> Flow[bool | None]:
         """Return whether the server has the WAL up to ``vote``, or None if that cannot be determined."""
@@ -69,7 +69,8 @@ class History:
         if vote.system != current.system:
             # After pg_upgrade or a logical migration, the positions are not comparable.
             return None
-        # The server has started since the vote. Whatever it wrote after its last recovery is new.
+        # The server has been started again since the vote. The WAL that it wrote after its last recovery is new, so
+        # that part cannot contain the vote.
         if vote.lsn > (current.lsn if replayed is None else _lsn(replayed)):
             return False
         if vote.timeline == current.timeline:

@@ -6,8 +6,8 @@ The needs of recovery are checked here too, because otherwise a problem would ap
 Recovery must connect to the same database of the same server. It must also be allowed to end what the connection's user
 prepares, which PostgreSQL allows only to that user and to superusers (see PREPARE TRANSACTION and COMMIT PREPARED).
 
-PgBouncer's transaction pooling works: everything up to PREPARE TRANSACTION is one transaction, and so is each statement
-after it. Its statement pooling does not work, and reports that itself.
+PgBouncer's transaction pooling works: everything up to PREPARE TRANSACTION is one transaction, and each later statement
+is a transaction of its own. Statement pooling does not work, and PgBouncer itself reports the error.
 """
 
 import weakref
@@ -38,7 +38,7 @@ _YES = (True, "t")
 
 
 _slots: "weakref.WeakValueDictionary[str, Slots]" = weakref.WeakValueDictionary()
-"""The slots by server, because all databases of a server share them."""
+"""The slots for prepared transactions. They are kept per server, because all databases of a server share them."""
 
 
 def _slots_of(server: str, capacity: int) -> Slots:
@@ -53,7 +53,7 @@ class ServerInfo:
         self, server: str, incarnation: str, database: str, user: str, superuser: bool, backend: int, system: str
     ) -> None:
         self.server = server
-        """The server's start time, to the microsecond, which identifies it."""
+        """The server's start time, to the microsecond, which serves to identify the server."""
         self.incarnation = incarnation
         self.system = system
         self.database = database
@@ -96,7 +96,10 @@ class PostgresSetup:
             self.slots.forked()
 
     def incarnation(self, session: Session) -> str:
-        """Return the server's incarnation when this connection was checked. No connection survives a crash."""
+        """Return the server's ``INCARNATION`` from the time when this connection was checked.
+
+        The value is valid for as long as the connection works, because no connection survives a crash.
+        """
         seen = self._seen.get(session.connection)
         return "" if seen is None else seen.incarnation
 

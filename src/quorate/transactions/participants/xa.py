@@ -2,9 +2,10 @@
 
 - A branch belongs to its connection until it is prepared, and on MariaDB until that connection closes. So each branch's
   connection holds a user lock that is named after the branch. ``IS_USED_LOCK`` shows the owner. Before another
-  connection ends a branch, it kills the owner and waits.
-- XAER_NOTA does not say how a branch ended, and the servers keep no outcomes. So each branch inserts a *witness row*,
-  which exists if the branch committed. A fence inserts the same row first, so that a late prepare fails.
+  connection ends a branch, it kills the owner and waits until the lock is free.
+- The error XAER_NOTA (unknown xid) does not say how a branch ended, and the servers keep no outcomes. So each branch
+  inserts a *witness row*, which exists if the branch committed. To fence a branch, recovery inserts a row with the same
+  key first, so that a late prepare fails.
 - Every branch is prepared, unless it was declared read-only. Even a branch that wrote nothing may hold locks that guard
   the other branches' writes. MySQL releases these locks at XA PREPARE unless a row has changed, so the witness row is
   needed there too.
@@ -277,7 +278,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     def _voted_no(self, error: SqlError) -> VotedNoError:
         if error.code in _ROLLED_BACK:
             return VotedNoError(f"{self._setup.product} rolled the branch back: {error}", error.code)
-        # The witness is the only row that a vote inserts.
+        # The witness is the only row that a vote inserts, so a null or duplicate-key error refers to that row.
         if error.code == _NULL_VALUE:
             return VotedNoError("the connection was reset or reconnected, which rolled the branch back", error.code)
         return VotedNoError(
@@ -297,7 +298,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         self._release(branch)
 
     def commit_with(self, branch: Branch, insert: str) -> Flow[None]:
-        """Insert a decision and commit, in one request. After VotedNoError, the session has not inserted it."""
+        """Insert a decision and commit, in one request. VotedNoError means that this session inserted no decision."""
         session, name = self._begun[branch.gtid.text].session, xid(branch)
         steps = self._replicated(insert, f"XA END {name}", f"XA COMMIT {name} ONE PHASE")
         statement = self._script(*self._guard, *steps, self._after(branch))
@@ -427,7 +428,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         if (FORMAT, branch.gtid.text.encode(), branch.participant.encode()) in (yield from self._xids()):
             return Outcome.PREPARED
         if (yield from self._owner(branch)) is not None or (yield from self._locked(branch)):
-            # The branch is active, or the server has lost it until its restart. Its row exists but is uncommitted.
+            # The branch is active, or the server will not list it until after a restart. The branch's witness row
+            # exists but is uncommitted.
             return Outcome.UNKNOWN
         return Outcome.COMMITTED if (yield from self._has_witness(branch)) else Outcome.ABORTED
 
@@ -479,7 +481,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     # ---- Replication
 
     def incarnation(self) -> Flow[str]:
-        # A restored copy may have the same identity, but not the same start time, which is part of UUID_SHORT.
+        # Include the server's start time, which is part of UUID_SHORT, because a restored copy of the server may have
+        # the same host name, port and server id.
         result = yield from self._execute_pooled(
             "SELECT CONCAT_WS(':', @@hostname, @@port, @@server_id, UUID_SHORT() >> 24)", "incarnation"
         )

@@ -104,7 +104,7 @@ class XaSetup(ABC):
 
     def _describe_server(self, session: Session) -> Flow[tuple[str, ...]]:
         """Return the version, ``log_bin``, the user and ``wsrep_on`` of a writable server of the expected product."""
-        # Both servers must understand this query. Only MariaDB executes the comment.
+        # Both MariaDB and MySQL must understand this query. Only MariaDB executes the part in /*M! ... */.
         result = yield from self._execute(
             session,
             "SELECT VERSION(), @@innodb_read_only, @@read_only, @@log_bin, CURRENT_USER(), COALESCE(/*M! (SELECT "

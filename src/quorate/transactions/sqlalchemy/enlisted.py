@@ -154,7 +154,8 @@ class EnlistedResources:
                 connection.rollback() if connection.invalidated else connection.commit()
         except BaseException as error:
             self._roll_back()
-            if scope.state == COMMITTED and is_conflict(error):  # A retry would apply the transaction again.
+            # Do not raise the conflict itself, because a retry would apply the committed transaction again.
+            if scope.state == COMMITTED and is_conflict(error):
                 raise AfterCommitError(f"{scope.transaction.gtid} was committed, but a hook has failed") from error
             raise
         self._part()

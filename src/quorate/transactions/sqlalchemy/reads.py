@@ -4,7 +4,8 @@ A branch cannot take over a transaction that is open on the server. So if that t
 locks, it is committed without telling SQLAlchemy. The branch then begins on the same connection. The Session keeps its
 objects and their pending changes.
 
-PostgreSQL shows what a transaction holds. MariaDB and MySQL do not, so a bound engine notes its statements.
+PostgreSQL can be asked whether a transaction has writes or locks. MariaDB and MySQL cannot, so an engine that is bound
+to a coordinator inspects each statement that it executes.
 """
 
 import re
@@ -32,7 +33,7 @@ _holding: "weakref.WeakSet[Any]" = weakref.WeakSet()
 
 
 def note(connection: Connection, statement: str) -> None:
-    """Note a statement of a connection that is not enlisted."""
+    """Remember the transaction if this statement may write or lock. It is for connections that are not enlisted."""
     transaction = connection.get_transaction()
     if transaction is not None and not (_SELECT.match(statement) and is_plain(statement)):
         _holding.add(transaction)
@@ -56,7 +57,7 @@ def end_reads(session: Session) -> list[Connection]:
         *_, is_own = root._connections[connection]
         if session.twophase or not is_own or enlistment_of(connection) is not None:
             raise _error("that has two phases, or belongs to a Connection")
-        if len(session.dispatch.after_begin) > 1:  # The first is Quorate's own.
+        if len(session.dispatch.after_begin) > 1:  # The first listener is Quorate's own.
             raise _error("whose after_begin listeners would not run for the branch")
         _check_holds_nothing(connection)
     if not all(_end(connection) for connection in connections):

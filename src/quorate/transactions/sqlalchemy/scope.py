@@ -3,11 +3,12 @@
 A scope is either *joined* to a transaction that the application began with the coordinator, or represents a two-phase
 transaction of SQLAlchemy: that of a Session with all its connections, or that of a single Connection.
 
-An enlistment is found by its Connection while a two-phase transaction lasts, and by the pool's proxy (the "fairy", one
-per checkout). So what the pool later does with the connection is not mistaken for a part of the transaction.
+An enlistment is looked up by its Connection while a two-phase transaction lasts, and by the pool's proxy (the "fairy",
+one per checkout). So what the pool later does with the connection is not mistaken for a part of the transaction.
 
-The first connection to end the transaction ends it for all. The first commit decides and applies it everywhere, and the
-first rollback rolls back everywhere. The other connections find that it has ended, and only leave.
+The first connection to end the transaction ends it for all. The first commit decides the transaction and commits all
+branches, and the first rollback rolls back all branches. The other connections find that the transaction has ended, so
+they only leave the scope.
 """
 
 import weakref
@@ -134,7 +135,7 @@ class Enlistment:
         self._restore(fairy)
         busy = self.scope is not None and self.scope.state == COMMITTING
         if self.session is not None and (busy or self.session.state() != sessions.IDLE):
-            # Wake up any task that waits for a response before the connection is closed.
+            # Before the connection is closed, wake up any task that is waiting for a response.
             self.session.disconnect()
             if connection is not None and not connection.closed:
                 connection.invalidate()
@@ -262,7 +263,10 @@ class TransactionScope:
 
 
 class ConnectionScope(TransactionScope):
-    """The two-phase transaction of one Connection. After an explicit prepare, any connection can see it prepared."""
+    """The two-phase transaction of one Connection.
+
+    After an explicit prepare, other connections can see the branch among the server's prepared transactions.
+    """
 
     def prepare(self) -> None:
         if self.state == PREPARED:
@@ -289,9 +293,9 @@ class ConnectionScope(TransactionScope):
 class SessionScope(ConnectionScope):
     """The two-phase transaction of a Session's connections.
 
-    ``alone`` returns True if the Session has one connection and was not prepared explicitly. Unless there are events,
-    the commit then skips the prepare that SQLAlchemy always requests. An error of a committed transaction is deferred
-    until the Session has seen the commit.
+    ``alone`` returns True if the Session has one connection and was not prepared explicitly. Unless there are Kafka
+    events, the commit then skips the prepare that SQLAlchemy always requests. An error of a committed transaction is
+    deferred until the Session has seen the commit.
     """
 
     alone: Callable[[], bool] = staticmethod(lambda: False)
@@ -314,7 +318,7 @@ class SessionScope(ConnectionScope):
                     _let_go(enlisted)
 
     def end_without_connection(self) -> None:
-        """End a transaction that has only events, with the same outcome as its Session.
+        """End a transaction that has only Kafka events, with the same outcome as its Session.
 
         The errors are those of ``Transaction.commit``.
         """

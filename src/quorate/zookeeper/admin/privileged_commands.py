@@ -257,7 +257,7 @@ class PrivilegedCommands:
             tree.last_zxid,
         )
         # Advance the zxid and the versions until the epoch is above the server's. One step may not be enough, because
-        # each earlier restore of this snapshot has already used the numbers of one step.
+        # each earlier restore of this snapshot has already used the epoch and versions that one step produces.
         tree.renew()
         while epoch_of(tree.last_zxid) <= epoch_of(core.next_zxid):
             tree.renew()

@@ -117,7 +117,7 @@ class AsyncClient:
     def send_all(self, batch: Sequence[Request]) -> asyncio.Future[list[Reply]]:
         """Send the requests in a pipeline, all in one session, and return a future of their replies.
 
-        The errors are those of ``send``, but the requests before the one that failed have been sent.
+        The errors are those of ``send``. If one request fails, the requests before it have already been sent.
         """
         replies: asyncio.Future[list[Reply]] = asyncio.get_running_loop().create_future()
         self.submit(batch, replies)

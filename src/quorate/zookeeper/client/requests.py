@@ -42,7 +42,7 @@ _PART = Struct(">i?i")
 """The MultiHeader before each operation and each result of a multi: type, done, error."""
 _END_OF_PARTS = _PART.pack(-1, True, -1)
 _EVENT = Struct(">ii")
-"""The start of a WatcherEvent: type, state."""
+"""The first fields of a WatcherEvent: type, state."""
 # A lookup in these tables is several times faster than calling the enum.
 _EVENTS = {int(kind): kind for kind in Event if Event.CREATED <= kind <= Event.CHILDREN_CHANGED}
 _STATES = {int(state): state for state in KeeperState}

@@ -44,13 +44,13 @@ _REQUEST_BYTES = 256
 """The memory that an outstanding request uses in addition to its body."""
 WATCHES_MAX: Final = 100_000
 _PAUSE_THRESHOLD: Final = 100 * MILLISECOND
-"""A tick that is this late shows that the process was paused."""
+"""If ``tick`` is called at least this long after it was due, the process is assumed to have been paused."""
 
 _LAST_XID = (1 << 31) - 1
 _CONNECT = Struct(">iqiq")
-"""The start of a ConnectRequest: protocol version, last zxid seen, timeout in ms, session id."""
+"""The first fields of a ConnectRequest: protocol version, last zxid seen, timeout in ms, session id."""
 _CONNECT_RESPONSE = Struct(">iiq")
-"""The start of a ConnectResponse: protocol version, timeout in ms, session id."""
+"""The first fields of a ConnectResponse: protocol version, timeout in ms, session id."""
 _REQUEST = Struct(">ii")
 """The RequestHeader: xid, type."""
 
@@ -108,7 +108,7 @@ class ClientSession:
         self._due = 0
         """The time for which the next tick was requested."""
         self._grace_tick = False
-        """True if the server timed out while this process was paused, and was given one more tick."""
+        """True if the server was given one more tick to respond, because its time ran out while we were paused."""
         self.forget()
 
     def forget(self) -> None:

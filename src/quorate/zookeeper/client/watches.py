@@ -14,7 +14,7 @@ _ONE_TIME_KINDS: Final = 3
 
 
 class ClientWatchManager:
-    """The watched paths of a session. A watch ends with its event, unless addWatch set it."""
+    """The watched paths of a session. A watch is removed when it fires, unless addWatch set it."""
 
     def __init__(self) -> None:
         # These dicts are sets with a deterministic order.

@@ -34,7 +34,10 @@ _SERVICE_LINK = re.compile(r".*_(SERVICE_(HOST|PORT)(_\w+)?|PORT_\d+_TCP\w*)=.*|
 _UNSAFE_TO_IGNORE = re.compile(
     r"AUTH|SASL(?!_ENABLED$)|SSL|TLS|SECURE|PASSWORD|USER|SERVERS|GROUPS|WEIGHTS", re.IGNORECASE
 )
-"""Matches the names of variables for security or membership. ZOOKEEPER_SASL_ENABLED only concerns a probe."""
+"""Matches the names of variables for security or membership.
+
+ZOOKEEPER_SASL_ENABLED is excluded, because it only concerns a probe.
+"""
 
 
 class _Variables:
@@ -348,7 +351,7 @@ def _scripts(folder: str, read: Callable[[str], bytes], exists: Callable[[str], 
     """Return the paths of the scripts in a configuration folder that set properties of ZooKeeper or of security."""
     found = []
     for path in filter(exists, (os.path.join(folder, name) for name in _SCRIPTS)):
-        # A script that this user cannot read was not run for the original server either.
+        # Skip a script that this user cannot read, because it was not run for the original server either.
         with suppress(ConfigError):
             if re.search(rb"(?m)^[^#\n]*-D(zookeeper\.(?!log\.|root\.)|java\.security\.)", read(path)):
                 found.append(path)
@@ -358,7 +361,7 @@ def _scripts(folder: str, read: Callable[[str], bytes], exists: Callable[[str], 
 def _image(values: Mapping[str, str], name: str) -> _Image:
     """Select the image by its name or, if the name is unknown, by the variables that each image requires.
 
-    A container does not know the name of its image.
+    The name is unknown inside a container, because a container cannot see which image it was started from.
     """
     if name:
         return _BITNAMI if "bitnami" in name else _CONFLUENT if _CONFLUENT.name in name else _OFFICIAL
@@ -368,7 +371,8 @@ def _image(values: Mapping[str, str], name: str) -> _Image:
         return _BITNAMI
     is_confluent = not values.keys().isdisjoint(("ZOOKEEPER_CLIENT_PORT", "ZOOKEEPER_SECURE_CLIENT_PORT"))
     has_others = any(name.startswith("ZOO_") and name != "ZOO_CONF_DIR" for name in values)
-    # ALLOW_ANONYMOUS_LOGIN is often copied into files for the other images.
+    # ALLOW_ANONYMOUS_LOGIN belongs to Bitnami's image, but it is not decisive, because it is often copied into compose
+    # files for the other images.
     if "ALLOW_ANONYMOUS_LOGIN" in values and (has_others or not is_confluent):
         return _BITNAMI
     return _CONFLUENT if is_confluent else _OFFICIAL

@@ -71,7 +71,7 @@ _PROTECTIONS = (
 )  # fmt: skip
 """The settings that are checked for misspellings, because a member would start without them and leave a port open."""
 _MISSPELLED = 0.88
-"""The similarity from which an unknown key counts as a misspelling."""
+"""An unknown key counts as a misspelling if it is at least this similar to one of those settings."""
 _MEMBER_KEYS = ("server.", "group.", "weight.")
 _MIN_SNAPSHOTS_KEPT = 3
 _MIN_COMMIT_LOG = 500
@@ -698,14 +698,14 @@ class _Parser:
 
 
 class _TlsKeys(NamedTuple):
-    """The keys of one kind of TLS port, and the ``switches`` that enable it."""
+    """The zoo.cfg keys of one kind of TLS port. ``switches`` are the keys that enable the port."""
 
     prefix: str
     supported: frozenset[str]
     unsupported: dict[str, Unsupported]
     switches: tuple[str, ...]
     needed: str
-    """The switches, in the wording for warnings."""
+    """The text that names the switches in a warning."""
 
 
 _CLIENT_TLS = _TlsKeys(

@@ -2,11 +2,11 @@
 
 Apache turns every key that its parser does not know into the Java property ``zookeeper.<key>``. So this list covers
 both QuorumPeerConfig.parseProperties and every property that the server reads (3.8, 3.9 and 3.10). Keys are listed
-without the prefix, and both spellings are accepted.
+without the prefix, but are recognized with or without it.
 
 With a ``WARN`` key, the member starts and says what happens instead. Such a key tunes or adds an optional feature, or a
-detail of a protection that another key enables. A ``REFUSE`` key enables a protection. Running without it would be
-unsafe, so the member does not start.
+detail of a protection that another key enables. A ``REFUSE`` key enables a protection. Running without that protection
+would be unsafe, so the member does not start.
 """
 
 from typing import Literal, NamedTuple

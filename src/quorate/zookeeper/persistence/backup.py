@@ -34,9 +34,9 @@ class BackupReader:
     def tree(self, zxid: int = 0) -> DataTree | None:
         """Return the tree with the whole log applied, or None if the log does not reach ``zxid`` yet.
 
-        The tree can be taken only once. For a running member, pass a zxid that the member reached after the snapshot
-        was read. The snapshot then contains no write that is later than ``zxid``. Raises the same errors as the
-        constructor.
+        Do not call this again after it has returned a tree. For a running member, pass a zxid that the member reached
+        after the snapshot was read. The snapshot then contains no write that is later than ``zxid``. Raises the same
+        errors as the constructor.
         """
         found = self._found
         entries, last = found.tail, found.last_zxid

@@ -1,7 +1,7 @@
 """Autopurge: removes old snapshots and logs (PurgeTxnLog.java, DatadirCleanupManager.java).
 
 It keeps the newest ``keep`` valid snapshots, and all logs needed to replay from the oldest of them. Everything older is
-removed, including invalid snapshots. A newer invalid snapshot is kept as evidence.
+removed, including invalid snapshots. A newer invalid snapshot is kept, so that an operator can examine it.
 """
 
 import logging

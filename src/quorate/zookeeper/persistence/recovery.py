@@ -87,7 +87,10 @@ class Recovery:
             Remove(f"{FOLDER}/{name}") for name in names if name.startswith(TEMPORARY_PREFIX)
         ]
         self.had_epochs = CURRENT_EPOCH in names
-        """False for a backup, a copied snapshot, or the directory of Apache's standalone server."""
+        """Whether the file ``currentEpoch`` existed.
+
+        It is missing from a backup, a copied snapshot, or the directory of Apache's standalone server.
+        """
         self._read_epochs()
         self.empty = tree is None and not tail.entries
         """True if there is no snapshot and no transaction, so that the member starts a new history."""
@@ -151,7 +154,7 @@ class Recovery:
         """Raise CorruptionError unless the log after the loaded snapshot covers the unreadable snapshots.
 
         The log may lack their transactions, because a member never logs the contents of a snapshot that it got from its
-        leader. Its log then continues in a new epoch, and looks complete from any older snapshot.
+        leader. The member's log then continues in a new epoch, so a replay from an older snapshot would show no gap.
         """
         logged = {entry.zxid for entry in self.tail}
         for zxid in unreadable:
@@ -177,7 +180,8 @@ class Recovery:
             try:
                 return load_snapshot_file(self._pieces(path), self._data_folder + path), unreadable
             except IncompleteSnapshotError as error:
-                # An Apache server does not rely on a snapshot before it is complete.
+                # Skipping this file loses nothing, because an Apache server does not rely on a snapshot before it is
+                # complete.
                 _log.warning("snapshot skipped because the server stopped while writing it: %s", error)
             except CorruptionError as error:
                 _log.warning("snapshot skipped: %s", error)

@@ -21,7 +21,10 @@ _PIECE: Final = 1 << 20
 
 
 def unused_folder(data_disk: Disk, zxid: int) -> str:
-    """Return the name for the copy of a history that ends at ``zxid``. Another history may have ended there too."""
+    """Return an unused folder name for the copy of a history that ends at ``zxid``.
+
+    If an earlier copy ended at the same zxid, the name gets a number as a suffix.
+    """
     folder, number = f"{PREFIX}{zxid:#x}", 1
     while data_disk.exists(folder):
         number += 1
@@ -35,7 +38,7 @@ def folders(data_disk: Disk) -> list[str]:
 
 
 def copy_history(log_disk: Disk, data_disk: Disk, snapshot_zxid: int, folder: str, restores: bool) -> Iterator[Step]:
-    """Yield the steps that copy the history into ``folder``, reading one piece for each. Raises StorageError."""
+    """Yield the steps that copy the history into ``folder``, one piece of a file at a time. Raises StorageError."""
     names = [name for name in data_disk.list(FOLDER) if zxid_of(name, SNAPSHOT_PREFIX) >= max(snapshot_zxid, 0)]
     logs = [path for _, path in files_from(log_files(log_disk), snapshot_zxid + 1)]
     files = [*[(data_disk, f"{FOLDER}/{name}") for name in names], *[(log_disk, path) for path in logs]]

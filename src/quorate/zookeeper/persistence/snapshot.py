@@ -577,6 +577,6 @@ def _read_tail(tree: DataTree, tail: bytes, pieces: Iterator[bytes], check: int,
     if with_digest:
         zxid, version, digest = _DIGEST.unpack_from(tail, seal)
         if version == DIGEST_VERSION and zxid >= tree.last_zxid:
-            # An older digest predates the snapshot, and cannot verify what follows.
+            # A digest from before the snapshot's zxid is ignored, because replay never passes the zxid of that digest.
             tree.snapshot_digest = (zxid, digest)
     return last

@@ -52,7 +52,8 @@ class SnapshotWriter:
     def cancel(self) -> None:
         """Stop writing. ``done`` is still called, and the file may be removed after that."""
         self.cancelled = True
-        # The chunks refer to the tree, and the writer is in a reference cycle with ``done``.
+        # Drop the chunks, which refer to the tree. Otherwise the reference cycle between this writer and ``done`` would
+        # keep the tree in memory.
         self._chunks = iter(())
         if not self._ended:
             self._ended = True

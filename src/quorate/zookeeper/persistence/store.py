@@ -11,10 +11,11 @@ Guarantees:
 - Recovery finds the newest valid snapshot and every transaction after it, or raises. It drops only a torn tail, which
   was never reported as durable (see ``txn_log``).
 - A snapshot file with its final name is complete. It gets that name only when the log that it covers is durable.
-- The superblock, if there is one, claims only what is durable. Recovery reports a history that ends earlier.
+- The superblock, if there is one, records only history that is already durable. If the recovered history ends earlier
+  than the superblock says, recovery reports the loss.
 - If a part of the history is missing at startup, the loss is not recorded until a leader repairs it. So a restart with
   the right volumes makes the member complete again.
-- Before a truncation or an installed snapshot may drop acknowledged transactions, ``set_aside`` copies them.
+- If a truncation or an installed snapshot might drop acknowledged transactions, ``set_aside`` copies them first.
 - After the first error, every later call fails with that error. The member must stop and recover.
 """
 
@@ -533,8 +534,8 @@ class Store:
         """Write a snapshot of ``tree`` in small slices, while the tree keeps changing.
 
         Only one snapshot is written at a time. ``done(None)`` is also called if there was nothing to do, or the
-        snapshot was cancelled. A full disk stops the member, so ``done`` gets an error if the disk has no room for two
-        snapshots.
+        snapshot was cancelled. If the disk has no room for two snapshots, nothing is written and ``done`` gets an
+        error, because filling the disk would stop the member.
         """
         zxid = tree.last_zxid
         if self._writer is not None or self._exclusive or self._error is not None or zxid <= self.snapshot_zxid:

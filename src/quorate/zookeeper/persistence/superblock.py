@@ -59,9 +59,9 @@ def check_copy(body: bytes, found: Recovery, folder: str) -> None:
 class HistorySuperblock:
     """Tracks what the store has made durable, and checks a recovered history against it.
 
-    ``incomplete`` is true from a start that finds a loss until the member has adopted a leader's history. A server that
-    is not a ``voter`` continues with the epochs in its files: a standalone server has no leader to repair it, and no
-    quorum relies on an observer.
+    ``incomplete`` becomes true when a loss is found at startup, and stays true until the member has adopted a leader's
+    history. A server that is not a ``voter`` continues with the epochs in its files: a standalone server has no leader
+    to repair it, and no quorum relies on an observer.
     """
 
     def __init__(self, file: Superblock, voter: bool) -> None:
@@ -148,7 +148,7 @@ class HistorySuperblock:
 
     @property
     def acknowledged(self) -> int:
-        """The last zxid that is known to be committed, or that may be committed because the file cannot tell."""
+        """The last zxid that is known to be committed, or is treated as committed because the file cannot tell."""
         # Include the end of the previous epoch. A transaction proves that its epoch was established, and establishing
         # an epoch commits the history before it.
         return max(self.committed, self._unsure, *self._ends[-2:-1])

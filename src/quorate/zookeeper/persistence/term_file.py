@@ -4,8 +4,9 @@
 
 A *term* is the part of the log that one leader wrote. ``server.history_guard`` compares the terms of the members.
 
-The file is in ``version-2``, so it is copied, moved and removed together with the data. Apache ignores it. New terms
-replace it atomically. The end, a committed zxid, is overwritten in place, with a delay and without an fsync.
+The file is in ``version-2``, so it is copied, moved and removed together with the data. Apache ignores it. When the
+terms change, the file is replaced atomically. The field ``end`` is a committed zxid. It is overwritten in place, with a
+delay and without an fsync.
 """
 
 import logging

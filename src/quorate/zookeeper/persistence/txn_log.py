@@ -19,9 +19,9 @@ Crash recovery
     invalid last record is also corruption if it is complete up to its end mark and has no lost sector, because a crash
     cannot cause that.
 
-A bad record at the end of an older file is either the torn tail of an earlier run, or bit rot. The next file decides.
-It must continue with the next zxid. If the bad record is incomplete, the next file may also start a new epoch, because
-a member that lost its unacknowledged tail may rejoin under a new leader.
+A bad record at the end of an older file is either the torn tail of an earlier run, or bit rot. It counts as a torn tail
+if the next file continues with the next zxid. If the bad record is incomplete, the next file may also start a new
+epoch, because a member that lost its unacknowledged tail may rejoin under a new leader.
 
 Duplicates
     Apache 3.8 logs transactions again if its synchronization ends before it has applied them. The copies may be in the
@@ -209,7 +209,7 @@ class TxnLog:
         if not path:
             path = self._path = f"{FOLDER}/{self._prefix}{log_name(first)}"
             self._offset = self._allocated = len(_FILE_HEADER)
-            # An existing file with this name cannot contain a transaction.
+            # It is safe to remove an existing file with this name, because it cannot contain a transaction.
             operations += (Remove(path), Write(path, 0, [_FILE_HEADER]), Sync(FOLDER))
         offset = self._offset
         end = offset + size
@@ -376,8 +376,8 @@ class LogReader:
     def _is_bit_rot(self, offset: int, record_end: int, data_end: int) -> bool:
         """Return whether the invalid last record was written completely, which means that a bit changed later.
 
-        ``record_end`` is 0 if the length cannot be trusted. If the rest of the record is then valid, the length has
-        changed.
+        ``record_end`` is 0 if the length cannot be trusted. If the rest of the record is then valid, the changed bit is
+        in the length field.
         """
         if data_end == record_end:
             return not self._has_lost_sector(offset, record_end)
@@ -497,7 +497,7 @@ def read_tail(disk: Disk, after: int, folder: str = "") -> LogTail:
 
 
 def _check_repeated(tail: LogTail, entry: ZabEntry, previous: int, shown: str, offset: int) -> None:
-    """Accept an out-of-order transaction only if it is a duplicate. A learner may be sent some twice."""
+    """Accept an out-of-order transaction only if it is a duplicate. A learner may receive a transaction twice."""
     if entry.zxid > previous:
         raise CorruptionError(shown, offset, f"transactions between {previous:#x} and {entry.zxid:#x} are missing")
     index = bisect_left(tail.entries, entry.zxid, key=lambda known: known.zxid)

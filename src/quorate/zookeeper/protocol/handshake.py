@@ -3,7 +3,7 @@
     ConnectRequest:  int protocolVersion, long lastZxidSeen, int timeOut, long sessionId, buffer passwd, bool readOnly
     ConnectResponse: int protocolVersion, int timeOut, long sessionId, buffer passwd, bool readOnly
 
-Clients older than 3.4 omit readOnly, and must not be sent it.
+Clients older than 3.4 omit readOnly, so the response to them must omit it too.
 """
 
 from struct import Struct
@@ -15,7 +15,10 @@ from quorate.security.digest_md5 import Service
 from quorate.zookeeper.protocol.session_password import PASSWORD_BYTES
 
 MAX_REQUEST_BYTES = 1024
-"""The size limit of a ConnectRequest, which normally has 45 bytes. It bounds the memory of unknown clients."""
+"""The size limit of a ConnectRequest, which normally has 45 bytes.
+
+It limits how much server memory a client can occupy before it has a session.
+"""
 
 _FIXED: Final = Struct(">iqiqi")
 _RESPONSE: Final = Struct(">iiiqi16s")

@@ -65,7 +65,10 @@ _pack_reply: Final = Struct(">iiqi").pack
 FLUSH_BYTES: Final = 256 * 1024
 """The queued bytes at which replies are written. Reading continues only if the client keeps up."""
 UNREAD_MAX = 64 << 20
-"""The maximum bytes queued for a client that does not read, before it is dropped. Watch events can still add some."""
+"""A client that does not read is disconnected when more than this many bytes are queued for it.
+
+Pausing the client's requests does not bound the queue, because watch events are still added to it.
+"""
 PENDING_MAX: Final = 2000
 """The number of pending requests at which a connection stops reading."""
 _LARGE_IDENTITY_BYTES: Final = 256
@@ -349,8 +352,8 @@ class ClientConnection:
                 log.warning("closing the connection of %s:%d: %s", *self.address, error)
                 connection.abort()
             except Exception:
-                # A write may have been submitted. Only a lost connection signals to the client that its outcome is
-                # unknown.
+                # Drop the connection, because a write may have been submitted. Only a lost connection tells the client
+                # that the write's outcome is unknown.
                 log.exception("closing the connection of %s:%d: its request failed", *self.address)
                 connection.abort()
 

@@ -13,8 +13,8 @@ A standalone server's history is a single term without voters, and all of it is 
 ensemble that began without it. Only the operator knows whether the server is being expanded into an ensemble, or the
 ensemble has gained a member with old data. So neither side stops: they ignore each other, and report the conflict.
 
-A vote shows only the terms of established epochs. If a leader has not established its epoch, a later leader may still
-commit the transactions that the first one discarded.
+A vote shows only the terms of established epochs, because other terms are not final. If a leader has not established
+its epoch, a later leader may still commit the transactions that the first one discarded.
 """
 
 import logging
@@ -31,7 +31,8 @@ log = logging.getLogger(__name__)
 
 def fork_of(one: TermHistory, other: TermHistory) -> int:
     """Return the first zxid from which two histories cannot be merged, or 0."""
-    # An established term proves the loss of a committed zxid even before it has a transaction of its own.
+    # Find the terms whose leader discarded a zxid that the other history has committed. An established term proves such
+    # a loss even before the term has a transaction of its own.
     discarded = [
         term.first
         for history, end in ((one, other.end), (other, one.end))
@@ -91,14 +92,16 @@ class HistoryGuard:
         self._written = written
         terms, end = self._file.read()
         alone = bool(terms) and not terms[-1].voters and terms[-1].epoch == epoch_of(last)
-        if alone or not epoch_of(last):  # Only a standalone server writes in epoch 0, and Apache's has no terms.
+        # Only a standalone server writes in epoch 0, and Apache's standalone server records no terms.
+        if alone or not epoch_of(last):
             self._end = end = last if last & LAST_COUNTER else 0
         if not terms or (current_epoch > terms[-1].epoch and not alone):
-            return  # an Apache server may have used the directory since
+            return  # an Apache server may have used the directory since the file was written
         self._terms = terms
         self._established = epoch_of(last) == terms[-1].epoch
         if epoch_of(snapshot) == terms[-1].epoch and snapshot & LAST_COUNTER:
-            end = max(end, snapshot)  # The file is written after a delay, but a snapshot has only committed zxids.
+            # The file is written after a delay, so its ``end`` may lag. The snapshot's zxid is known to be committed.
+            end = max(end, snapshot)
         if end <= last or (epoch_of(end) == epoch_of(last) and last & LAST_COUNTER):
             self._end = min(end, last)
 
@@ -128,7 +131,7 @@ class HistoryGuard:
         """Create the term of this member as the prospective leader of ``epoch``, with a log that ends at ``last``."""
         terms = up_to(tuple([term for term in self._terms if term.epoch <= epoch_of(last)]), last)
         if terms and terms[-1].epoch != epoch_of(last):
-            terms = ()  # they do not describe this log
+            terms = ()  # the stored terms do not describe this log
         term = Term(last + 1, int.from_bytes(self._env.secret(8)), epoch, self._env.wall_ms(), (sid,))
         self._offered = TermHistory(appended(terms, term), self._end)
 

@@ -23,12 +23,12 @@ def _remedy(config: MemberConfig, lost: int) -> str:
 
 
 def _is_accepted(config: MemberConfig, recovered: Recovered) -> bool:
-    """Return whether a power loss may have taken the end of the log, which the operator accepts with forceSync=no."""
+    """Return whether a power loss may explain the missing end of the log. With forceSync=no, that risk is accepted."""
     return not config.force_sync and bool(recovered.tail)
 
 
 def awaited(config: MemberConfig, recovered: Recovered) -> int:
-    """Return the zxid that another voter must have before an incomplete member votes for it, or 0."""
+    """Return the zxid that another voter must have to get the vote of a member that has lost history, or 0."""
     return 0 if _is_accepted(config, recovered) or config.ensemble.voters == (config.my_id,) else recovered.lost
 
 
@@ -48,7 +48,8 @@ def check_repairable(config: MemberConfig, recovered: Recovered) -> None:
     """Raise UsageError if the server lacks a part of its data and has no leader that could repair it."""
     if not config.standalone and config.ensemble.voters != (config.my_id,):
         return
-    has_learners = len(config.ensemble.servers) > 1 or config.reconfig_enabled  # a removed member still follows
+    # A member that a reconfig has removed is not in the list, but still follows the leader.
+    has_learners = len(config.ensemble.servers) > 1 or config.reconfig_enabled
     if recovered.lost == EVERYTHING:
         state = "there is no database, and db.autocreate is false"
     elif recovered.incomplete and has_learners:

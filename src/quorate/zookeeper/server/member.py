@@ -1,8 +1,9 @@
 """An ensemble member or a standalone server. It combines the Zab core, its links, the store and the server.
 
 The member is the core's driver. Events (received bytes, timers, completed writes) only update state and schedule a
-drain. The drain runs once for all of them: writes go to the store, committed entries to the tree, and messages and
-replies to their connections. So a whole batch costs one fsync, and one socket write per connection.
+*drain*, which is one pass that executes the core's pending output. One drain covers all events since the previous
+drain: writes go to the store, committed entries to the tree, and messages and replies to their connections. So a whole
+batch costs one fsync, and one socket write per connection.
 """
 
 from collections import deque
@@ -351,7 +352,7 @@ class ZooKeeperMember(Driver):
                 self.store.record_committed(server.tree.last_zxid)
             if histories is not None and role.serving and histories.serving(role.epoch, server.tree.last_zxid):
                 self._compare_histories(histories)
-        # Skip the check if this drain only has writes, because another drain follows them.
+        # Skip the check if this drain only has writes, because another drain follows when the writes complete.
         if (events or not drained.writes) and server.serving and self.store.should_snapshot(server.tree.last_zxid):
             self._snapshot()
         if drained.messages:
@@ -370,7 +371,9 @@ class ZooKeeperMember(Driver):
         so that the member's role is up to date after each drain.
         """
         deferred = self._deferred
-        minimum = len(new) if deferred else 0  # The backlog must shrink, however fast new entries are committed.
+        # Handle at least as many events as have just arrived, because the backlog must shrink however fast new entries
+        # are committed.
+        minimum = len(new) if deferred else 0
         deferred += new
         following = self.peer is not None and self.peer.learner is not None
         events: list[ServiceEvent] = []
@@ -414,7 +417,7 @@ class ZooKeeperMember(Driver):
                 continue
             if following:
                 self._fill_pings(messages)
-            elif type(messages[0]) is LeaderInfo:  # it is the first packet of a link
+            elif type(messages[0]) is LeaderInfo:  # LEADERINFO is the first packet of a link
                 self._fill_leader_info(channel, messages[0])
             elif len(messages) > 1:  # DIFF and TRUNC are never the only message
                 self.server.stats.diff_count += sum([isinstance(message, Diff | Trunc) for message in messages])

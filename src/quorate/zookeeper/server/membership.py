@@ -11,8 +11,8 @@ quorum, so it stops instead. The rules:
 3. Lists that operators edit by hand differ during a rolling restart. A member follows a leader with other voters only
    if every quorum of one list overlaps every quorum of the other.
 
-With or without reconfigEnabled, a list that has lost lines could elect a second leader without ever meeting a peer. The
-last rule prevents that:
+With or without reconfigEnabled, members whose list has lost ``server.N`` lines could elect a second leader without ever
+meeting the omitted members. The last rule prevents that:
 
 4. A member does not start if its list is smaller than the list in its data directory, unless a reconfig has reduced it.
    Without reconfigEnabled, a list may shrink as in rule 3, but not so far that the member alone is a quorum.
@@ -86,14 +86,16 @@ def _is_later_reconfig(version: int, than: int) -> bool:
 
 
 def used_lists(served: ServedList | None, found: Recovery) -> list[Configuration]:
-    """Return the member lists that a data directory shows. The last one is the best evidence of its ensemble.
+    """Return the member lists that a data directory shows. The last one most reliably describes its ensemble.
 
-    A snapshot and a log count only in a member's own directory, because Apache restores a backup by copying them.
+    The lists in the snapshot and the log count only if the directory has its epoch file. Otherwise they may come from
+    another ensemble, because an Apache backup is restored by copying the snapshot and the log.
     """
     lists = replicated_lists(found) if found.had_epochs else []
     if served is None:
         return lists
-    # Apache does not update ``served``, and may have expanded a single server into an ensemble since it was written.
+    # Apache does not update ``served``, and may have expanded a single server into an ensemble since ``served`` was
+    # written.
     outdated = len(served.configuration.voters) <= 1 and served.epoch < found.current_epoch
     return [*lists, served.configuration, *(replicated_lists(found, served.epoch + 1) if outdated else [])]
 
@@ -107,7 +109,8 @@ def replicated_lists(found: Recovery, epoch: int = 0) -> list[Configuration]:
 
 def check_not_smaller(config: MemberConfig, served: ServedList | None, found: Recovery) -> None:
     """Apply rule 4. Raises MembershipError."""
-    # A later epoch shows that an Apache server may have used the directory since, and with other lists.
+    # A later epoch shows that an Apache server may have used the directory, with other lists, since ``served`` was
+    # written.
     current = served is not None and served.epoch >= found.current_epoch
     larger = larger_list(config, used_lists(served, found), current)
     if larger is not None:
@@ -190,7 +193,8 @@ class MembershipGuard:
     def check_leader(self, sid: int, text: bytes = b"") -> None:
         """Apply rules 2 and 3 to the ``text`` of NEWLEADER or, without it, to the list in the leader's vote.
 
-        Raises RemoteProtocolError if it is the leader that lacks a reconfig. It learns our list in the next election.
+        Raises RemoteProtocolError if it is the leader that lacks a reconfig. The leader learns our list in the next
+        election.
         """
         theirs = parse(text) if text else self._announced.get(sid)
         self._check_version(f"leader {sid}", theirs)

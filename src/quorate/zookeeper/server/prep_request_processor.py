@@ -293,7 +293,7 @@ class PrepRequestProcessor:
             raise RequestError(Code.BAD_ARGUMENTS)
         ephemeral = flags == EPHEMERAL or flags == EPHEMERAL_SEQUENTIAL
         if ephemeral and request.session not in self._tree.sessions and request.session not in self._opening:
-            # As in Apache, the leader names the cause only to its own clients.
+            # As in Apache, only the leader's own clients get the specific error for a local session.
             own = self._settings.local_sessions and request.origin == 0
             raise RequestError(Code.EPHEMERAL_ON_LOCAL_SESSION if own else Code.SESSION_EXPIRED)
         slash = path.rfind("/")

@@ -48,9 +48,10 @@ class ReadOnlyMode:
         self._awaits_quorum = False
 
     def tree_replaced(self, server: Server) -> None:
-        """Suspend the mode until the member has served, because its tree becomes a leader's snapshot.
+        """Suspend the mode until the member serves again, because its tree is replaced by a leader's snapshot.
 
-        Until UPTODATE, that tree may be fuzzy, older than the previous one or, if it is Apache's, not committed.
+        Until UPTODATE, that tree may be fuzzy, older than the previous one or, if it came from an Apache leader, not
+        committed.
         """
         self.update(server, awaits_quorum=False)
         self._synchronizing = True
@@ -73,7 +74,7 @@ class ReadOnlyMode:
         self.update(server, peer.awaits_quorum)
         replica = peer.replica
         if self.deadline == NEVER or now < self.deadline or replica.events:
-            return  # Events must be handled first, by the drain that follows.
+            return  # If the core has pending events, the member must handle them first.
         self.deadline = NEVER
         if replica.incomplete or peer.election.abstains:
             log.warning("there is no quorum, but this member's history is incomplete, so it serves no reads")

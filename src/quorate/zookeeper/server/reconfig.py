@@ -54,7 +54,7 @@ class Reconfigurer:
         try:
             builder = _incremental(active, request) if request.members is None else self._bulk(request.members)
             builder.version = zxid
-            new = parse(builder.build().text)  # exactly what the other members will read
+            new = parse(builder.build().text)  # Parse the text again, to get exactly what other members will read.
         except (ValueError, ConfigError) as error:
             _refuse(Code.BAD_ARGUMENTS, str(error))
         if not self._config.multi_address and any(server.alternatives for server in new.servers):

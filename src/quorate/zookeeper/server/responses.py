@@ -33,7 +33,7 @@ _OF_SET_DATA = _RESULT.pack(Op.SET_DATA, False, 0)
 _OF_CREATE = _RESULT.pack(Op.CREATE, False, 0)
 _OF_CREATE2 = _RESULT.pack(Op.CREATE2, False, 0)
 _CREATE2_PART = INT.pack(Op.CREATE2) + b"\0"
-"""The start of the MultiHeader of a create2. A request without these bytes has no create2."""
+"""The first bytes of the MultiHeader of a create2. A request without these bytes has no create2."""
 
 
 def reply_body(op: int, result: TxnResult, record: Record, request: bytes) -> bytes:
@@ -75,7 +75,8 @@ def _results(result: TxnResult, multi: Multi, request: bytes) -> bytes:
         results.append(_END)
         return b"".join(results)
     results = []
-    # Since 3.8.2, the result of create2 has the Stat. The transaction says create, which older members require.
+    # Since 3.8.2, the result of create2 has the Stat. Look for create2 in the request, because the transaction records
+    # it as a plain create, which older members require.
     operations = read_multi(request) if _CREATE2_PART in request else None
     for index, (part, record) in enumerate(zip(parts, multi.parts, strict=True)):
         if isinstance(record, SetData):

@@ -5,6 +5,7 @@ or a standalone server prepares and proposes the write itself, and a learner for
 write comes back as a committed entry. The server applies it to the tree and replies to the client.
 
 ``member`` drives the server: it reports roles, delivers committed entries, and flushes the connections once per batch.
+The pass in which the member processes a batch is called a *drain*.
 
 Other sources: PrepRequestProcessor.java, LearnerZooKeeperServer.java, CommitProcessor.java.
 """
@@ -321,7 +322,8 @@ class Server(ConnectionServer):
 
     def create_session(self, connection: ClientConnection) -> None:
         session = self._ids.next()
-        while session in self.tree.sessions:  # a member whose id has the same low eight bits may have used it
+        # a member whose id has the same low eight bits may have used this session id
+        while session in self.tree.sessions:
             session = self._ids.next()
         connection.session = session
         self.by_session[session] = connection

@@ -1,9 +1,9 @@
 """Tracks which sessions are alive, and which member each is connected to (SessionTrackerImpl, ExpiryQueue).
 
 The leader, or a standalone server, keeps a :class:`SessionTracker`. Sessions expire in buckets one tick apart. Expiry
-times are rounded up to the next tick, so most touches change nothing, and thousands of sessions expire in one pass. A
-learner keeps no deadlines: :class:`LearnerSessions` collects its active sessions, and the learner reports them to the
-leader with every PING (LearnerSessionTracker).
+times are rounded up to the next tick, so most *touches* (renewals of a session by its client's activity) change
+nothing, and thousands of sessions expire in one pass. A learner keeps no deadlines: :class:`LearnerSessions` collects
+its active sessions, and the learner reports them to the leader with every PING (LearnerSessionTracker).
 
 Timeouts are in milliseconds, as in the protocol. ``now`` and deadlines are in nanoseconds on the environment's clock.
 """
@@ -27,7 +27,10 @@ _EXPIRED_MAX: Final = 500
 """The number of sessions that expire in one turn of the event loop."""
 
 MAX_TOUCHES = 1_000_000
-"""The maximum number of sessions in one PING. It exceeds any server's connections, and bounds a peer's memory use."""
+"""The maximum number of sessions in one PING.
+
+No server has this many connections. The limit bounds the memory that a peer's PING can make this member use.
+"""
 
 
 class Session:
@@ -250,5 +253,5 @@ class SessionIds:
         unsigned = self._next & 0xFFFFFFFFFFFFFFFF
         session = unsigned - (1 << 64) if unsigned >> 63 else unsigned
         self._next += 1
-        # Skip 0, which requests a new session, and the owner that marks container nodes.
+        # Skip 0, which requests a new session, and the ephemeralOwner value that marks container nodes.
         return self.next() if session in (0, CONTAINER_OWNER) else session

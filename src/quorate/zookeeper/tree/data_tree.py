@@ -72,8 +72,8 @@ _EPOCHS_SKIPPED: Final = 1 << 16
 VERSIONS_SKIPPED: Final = 1 << 24
 """The amount by which a restore advances versions.
 
-It exceeds the writes to one node, or its children, between a backup and the end of its ensemble. Versions have 31 bits,
-so a tree can be restored 60 times.
+It is meant to exceed the number of writes that the old ensemble made to one node, or to its children, after the backup
+was taken. Versions have 31 bits, so a tree can be restored 60 times.
 """
 
 DIGEST_LOG_INTERVAL: Final = 128
@@ -379,7 +379,8 @@ class DataTree:
                 parent.children = None
         parent.packed_stat = None
         if zxid > parent.pzxid:
-            # The digest does not cover the children, so it changes only with a transaction's first deletion here.
+            # The parent's digest covers its pzxid but not its list of children. So if a transaction deletes several
+            # children, only the first deletion changes that digest.
             parent.pzxid = zxid
             self._changed(parent_path, parent)
         if node is None:

@@ -26,7 +26,7 @@ TIMEOUT: Final = 1 * MINUTE
 
 
 class _StoreOnce(argparse.Action):
-    """Stores an option's value. As in Kafka's tools, a second one is an error, and does not replace the first."""
+    """Stores an option's value. As in Kafka's tools, it is an error to give the option twice."""
 
     _seen = False
 
@@ -132,7 +132,7 @@ async def _registered_brokers(connect_string: str, protocol: str) -> str:
 async def connect(
     arguments: argparse.Namespace, *, brokers: int = 1, seconds: float | None = None
 ) -> AsyncIterator[KafkaClient]:
-    """Yield a client. Like Java's, it first waits for the cluster, which init containers rely on.
+    """Yield a client. Like Java's client, it first waits for the cluster. Init containers rely on this wait.
 
     Args:
         arguments: The options of ``Parser.add_connection``.
@@ -184,7 +184,10 @@ async def describe_configs(client: KafkaClient, kind: int, name: str) -> list[Me
 
 
 async def request_about(client: KafkaClient, kind: int, name: str, api: Api, message: Message) -> Message:
-    """Send a request about the settings of a resource. Only a broker itself knows its settings."""
+    """Send a request about the settings of a resource.
+
+    A request about a broker goes to that broker, because no other node knows its settings.
+    """
     if kind != topics.BROKER or not name:
         return await client.request_any(api, message)
     for broker in (await client.cluster()).brokers:

@@ -114,7 +114,7 @@ async def _reset(client: KafkaClient, ids: Sequence[str], arguments: argparse.Na
     rows = []
     for id in ids:
         with _printing_errors():
-            # --all-topics means the partitions with a committed offset, and not the other ones of their topics.
+            # --all-topics means the partitions with a committed offset, and not all partitions of the topics.
             topics = arguments.topic or [
                 (each.topic, [each.partition])
                 for each in (await client.group(id)).offsets

@@ -35,7 +35,7 @@ def requested_ms(fields: Fields) -> float:
 
 
 def parse_expiration(fields: Fields, now_ms: int) -> JsonObject:
-    """Return the ``ExpirationTime`` of a new token as its stored field, or no field. Raises HttpError."""
+    """Return a dict with a new token's ``ExpirationTime``, or an empty dict if it never expires. Raises HttpError."""
     ttl, time_ms = fields.duration("ExpirationTTL"), requested_ms(fields)
     if ttl < 0:
         raise HttpError(500, f"Token Expiration TTL '{format_duration(ttl)}' should be > 0")

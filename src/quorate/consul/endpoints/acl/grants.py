@@ -74,7 +74,7 @@ def _parse_templated_policy(fields: Fields) -> JsonObject:
 
 
 def resolve_links(grants: JsonObject, find: Callable[[str, str, str], JsonObject | None]) -> JsonObject:
-    """Return parsed grants in their stored form, with distinct IDs as links. Raises HttpError.
+    """Return parsed grants in their stored form, which lists each policy and role once, by ID. Raises HttpError.
 
     ``find`` receives "policy" or "role", and a link's ID and name.
     """

@@ -139,9 +139,10 @@ class TokenStore:
         transaction.put(_BOOTSTRAP, "acl", {})
 
     def close_bootstrap(self) -> None:
-        """Record that a static token has bootstrapped the ACLs, so that a member without it refuses a bootstrap too.
+        """Record that a static token has bootstrapped the ACLs.
 
-        The write may fail, so this is called again and again.
+        A member that has no static token then refuses a bootstrap too. The write may fail, so this method is called
+        repeatedly.
         """
         if self.static_tokens and not self._closing and not self._backend.catalog.documents(_BOOTSTRAP):
             self._closing = True

@@ -189,7 +189,7 @@ class QueryEndpoints:
         return found, max(parse_duration(ttl), 0) // 10**9 if ttl else None
 
     def _readable_instances(self, service: JsonObject, authorizer: Authorizer) -> tuple[list[Instance], bool]:
-        """Return the selected instances that the client may read, and whether there are others."""
+        """Return the selected instances that the client may read, and whether ACLs have hidden any others."""
         selected = self._instances(service)
         if not authorizer.allows("service", self._backend.service_name(service["Service"])):
             return [], any(selected)

@@ -17,7 +17,8 @@ KIND: Final = "name_prefix_match"
 _PART: Final = re.compile(r"\$\$\{|\$\{([^{}]*)\}|\$\{")
 _MATCH: Final = re.compile(r"match\(\s*(\d{1,9})\s*\)")
 _CALL: Final = re.compile(r"([\w.]+)\(")
-# The time of a match is proportional to the name's length, times the groups, times the instructions.
+# The time that a match takes is proportional to the product of the name's length, the number of groups in the regular
+# expression, and the number of its compiled instructions.
 _LENGTH_MAX: Final = 1 << 10
 _GROUPS_MAX: Final = 32
 _INSTRUCTIONS_MAX: Final = 4000

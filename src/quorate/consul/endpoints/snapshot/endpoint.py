@@ -1,7 +1,8 @@
 """The handler of ``/v1/snapshot``.
 
 A restore sends the file through the log in pieces, while the cluster serves its old state. One last entry then replaces
-that state (``kv.store.staging``). If the member fails before that entry, the pieces expire with its session.
+that state (``kv.store.staging``). If the member fails before that entry, the pieces expire together with the member's
+session.
 """
 
 import json
@@ -91,7 +92,7 @@ class SnapshotEndpoint:
         self._catalog.backlog.run(advance)
 
     def _submit(self, command: bytes, callback: Callback[Result], attempt: int, unknown: bool = False) -> None:
-        """Submit a command until its outcome is known. Its session keeps it from being applied twice."""
+        """Submit a command until its outcome is known. The store's session ensures that it is applied at most once."""
 
         def responded(status: int, body: bytes) -> None:
             if status == wire.UNKNOWN and attempt < _ATTEMPTS_MAX:

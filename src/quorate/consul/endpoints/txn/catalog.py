@@ -256,7 +256,10 @@ class CatalogTxn:
         self._require(*(("service", record.service) if isinstance(record, Instance) else ("node", record.name)))
 
     def _compare(self, operation: CatalogOperation, record: Node | Instance | None) -> None:
-        """Fail a ``cas`` or ``delete-cas`` whose index is stale. For ``cas``, 0 means that nothing may exist."""
+        """Fail a ``cas`` or ``delete-cas`` whose index is stale.
+
+        For ``cas``, index 0 means that the object must not exist.
+        """
         identity = operation.kind, operation.node.lower(), "" if operation.kind == "Node" else operation.id.lower()
         if operation.verb in ("cas", "delete-cas"):
             if record is None:

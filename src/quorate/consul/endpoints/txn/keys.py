@@ -63,9 +63,10 @@ def run(
     respond: Callable[[Results, list[dict[str, Any]]], Response],
     execute: Execute | None = None,
 ) -> Response | Pending:
-    """Run at least one operation. ``respond`` builds the response from the results and errors. Raises HttpError.
+    """Run ``operations``, which must not be empty. Raises HttpError.
 
-    ``execute`` runs them together with operations on the catalog.
+    ``respond`` builds the response from the results and errors. ``execute`` runs the key operations together with
+    operations on the catalog.
     """
     missing = [
         {"OpIndex": operation.position, "What": "Must provide key"}

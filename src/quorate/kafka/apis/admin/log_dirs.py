@@ -144,7 +144,7 @@ class LogDirApis:
 class _DeleteRecordsRequest:
     """A DeleteRecords request in progress.
 
-    ``left`` counts the partitions without a result, plus one until all are started.
+    ``left`` counts the partitions without a result. It is one higher until the deletion has started in every partition.
     """
 
     def __init__(self, request: Request) -> None:

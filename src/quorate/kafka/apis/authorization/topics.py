@@ -73,7 +73,7 @@ def _may_create(request: Request, name: str) -> bool:
 
 
 def describe_cluster(request: Request, image: MetadataImage, handler: Handler) -> None:
-    """Limit the authorized operations in a DescribeCluster response."""
+    """Make a DescribeCluster response list only the operations that the client may perform."""
     request.add_response_hook(
         lambda response: limit_operations(request, response, "cluster_authorized_operations", CLUSTER, CLUSTER_NAME)
     )
@@ -84,7 +84,7 @@ def describe_topic_partitions(request: Request, image: MetadataImage, handler: H
     """Authorize DescribeTopicPartitions: DESCRIBE on each topic."""
     message = request.message
     if not message["topics"]:
-        # Filter before the handler runs. Otherwise its cursor could name a hidden topic.
+        # Filter before the handler runs. Otherwise its cursor could name a topic that the client may not describe.
         first = message["cursor"]["topic_name"] if message["cursor"] else ""
         candidates = image.topics if request.has_rights else {}
         names = [name for name in candidates if name >= first and request.authorize(DESCRIBE, TOPIC, name)]

@@ -103,7 +103,10 @@ def markers_denied(request: Request) -> Message:
 
 
 def describe_transactions(request: Request, image: MetadataImage, handler: Handler) -> None:
-    """Authorize DescribeTransactions: DESCRIBE on each transactional id. Hidden topics are omitted."""
+    """Authorize DescribeTransactions: DESCRIBE on each transactional id.
+
+    The response omits the topics that the client may not describe.
+    """
 
     def amend(response: Message) -> None:
         for row in response["transaction_states"]:

@@ -265,8 +265,8 @@ class GroupShard:
     ) -> None:
         """Store changes of a group that is not busy. They take effect when they are committed.
 
-        With ``immediately`` they take effect now, because the members were already known before. If they then cannot be
-        stored, the members have to rejoin.
+        With ``immediately`` the changes take effect now. An upgrade uses this, because its members are already known.
+        If the changes then cannot be stored, the members have to rejoin.
         """
         found = consumer_records.pack_changes(group, changes, self._env.wall_ms())
         group.busy = True
@@ -436,7 +436,7 @@ class GroupShard:
             del self.groups[name]
             self._cancel_timer(name)
             if self.offsets.of_group(name):
-                # A commit was already in flight when the group was closed.
+                # Create the group again, because an offset commit was already in flight when the group was closed.
                 self.group(name)
 
         # After a timeout the deletion may still be committed, so the group stays closed.

@@ -130,7 +130,10 @@ class TransactionCoordinator:
         else:
 
             def action(shard: TransactionShard, fresh_id: int) -> None:
-                """Store the new epoch, or abort the ongoing transaction before a retry. Raises KafkaError."""
+                """Store the new epoch, or abort the ongoing transaction and make the client retry.
+
+                Raises KafkaError.
+                """
                 transaction = shard.transactions.get(transactional_id)
                 if transaction is None:
                     transaction = TransactionEntry(transactional_id, TransactionMetadata(fresh_id, NONE, timeout))

@@ -40,9 +40,10 @@ class TransactionOperation:
     """Runs ``action``, or passes its error to ``failed``.
 
     Args:
-        needs_id: Whether the action needs a producer id if the transactional id is new or its epochs are exhausted.
+        needs_id: Whether the action needs a new producer id when the transactional id is new or its epochs are
+            exhausted.
         ends: True for EndTxn, which waits only for the end of a transaction. With ``transaction.version`` 1, a late
-            duplicate that waited for the start of the next transaction would end that one.
+            duplicate that waited for the start of the next transaction would wrongly end that transaction.
     """
 
     def __init__(

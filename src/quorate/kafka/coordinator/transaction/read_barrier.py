@@ -5,8 +5,8 @@ cannot commit a write, but it could fence a live producer, or report a commit th
 waits until a later record is committed. That commit proves that all in-sync replicas still followed this leader after
 the state was read.
 
-The record is a tombstone for the empty transactional id, which no producer can have. Both Quorate and Apache Kafka
-ignore it when they load the partition, and compaction removes it.
+This record, the *barrier*, is a tombstone for the empty transactional id, which no producer can have. Both Quorate and
+Apache Kafka ignore it when they load the partition, and compaction removes it.
 """
 
 from logging import getLogger
@@ -32,7 +32,7 @@ class ReadBarrier:
         self._partition = replica.partition
         self._writer = writer
         self._enabled = enabled
-        """False if nothing is confirmed, as in Kafka (``quorate.safeguards``)."""
+        """False with ``quorate.safeguards=false``. Responses then wait for no barrier, as in Kafka."""
         self._waiting: list[ResultCallback] = []
         self._active = False
         """True while a barrier is in flight, and during the pause after it."""
@@ -41,7 +41,7 @@ class ReadBarrier:
         """Call ``callback`` with NONE if the state that was read before this call was current.
 
         Otherwise the callback gets the error of a failed write, such as NOT_COORDINATOR or COORDINATOR_NOT_AVAILABLE.
-        It may be called within this call.
+        The callback may run before this method returns.
         """
         state = self._partition.state
         # A single replica needs no barrier: another could take over only after it has fetched from this one.

@@ -279,7 +279,7 @@ class TransactionShard:
         """Write the Complete states that are still current. Requests do not wait for these writes."""
         unwritten, self._unwritten = self._unwritten, {}
         for transaction, state in unwritten.items():
-            # The record must not follow that of a later state, or a tombstone.
+            # Skip an outdated state, whose record must not be written after a later state or a tombstone.
             if self.loaded and transaction.state is state and not transaction.busy:
                 retry = partial(self._write_later, transaction, state)
                 self._writer.write([(transaction_key(transaction.id), state.pack())], _ignore, _ignore, retry)

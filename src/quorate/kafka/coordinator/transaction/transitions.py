@@ -122,7 +122,7 @@ def end(
     bumps_epoch = version >= 2 and state.version >= 2
     bumped_once = bumps_epoch and state.producer_id == producer_id and state.epoch == epoch + 1
     replaced = bumps_epoch and state.previous_producer_id == producer_id and epoch == EPOCH_MAX - 1 and state.epoch == 0
-    # An ongoing transaction is the producer's next one, so a late request must not end it.
+    # If a transaction is ongoing, the producer has already begun its next one, which a late request must not end.
     is_retry = (bumped_once or replaced) and state.status != ONGOING
     if state.producer_id != producer_id and not replaced:
         raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)

@@ -252,7 +252,7 @@ class _CleaningPass:
                 if keys.size + batch.count > keys.capacity:
                     if keys.size:
                         raise _MapFullError(batch.base_offset)
-                    keys = offset_map(batch.count)  # Every pass must make progress.
+                    keys = offset_map(batch.count)  # Enlarge the map for this batch, so that the pass makes progress.
                     while keys.allocate():
                         yield
                 while keys.add(records, batch.base_offset):

@@ -58,7 +58,7 @@ class CleanedTransactionMetadata:
         if not batch.transactional:
             return False
         known = self._aborted.get(batch.producer_id)
-        # The entry ends at its marker's offset, even if that marker was damaged.
+        # An aborted transaction ends at its marker's offset, even if that marker was damaged.
         if known is None or known[0].last_offset < batch.base_offset:
             self._committed.add(batch.producer_id)
             return False
@@ -129,7 +129,8 @@ class RecordFilter:
             expiring, aborted = self._transactions.end(data, at, batch)
             if aborted is not None:
                 self.aborted.append(aborted)
-            # A marker at a boundary keeps its record, because some clients cannot read an empty control batch.
+            # A marker that ends a segment or starts a leader epoch keeps its record, because some clients cannot read
+            # an empty control batch.
             if expiring and expired and not self._is_boundary(batch):
                 return self._emptied(batch)
         elif self._transactions.is_aborted(batch):

@@ -20,7 +20,8 @@ class LogEvidence:
 
     Args:
         manifest: The source of the manifest's fields.
-        written_epoch: The value from the file ``WRITTEN_EPOCH``. This and the next two default to those of a new log.
+        written_epoch: The value from the file ``WRITTEN_EPOCH``. This argument and the next two default to the values
+            of a new log.
         epoch_start: The first offset of that epoch.
         gaps_end: The offset from which there are no gaps between batches.
     """
@@ -83,7 +84,7 @@ class LogEvidence:
         self.cleaned_offset, self.rewriting = cleaned_offset, False
 
     def truncate(self, base: int, end: int) -> bool:
-        """Lower the offsets for a log whose last segment now reaches from ``base`` to ``end``.
+        """Lower the recorded offsets after a truncation. The last segment now reaches from ``base`` to ``end``.
 
         Returns:
             Whether a field of the manifest has changed.

@@ -30,14 +30,14 @@ class LogFlusher:
 
     Invariants:
         - ``durable_offset <= written_offset <=`` the log end offset.
-        - With ``syncs_each_append``, ``durable_offset`` passes a record only after its segment is synced, and so is
-          each path that ``require`` has named for its offset or an earlier one.
-        - A sync during which the segments' generation changed advances nothing, because the offsets may now belong to
-          other records.
+        - With ``syncs_each_append``, ``durable_offset`` passes a record only after two things are synced: the record's
+          segment, and every path that was passed to ``require`` with the record's offset or an earlier one.
+        - If ``LogSegments.generation`` changes during a sync, that sync does not advance ``durable_offset``, because
+          the offsets may now belong to other records.
 
     Args:
         volume: The disk of the log directory.
-        segments: The log's segments, which are written up to their end.
+        segments: The log's segments. All their batches must already be in the files.
         tasks: The log's tasks.
         settings: The topic's settings. ``configure`` must be called with them before the first append.
     """
@@ -93,8 +93,8 @@ class LogFlusher:
             recovery_point: The offset before which the log is known to be synced.
         """
         if settings.flush_messages == 1 and not self.syncs_each_append:
-            # Trust only the recovery point, because earlier appends may be unsynced: a broker that does not know its
-            # topics yet opens their logs with other settings.
+            # Trust only the recovery point, because earlier appends may be unsynced. Before a broker has received its
+            # topics' settings, it opens their logs with other settings.
             self.durable_offset = min(self.durable_offset, recovery_point)
             self._require_auxiliary_paths()
             if not self._syncing:
@@ -139,7 +139,7 @@ class LogFlusher:
         self._syncing = False
 
     def _flush_by_time(self) -> Steps:
-        """Sync every ``flush.ms``, until nothing was written since the last sync began."""
+        """Sync every ``flush.ms``, and stop when nothing has been written since the last sync began."""
         synced = None
         while synced != (self._segments.generation, self.written_offset):
             yield self._volume.sleep(self._flush_ms)
@@ -170,7 +170,8 @@ class LogFlusher:
         """Sync the required paths that the offsets before ``end`` depend on."""
         unsynced = [entry for entry in self._unsynced_paths if entry.offset < end]
         if unsynced:
-            yield self._volume.submit()  # a flush bypasses the queue, which may still have to create these paths
+            # Wait for the queued operations, which may create these paths. A flush does not wait for the queue.
+            yield self._volume.submit()
         for path in dict.fromkeys([entry.path for entry in unsynced]):
             yield self._volume.flush(path)
         self._unsynced_paths = [entry for entry in self._unsynced_paths if entry not in unsynced]
@@ -188,5 +189,5 @@ class LogFlusher:
         self.require(end, path)
 
     def skip_to(self, offset: int) -> None:
-        """Continue at ``offset``. The log must have no records before it that still have to be written."""
+        """Move both offsets to ``offset``. The log must have no unwritten records before ``offset``."""
         self.written_offset = self.durable_offset = offset

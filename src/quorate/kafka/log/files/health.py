@@ -10,14 +10,14 @@ logger = getLogger(__name__)
 
 
 class LogHealth:
-    """The records that a log has lost: in a corrupt range, from its end, or as transaction markers.
+    """A log's known losses: corrupt ranges, records missing from its end, and lost transaction markers.
 
     New damage is reported through ``LogFiles``, which also notifies the replica. The manifest stores ``expected_end``
     and ``unresolved``, because the files do not show them. Other damage is found again after a restart.
 
     Invariants:
         - ``damage`` and ``unresolved`` end after the log start offset.
-        - Only a repair, or the removal of their offsets, clears them.
+        - These two fields are cleared only by a repair, or when their offsets are removed from the log.
         - Only a repair or ``accept_loss`` clears ``expected_end``. A truncation does not.
     """
 
@@ -42,7 +42,10 @@ class LogHealth:
         self.expected_end = -1
         """If not -1, records were lost from the end, and offsets before this one must not be assigned again."""
         self.lacks_records = False
-        """Whether the log replaces lost records, and has not been in sync since. The manifest stores this too."""
+        """Whether the log was repaired or created anew after a loss of records, and has not caught up since.
+
+        The manifest stores this too.
+        """
         self.credible_epoch: int | None = None
         """The last valid leader epoch if the newer ones are corrupt, or None."""
         self.rejoined = False
@@ -56,7 +59,7 @@ class LogHealth:
         """The paths and positions of the damage that was logged."""
 
     def add(self, damage: Damage) -> bool:
-        """Record a corrupt range, and return whether it is now the first. Each location is logged once."""
+        """Record a corrupt range, and return whether it is now the log's first damage. Each location is logged once."""
         if (damage.path, damage.position) not in self._reported:
             self._reported.add((damage.path, damage.position))
             logger.error("%s", damage)

@@ -45,7 +45,7 @@ class LoadedLog(NamedTuple):
 
 
 class LogFiles:
-    """The files of an open log. It connects the owners of their state, which the package's docstring lists.
+    """The files of an open log. It connects the objects that own the log's state (see the package's docstring).
 
     Other objects assign only ``high_watermark`` and ``settings``, which belong to the replica.
 
@@ -152,7 +152,7 @@ class LogFiles:
 
     @property
     def damaged(self) -> bool:
-        """Whether the log has lost records at any offset, or may have lost some because it has rejoined."""
+        """Whether the log has lost records at any offset, or may have lost some (see ``LogHealth.rejoined``)."""
         return self.health.damage is not None or self.health.expected_end >= 0 or self.health.rejoined
 
     @property
@@ -209,7 +209,7 @@ class LogFiles:
         self.health.add_incomplete(self.end_offset, expected_end, reason)
 
     def repaired(self) -> None:
-        """Clear the damage: the log is now a valid prefix of its former self, and this replica is out of the ISR."""
+        """Clear the damage: the log now holds only its valid first part, and this replica is out of the ISR."""
         self.health.repaired()
         self.save_manifest()
 
@@ -323,12 +323,12 @@ class LogFiles:
             self.volume.enqueue(segment.save(), self.volume.check)
 
     def index_recent(self) -> None:
-        """Move the older half of the active segment's recent batches to its indexes. It must have some."""
+        """Move the older half of the active segment's recent batches to its indexes. At least one must exist."""
         last_offsets = self.segments.active.last_offsets
         self.index_before(last_offsets[len(last_offsets) // 2])
 
     def age(self) -> None:
-        """Move the batches from before the previous call to the indexes, so that reads verify them.
+        """Index the recent batches that were written before the previous call, so that reads verify them.
 
         The directory calls this every few seconds.
         """
@@ -429,8 +429,8 @@ class LogFiles:
 
     def _discard(self, paths: list[str]) -> Steps:
         yield self.volume.sleep(self._settings.file_delete_delay_ms)
-        # Wait until the manifest has the new start offset. Until then, these files are the evidence that the segments
-        # were not lost.
+        # Wait until the manifest has the new start offset. Until then, these files show the loader that the segments
+        # were deleted on purpose, and not lost.
         yield self.manifest.saved
         yield from self.volume.discard_later(paths, 0)
 

@@ -17,7 +17,7 @@ from quorate.kafka.log.manifest import SegmentSummary
 from quorate.kafka.log.volume import Steps, Volume, essential
 
 _BATCH_COST: Final = 2048
-"""Recovery needs about as long for one batch as for this many bytes of content."""
+"""The overhead of recovering one batch. It takes about as long as recovering this many bytes of content."""
 
 
 class _Log(Protocol):
@@ -62,7 +62,7 @@ class RecoveryPoint:
 
     @property
     def recovery_cost(self) -> int:
-        """The work that a crash would now cause in the active segment: its unsynced bytes, and 2 KiB for each batch."""
+        """The work to recover the active segment after a crash: its unsynced bytes, plus 2 KiB per unsynced batch."""
         segment, prefix = self._log.segments.active, self.synced_prefix
         cost = segment.size + segment.batch_count * _BATCH_COST
         if prefix is None or prefix.base != segment.base_offset:
@@ -77,7 +77,7 @@ class RecoveryPoint:
             self._log.tasks.run(self._flush())
 
     def wait_flushed(self, offset: int, resume: Callable[[Any], None]) -> None:
-        """Call ``flush_to`` and wait until it completes. With ``offset`` bound, this method is a step.
+        """Call ``flush_to`` and wait until it completes. A task can yield ``partial(wait_flushed, offset)`` as a step.
 
         The step never completes if the log is deleted. If a deletion is possible, the caller must therefore run as one
         of the log's tasks.

@@ -20,8 +20,8 @@ A log that exceeds this limit finishes encoding its oldest snapshot before it co
 class LogSegments:
     """The segments and producer snapshots that a log has.
 
-    A method changes the memory at once, and returns the operations that make the files agree. The caller must submit
-    them before it yields to the event loop.
+    A method changes the in-memory state at once, and returns the operations that apply the same change to the files.
+    The caller must submit them before it yields to the event loop.
 
     Invariants:
         - ``all`` is never empty and is ordered by base offset. ``active`` is its last element.
@@ -107,7 +107,7 @@ class LogSegments:
             if self._volume.disk.exists(segment.path):
                 operations.append(Rename(segment.path, segment.path + ending))
             else:
-                operations.append(Remove(segment.path))  # it is lost, or its creation is still queued
+                operations.append(Remove(segment.path))  # the file is lost, or its creation is still queued
             operations += self._remove_indexes(segment)
             if segment.base_offset in snapshots:
                 snapshots.remove(segment.base_offset)
@@ -146,7 +146,8 @@ class LogSegments:
     def begin_swap(self, group: list[LogSegment], copy: LogSegment) -> list[Operation]:
         """Replace adjacent inactive segments by their cleaned copy. The caller renames the copy's files."""
         number = self._segments.index(group[0])
-        # This also removes the first producer snapshot, which may have an open transaction whose marker the copy lacks.
+        # This also removes the first producer snapshot. That snapshot may list a transaction as open, while the cleaned
+        # copy lacks the marker that ends the transaction.
         operations = self.remove(group)
         if number < len(self._segments):
             copy.recent_from = self._segments[number].base_offset
@@ -162,7 +163,7 @@ class LogSegments:
     # ---- producer snapshots
 
     def add_snapshot(self, offset: int, producers: ProducerStateManager) -> list[Operation]:
-        """Take the current state of ``producers`` as the snapshot for ``offset``, unless that exists.
+        """Take the current state of ``producers`` as the snapshot for ``offset``, unless that snapshot already exists.
 
         A snapshot of many producers stays pending, and the caller must run ``submit_with_snapshots``.
         """

@@ -16,7 +16,7 @@ class LogTasks:
     Invariants:
         - A callback is never called from within a call to the log.
         - ``stop`` ends all tasks and drops the callbacks, because a new log may get the same directory name.
-        - No task starts after ``stop``. A read that outlives the log may still ask for one.
+        - No task starts after ``stop``. A read that outlives the log may still try to start a task.
     """
 
     __slots__ = ("_running", "_stopped", "_volume", "on_change", "on_damage", "truncation")
@@ -35,7 +35,7 @@ class LogTasks:
 
         Args:
             on_change: Called when the written or the durable offset has advanced, or a truncation has ended.
-            on_damage: Called when the log has new damage before all known damage.
+            on_damage: Called when the log has new damage at a lower offset than all known damage.
         """
         self.on_change, self.on_damage = on_change, on_damage
 
@@ -53,7 +53,7 @@ class LogTasks:
         return started
 
     def run_as_step(self, steps: Generator[Step, Any, Result]) -> Step:
-        """Return a step that runs ``steps`` until the log is deleted. It returns their result, or else None."""
+        """Return a step that runs ``steps``. Its result is theirs, or None if they fail or the log is deleted first."""
 
         def report_result(resume: Callable[[Any], None]) -> Steps:
             result: Result | None = None
@@ -71,7 +71,7 @@ class LogTasks:
         return begin
 
     def begin_truncation(self, steps: Steps) -> None:
-        """Run a truncation or repair. It must wait at least once, and then call ``end_truncation``."""
+        """Run a truncation or repair. ``steps`` must wait at least once, and then call ``end_truncation``."""
         self.truncation = self.run(steps)
 
     def end_truncation(self) -> None:

@@ -20,7 +20,7 @@ class LogWriter:
 
     Invariants:
         - The queued bytes are contiguous in one file, so ``end_segment`` must come before a write to another place.
-        - The evidence for a new leader epoch is submitted before the epoch's first batch.
+        - The write that records a new leader epoch in ``WRITTEN_EPOCH`` is submitted before the epoch's first batch.
         - The flusher never learns of a written offset above the log end offset, even if the log was truncated while
           the disk was writing.
 
@@ -28,7 +28,7 @@ class LogWriter:
         volume: The disk of the log directory.
         segments: The log's segments.
         epochs: The log's leader epochs.
-        evidence: The log's evidence, which this object writes.
+        evidence: The gaps and the leader epoch that the log expects. This object writes them to ``WRITTEN_EPOCH``.
         flusher: Gets the offset of each write that the disk has confirmed.
         tasks: The log's tasks.
     """
@@ -103,7 +103,9 @@ class LogWriter:
         self._pieces += content
         self._end = end
         if size > CHUNK_BYTES_MAX:
-            self._volume.submit_appends()  # waiting saves nothing, and the data is still in the processor's cache
+            # Submit a large append at once, because waiting saves nothing and the data is still in the processor's
+            # cache.
+            self._volume.submit_appends()
         if self._empty:
             self._empty = False
             # An empty manifest shows that Quorate wrote this log.
@@ -113,7 +115,7 @@ class LogWriter:
             self._tasks.run(self._flusher.sync_paths(end + 1))
 
     def write_evidence(self, end: int) -> None:
-        """Write a new epoch or gap before its batch, so that recovery can distinguish it from a flipped bit.
+        """Record a new epoch or gap before its batch is written, so that recovery does not take it for corruption.
 
         ``end`` is the log end offset.
         """
@@ -151,11 +153,11 @@ class LogWriter:
         self.tail.clear()
 
     def truncate(self, end: int) -> None:
-        """Let the unconfirmed writes count only up to the offset ``end``."""
+        """Make sure that the unconfirmed writes report no offset above ``end`` to the flusher."""
         self.end_segment()
         self._pending_ends = deque([min(each, end) for each in self._pending_ends])
 
     def reset(self, start: int) -> None:
-        """Let the unconfirmed writes end at ``start``, where the emptied log continues."""
+        """Make the unconfirmed writes report the offset ``start`` to the flusher. The emptied log continues there."""
         self.end_segment()
         self._pending_ends = deque([start] * len(self._pending_ends))

@@ -1,1 +1,1 @@
-"""The scrubber, which finds damaged log files, the salvage of damaged logs, and the checkpointer."""
+"""Log integrity: ``scrubber`` finds damage, ``salvage`` discards it, and ``checkpointer`` shortens crash recovery."""

@@ -1,8 +1,9 @@
 """The checkpointer advances the recovery points of a directory's logs, which bounds the work after a crash.
 
-The limit applies to the sum over all logs. Below it, nothing is synced. Above it, the logs with the most unsynced data
-are synced first, so that each sync removes as much work as possible. Kafka moves a recovery point only when it rolls a
-segment or the topic requires a flush, and it always reads the active segments in full.
+One limit applies to the total recovery work of all logs. Below that limit, the checkpointer syncs nothing. Above it,
+the logs with the most unsynced data are synced first, so that each sync removes as much work as possible. Kafka moves a
+recovery point only when it rolls a segment or the topic requires a flush, and it always reads the active segments in
+full.
 """
 
 from collections.abc import Mapping
@@ -43,7 +44,7 @@ def _select(logs: list[PartitionLog], limit: int) -> list[PartitionLog]:
 
 
 def _checkpoint_each(due: list[PartitionLog]) -> Steps:
-    """Take logs from the end of ``due``, which several of these tasks share, until it is empty."""
+    """Take logs from the end of ``due`` and sync them, until the list is empty. Several tasks share the list."""
     while due:
         log = due.pop()
         if not log.deleted:

@@ -1,4 +1,4 @@
-"""The scrubber reads all logs of a directory in the background, so that damage is found before a consumer needs it."""
+"""The scrubber reads all logs of a directory in the background, to find damage before a consumer reaches it."""
 
 from collections.abc import Mapping
 from functools import partial

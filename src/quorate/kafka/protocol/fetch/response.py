@@ -105,7 +105,7 @@ def write_fetch_response(
         else:
             topics[fetched.topic] = [fetched]
     pieces = [
-        b"",  # the header, which needs the size
+        b"",  # a placeholder for the header, which is encoded once the size is known
         _RESPONSE.pack(throttle_time_ms, error_code, session_id) if version >= 7 else _I32.pack(throttle_time_ms),
         pack_uvarint(len(topics) + 1) if flexible else _I32.pack(len(topics)),
     ]

@@ -20,7 +20,7 @@ _STANDBYS = (
     "select application_name, sync_state from pg_stat_replication where coalesce(state, '') <> 'backup' and not "
     "exists (select from pg_replication_slots where slot_type = 'logical' and active_pid = pid) order by 1"
 )
-"""Without pg_read_all_stats, the state of each standby is null."""
+"""The query for the standbys. Their state is null if the user lacks the role pg_read_all_stats."""
 _PRIVILEGES = (
     "select pg_has_role('pg_read_all_stats', 'usage')::text, "
     "has_function_privilege('pg_read_file(text)', 'execute')::text"

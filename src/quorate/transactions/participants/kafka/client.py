@@ -1,8 +1,8 @@
-"""The requests of a transactional producer, as flows. It needs Kafka 4.0 or later.
+"""The requests of a transactional producer, as flows. This client needs Kafka 4.0 or later.
 
 It speaks the transaction protocol of KIP-890 (Produce v12, TxnOffsetCommit v5, EndTxn v5). The first write to a
-partition adds it to the transaction, and the end of a transaction bumps the producer's epoch. So a producer id and an
-epoch name exactly one transaction, and a late or repeated request cannot affect another one.
+partition adds that partition to the transaction, and the end of a transaction bumps the producer's epoch. So a producer
+id and an epoch name exactly one transaction, and a late or repeated request cannot affect another one.
 
 Each method retries temporary errors until the Unix time ``until``, and then raises the last one.
 """
@@ -31,7 +31,7 @@ Partition = tuple[str, int]
 """A topic's name and the index of one of its partitions."""
 
 LAST_EPOCH = 32766
-"""The end of a transaction with this epoch gives the producer a new id."""
+"""Kafka's last producer epoch. It is never used, because ending its transaction would assign a new producer id."""
 BATCH_BYTES = 256 << 10
 REQUEST_BYTES = 4 << 20
 METADATA_AGE_MAX = 1 * MINUTE
@@ -39,7 +39,7 @@ METADATA_AGE_MAX = 1 * MINUTE
 _NEW_TOPIC_TIMEOUT = 500 * MILLISECOND
 """The time for which an unknown topic is looked up again, because a broker may not have heard of it yet."""
 _ANY_BROKER_TIMEOUT = 2 * SECOND
-"""The time after which a request that any broker can serve goes to the next one."""
+"""How long to wait for one broker before trying the next, if any broker can serve the request."""
 _PRODUCE_TIMEOUT = 30 * SECOND
 _RECORD_OVERHEAD = 16
 _GROUP, _TRANSACTION = 0, 1

@@ -33,8 +33,9 @@ class Status(Enum):
     """The status of an entry's branch.
 
     Attributes:
-        OPEN: The producer's transaction is the branch, and Kafka knows its state. A commit decision implies that it
-            has all records. The entry stays OPEN after an ordinary commit, which saves a write.
+        OPEN: The producer's transaction is the branch, and Kafka knows its state. A commit decision implies that this
+            Kafka transaction contains all of the branch's records. The entry stays OPEN after an ordinary commit, which
+            saves a write.
         REPUBLISHING: Kafka has aborted the branch against the decision. The producer's transaction is a new attempt,
             which must not be committed, because it may be incomplete.
         COMMITTED: The branch is committed.
@@ -59,13 +60,13 @@ class IdEntry(NamedTuple):
         version: The register's version, or 0 if it does not exist yet.
         gtid: The transaction that uses the id, or used it last.
         status: The status of its branch.
-        producer: The branch's Kafka transaction while it is unfinished. Afterwards the id's next, unused transaction,
-            or None if a new id is needed.
+        producer: The branch's Kafka transaction while it is unfinished. Afterwards, this is the id's next, unused
+            transaction, or None if a new id is needed.
         at: The time of the last change, in seconds since the Unix epoch.
         events: The branch's events, or None if they were too large to keep.
         offsets: The branch's consumer offsets. A COMMITTED entry has only those that were committed again, until
             their consumer has been made to rewind.
-        attempt: The number of Kafka transactions that the branch has needed since its vote, from 1.
+        attempt: The number of Kafka transactions that the branch has needed since its vote. The count starts at 1.
         position: The position of the attempt's first record, from the second attempt on. For the first attempt, the
             position is in the branch's token.
     """

@@ -13,7 +13,10 @@ _INT64_MAX = 2**63 - 1
 _LIBRDKAFKA_METADATA = re.compile(rb"CGMDv2:(.{4})([^\0]*)\0([^\0]*)\0(?:\x01|\0([^\0]*)\0)\Z", re.DOTALL)
 """The result of confluent-kafka's ``consumer_group_metadata()``: generation, group, member and instance id."""
 NOT_A_MEMBER = -2
-"""The generation of a consumer that is not in its group. Clients report -1, for which Kafka would skip its check."""
+"""The generation of a consumer that is not in its group.
+
+Client libraries report -1 for such a consumer, but with -1 Kafka would not check the consumer's membership.
+"""
 
 
 class Event(NamedTuple):
@@ -132,7 +135,7 @@ class Events:
         self._offsets += [_offset(member, *row) for row in rows]
 
     def mark(self) -> Callable[[], None]:
-        """Return a function that discards all later events and offsets, as a savepoint does."""
+        """Return a function that discards all events and offsets sent after this call, like a savepoint's rollback."""
         events, offsets = len(self._events), len(self._offsets)
 
         def undo() -> None:

@@ -9,8 +9,8 @@ Safety rests on these rules (decision 41 in docs/internals/decisions):
 - A branch is written to its entry before anything is sent to Kafka, so recovery can name every open transaction.
 - An entry is reused only after its branch has ended as decided, or the decision record notes that it has not.
 - InitProducerId is sent only for a new id. Every other request names an epoch, so a late one is harmless.
-- Events are published again only on proof of an abort, and that attempt is committed only when its entry says that it
-  is complete. An error from EndTxn does not prove an abort.
+- Events are published again only when it is certain that Kafka has aborted them. The new attempt is committed only when
+  the entry says that the attempt is complete. An error from EndTxn does not prove an abort.
 """
 
 import os
@@ -60,7 +60,7 @@ MAX_OPEN = 16
 RETRY_TIMEOUT = 4 * SECOND
 """The time for which one call retries Kafka's temporary errors after the vote. The caller then repeats the call."""
 IDLE_TIMEOUT = 30 * SECOND
-"""The time after which a sweep takes an unused id from its process, which may have died."""
+"""The time after which a sweep frees an unused id, because the process that kept the id may have died."""
 _MARKER_DELAY = 20 * MILLISECOND
 """The time that Kafka gets to write a transaction's markers. Reusing the id sooner would mean waiting for them."""
 _POLL_INTERVAL = 1 * MILLISECOND
@@ -68,7 +68,7 @@ _SPARE_IDS = 2
 """The number of ids that a process keeps beyond those in use, so that each id can stay idle for ``_MARKER_DELAY``."""
 _DESCRIBE_AT_ONCE = 16
 _HUNG_AFTER = 10 * SECOND
-"""The time beyond ``RETRY_TIMEOUT`` after which a sweep goes on without a hung broker."""
+"""The time beyond ``RETRY_TIMEOUT`` after which a sweep stops waiting for a hung broker."""
 _OUTCOMES = {
     Status.COMMITTED: Outcome.COMMITTED,
     Status.LOST: Outcome.ABORTED,
@@ -84,7 +84,7 @@ class _ChangedError(ParticipantError):
 
 
 class _LostEntryError(ParticipantError):
-    """The decision log lacks the entry that a token names, as after a failover of its database."""
+    """The decision log lacks the entry that a branch's token names, as after a failover of the log's database."""
 
 
 class _ActiveBranch:
@@ -95,7 +95,7 @@ class _ActiveBranch:
         entry: The entry as this process wrote it, until the first attempt to end the branch takes it.
         in_order: False from the vote until the branch has committed at the first attempt.
         partitions: The ``Offset.key`` of its offsets, once it is being prepared.
-        reserved: True if the branch holds a slot.
+        reserved: True if the branch holds one of the ``max_open`` slots for prepared branches.
     """
 
     def __init__(self, events: Events) -> None:
@@ -163,7 +163,7 @@ class KafkaParticipant(LogBackedParticipant):
         Such a member is known to have continued from its group's committed offsets, so it need not rewind.
         """
         self._unwritten: dict[str, tuple[int, Producer]] = {}
-        """The attempts to publish again that failed to write their entry, by register name.
+        """The republishing attempts whose entry could not be written, by register name.
 
         Each value has the version that the write was meant to replace, and the attempt's unused Kafka transaction.
         """
@@ -207,7 +207,7 @@ class KafkaParticipant(LogBackedParticipant):
         self._transport.close()
 
     def forked(self) -> None:
-        """Leave the branches and the idle ids to the parent. See ``runtime.process.fork``."""
+        """Leave the branches and the idle ids to the parent process after a fork. See ``runtime.process.fork``."""
         self._branches, self._idle, self._in_order, self._unwritten = {}, deque(), {}, {}
         self._slots.forked()
 
@@ -332,10 +332,10 @@ class KafkaParticipant(LogBackedParticipant):
         return entry.is_free(time) and (entry.producer is None or entry.producer.timeout_ms == self._timeout_ms)
 
     def _usable(self, producer: Producer | None, until: float) -> Flow[Producer]:
-        """Return ``producer``, or a new id's first transaction if it is None or its epochs are used up.
+        """Return ``producer``. If it is None or its epochs are used up, return the first transaction of a new id.
 
-        So a transactional id never gets a second producer id. A deposed Kafka coordinator would assume that the second
-        one belongs to another producer.
+        Changing the id at that point ensures that a transactional id never gets a second producer id. A deposed Kafka
+        coordinator would assume that the second one belongs to another producer.
         """
         if producer is None or producer.epoch >= LAST_EPOCH:
             return (yield from self._client.new_producer(self._new_id, self._timeout_ms, until))
@@ -418,7 +418,10 @@ class KafkaParticipant(LogBackedParticipant):
         return republished
 
     def _demand_rewind(self, republished: Sequence[IdEntry], offsets: Sequence[Offset]) -> Flow[None]:
-        """Remove the offsets from the entries, so that the next transaction passes, and raise VotedNoError."""
+        """Raise VotedNoError to make the consumer go back to its committed offsets.
+
+        The offsets are first removed from the entries, so that the consumer's next transaction is not refused too.
+        """
         keys = {offset.key for offset in offsets}
         for entry in republished:
             with suppress(_ChangedError):
@@ -514,9 +517,10 @@ class KafkaParticipant(LogBackedParticipant):
     def _republish(self, entry: IdEntry, until: float) -> Flow[IdEntry]:
         """Write the branch in a new Kafka transaction, and return the entry with which it can be committed.
 
-        If the previous attempt was complete, the new one gets a new transactional id. A broker may have lost the abort
-        marker, and the old id's next commit would then publish both attempts. If the previous attempt was incomplete,
-        its id is reused, because attempts may fail any number of times.
+        If the previous attempt was complete, the new one gets a new transactional id. This is needed because a broker
+        may have lost the abort marker, and the old id's next commit would then publish both attempts. If the previous
+        attempt was incomplete, its id is reused, because attempts may fail any number of times, and each would
+        otherwise create another id.
         """
         version, unused = self._unwritten.pop(entry.name, (None, None))
         if unused is not None and version == entry.version:
@@ -648,7 +652,7 @@ class KafkaParticipant(LogBackedParticipant):
         return Outcome.UNKNOWN if kept is None else Outcome.COMMITTED
 
     def tidy(self, before: float, space: str) -> Flow[None]:
-        """Free the entries of committed branches that no process has used lately, and of settled heuristic outcomes."""
+        """Free each entry that has not changed lately, if its branch committed or its heuristic outcome is settled."""
         time = yield from now()
         old = [entry for entry in (yield from self._entries()) if not 0 <= time - entry.at < IDLE_TIMEOUT / SECOND]
         unfinished = [entry for entry in old if entry.is_unfinished]

@@ -40,7 +40,7 @@ class KafkaWitnesses:
             ) from error
 
     def record(self, gtid: Gtid, until: float) -> Flow[Event]:
-        """Return a branch's record. Its timestamp is the deadline, by which ``outcomes`` finds it."""
+        """Return a branch's record. Its timestamp is the branch's deadline, because ``outcomes`` searches by time."""
         yield from self.check(until)
         stamp = min(gtid.deadline, (yield from now()) + _AHEAD_MAX / SECOND)
         return Event(self.topic, 0, round(stamp * 1000), None, gtid.text.encode(), ())

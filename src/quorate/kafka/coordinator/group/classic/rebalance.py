@@ -30,7 +30,10 @@ STABLE = "Stable"
 DEAD = "Dead"
 """The group is being deleted, or this broker is no longer its coordinator."""
 _STATIC_RECHECK_MIN = 1 * SECOND
-"""The minimum time between two checks for static members. Clients may request a rebalance timeout of 0."""
+"""The minimum time between two checks whether a static member has rejoined.
+
+A minimum is needed because clients may request a rebalance timeout of 0.
+"""
 
 
 class RebalanceStateMachine:
@@ -210,7 +213,7 @@ class RebalanceStateMachine:
             self.protocol = None
             self.subscribed = self._subscriptions()
             self._enter(EMPTY, now)
-            # If this write fails, the next coordinator loads members that soon time out.
+            # Ignore a failure of this write. The next coordinator would load the old members, which soon time out.
             self._events.append(StoreGroup(self.record(), lambda later, error: None))
             return
         self.protocol = members.choose_protocol()

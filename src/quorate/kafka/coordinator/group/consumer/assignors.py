@@ -33,11 +33,11 @@ def uniform(
 def _assign_homogeneous(
     members: list[str], all_partitions: list[TopicIdPartition], before: Mapping[str, PartitionSet]
 ) -> dict[str, PartitionSet]:
-    """Assign for members that all subscribe to the same topics: each gets its quota."""
+    """Assign partitions to members that all subscribe to the same topics. Each member gets an equal share."""
     quota, extra = divmod(len(all_partitions), len(members))
     free = dict.fromkeys(all_partitions)
     found: dict[str, list[TopicIdPartition]] = {}
-    # The members that had the most partitions keep the remainder.
+    # If the partitions do not divide evenly, the members that had the most may each keep one extra.
     for member in sorted(members, key=lambda member: -len(before.get(member, ()))):
         kept = [topic_partition for topic_partition in sorted(before.get(member, ())) if topic_partition in free][
             : quota + (extra > 0)
@@ -121,7 +121,9 @@ class _Pool:
             heapreplace(receivers, (load + 1, member))
 
     def balance(self) -> bool:
-        """Move partitions from the heaviest owners to the lightest subscribers. Return whether any has moved.
+        """Move partitions from the owners that have the most to the subscribers that have the fewest.
+
+        Return whether any has moved.
 
         No member both gives and receives in one call, so a move updates only one entry of each heap.
         """
@@ -146,7 +148,7 @@ class _Pool:
 def _assign_heterogeneous(
     subscriptions: Subscriptions, topics: Mapping[bytes, int], before: Mapping[str, PartitionSet]
 ) -> dict[str, PartitionSet]:
-    """Assign for members with different subscriptions.
+    """Assign partitions to members with different subscriptions.
 
     Each unowned partition goes to the subscriber with the fewest partitions. Then partitions move for as long as a move
     improves the balance between two members.

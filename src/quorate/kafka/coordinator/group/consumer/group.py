@@ -522,7 +522,7 @@ class ConsumerGroup:
         return not self.busy
 
     def consumes(self, topic: str) -> bool:
-        """Return whether the offsets of ``topic`` are in use. A regular expression counts for every topic."""
+        """Return whether the offsets of ``topic`` are in use. A regular expression is assumed to match any topic."""
         return any(topic in member.topics or member.regex for member in self.members.values())
 
     def check_commit(

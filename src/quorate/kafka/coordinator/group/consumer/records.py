@@ -106,7 +106,7 @@ def _assignment(member: ConsumerGroupMember) -> Message:
 
 
 def _owned_since(fields: Message) -> dict[TopicIdPartition, int]:
-    """Read the assignment epochs. Records of Kafka versions without KIP-1251 have none, so the member epoch counts."""
+    """Read the assignment epochs. Records of Kafka versions without KIP-1251 have none, so the member epoch is used."""
     found = {}
     for row in (*fields["assigned_partitions"], *fields["partitions_pending_revocation"]):
         epochs = dict(zip(row["partitions"], row["assignment_epochs"] or (), strict=False))

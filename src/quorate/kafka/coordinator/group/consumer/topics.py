@@ -87,9 +87,9 @@ class TopicResolver:
 
         Most members have the same subscription, so each distinct one is resolved once.
 
-        A regular expression matches only topics that the member may describe. ``acls`` are not stored. A new
-        coordinator assumes another member's ACLs until this member's first heartbeat, and corrects the assignment
-        before it responds.
+        A regular expression matches only topics that the member may describe. ``acls`` are not stored in the log, so a
+        new coordinator learns a member's ACLs only from its first heartbeat. Until then, the coordinator uses another
+        member's ACLs. It corrects the assignment before it responds to that heartbeat.
         """
         topics = self.image.topics
         assumed = next(iter(acls.values()), None)
