@@ -35,7 +35,8 @@ def missed_volumes(
     table = _table(read, exists)
     chosen = [point for path in usual for point in _volumes(path, table)]
     return [
-        f"{folder} is not on the volume at {chosen[0]}, so its data is lost with the container; mount a volume on it"
+        f"{folder} is not on the volume at {chosen[0]}, so its data will be lost when the container is removed;"
+        " mount a volume at that folder"
         for folder in dict.fromkeys(folders)
         if chosen and (above := _above(folder, table)) and above[-1].is_temporary
     ]

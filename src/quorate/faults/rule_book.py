@@ -51,7 +51,7 @@ class RuleBook:
         protocol = protocols.load(service)
         kind = KINDS[_choice("action", fields.get("action"), ACTIONS)]
         if kind is Crash and service in self._upstream:
-            raise UsageError(f"the action crash is not for {service}, whose servers are upstream")
+            raise UsageError(f"the action crash cannot be used for {service}, whose servers are upstream")
         _check_options(kind, fields)
         operation = _operation(protocol, fields.get("operation"))
         if kind is Expire:

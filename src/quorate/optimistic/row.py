@@ -149,7 +149,7 @@ class Row(Resource[Any]):
         # Read the row again, because RETURNING would miss the work of an AFTER trigger and does not exist in MySQL.
         written = await statements.select()
         if statements.version == old_version:
-            raise UsageError(f"{self} has kept the version {old_version}, expected its triggers to let it change")
+            raise UsageError(f"{self} has kept the version {old_version} after the update; check the table's triggers")
         return written
 
 

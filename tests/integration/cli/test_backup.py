@@ -105,7 +105,7 @@ def test_zookeeper_backup_and_restore(tmp_path: Path) -> None:
         )
     for member in new.members:
         quorate("restore", "zookeeper", member.config, backup)
-        assert "a backup is restored to an empty data folder" in quorate(
+        assert "a backup must be restored to an empty data folder" in quorate(
             "restore", "zookeeper", member.config, backup, status=2
         )
     with new, connected(new) as client:
@@ -172,7 +172,7 @@ def test_kv_backup_and_restore(tmp_path: Path) -> None:
         file = folders[1] / f"{sid}.toml"
         file.write_text(new.configuration(sid))
         assert "keys; revisions continue after" in quorate("restore", "kv", file, backup)
-        assert "is restored to an empty data folder" in quorate("restore", "kv", file, backup, status=2)
+        assert "must be restored to an empty data folder" in quorate("restore", "kv", file, backup, status=2)
     with new:
         for sid in range(1, 4):
             new.start(sid)

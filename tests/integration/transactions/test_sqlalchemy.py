@@ -284,7 +284,7 @@ def test_direct_rollback_aborts_the_transaction(shop: Shop, misuse: Callable[[Se
             session.flush()
             misuse(session)
 
-        assert shop.fails(AbortedError, "ended by itself", work).state == "aborted"
+        assert shop.fails(AbortedError, "ended separately", work).state == "aborted"
     shop.assert_clean()
     shop.bank.check(moved=0)
 
@@ -879,7 +879,7 @@ def test_async_sessions(bank: Bank, decisions: Path, drivers: tuple[str, str]) -
             with pytest.raises(ZeroDivisionError):
                 await works(tx := shop.coordinator.transaction(), fails)
             assert tx.state == "aborted"
-            with pytest.raises(AbortedError, match="ended by itself"):
+            with pytest.raises(AbortedError, match="ended separately"):
                 await works(tx := shop.coordinator.transaction(), session.rollback)
             assert tx.state == "aborted"
         await shop.assert_clean()

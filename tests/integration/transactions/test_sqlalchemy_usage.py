@@ -171,7 +171,7 @@ def test_closing_a_session_with_unflushed_objects_aborts(coordinator: Coordinato
     tx = coordinator.transaction()
     with tx.enlist(Session(engine)) as session:
         session.add(Account(id=100, balance=0))
-    with pytest.raises(AbortedError, match="ended by itself"):
+    with pytest.raises(AbortedError, match="ended separately"):
         tx.commit()
 
 

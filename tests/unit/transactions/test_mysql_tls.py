@@ -87,7 +87,7 @@ def test_a_context_that_is_weaker_than_the_mode_is_refused() -> None:
     context = ssl.create_default_context()
     context.check_hostname = False
     assert protection("[client]\nssl-mode=VERIFY_CA", ssl=context) == "VERIFY_CA"
-    with pytest.raises(ConnectionBrokenError, match="does not carry out"):
+    with pytest.raises(ConnectionBrokenError, match="does not enforce"):
         protection("[client]\nssl-mode=VERIFY_IDENTITY", ssl=context)
 
 

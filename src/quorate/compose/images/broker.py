@@ -228,7 +228,8 @@ class Broker(Server):
                 else:
                     host, port = network.address, listener.port
                 if self.container.published(listener.port):
-                    self.container.notices.append(f"it advertises a loopback address for {join_host_port(*written)}")
+                    notice = f"it advertises a loopback address instead of {join_host_port(*written)}"
+                    self.container.notices.append(notice)
             entries.append(f"{listener.name}://{join_host_port(host, port)}")
         names = {each.name for each in config.controller_listeners}
         entries += [each for each in self.get(ADVERTISED).split(",") if each.strip().partition(":")[0].upper() in names]

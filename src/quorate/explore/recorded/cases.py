@@ -131,8 +131,8 @@ class TrafficCases:
         for route, status in self._traffic.unreached.items():
             if not self._scenario.skips(route) and not self._selection.replay:
                 self._problems[route] = (
-                    f"the traffic only got status {status} from it. Check that its login works, and that its token "
-                    "has not expired."
+                    f"no recorded request succeeded (status {status}). Check that the tests can log in, and that "
+                    "their token has not expired."
                 )
         await together(self._replay_share(runner, waiting) for runner in self._runners)
         for name, problem in sorted(self._problems.items()):

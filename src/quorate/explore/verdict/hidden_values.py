@@ -30,7 +30,7 @@ def wrong_references(found: Sequence[HiddenValue], expected: Sequence[HiddenValu
         return []
     fields, expected_fields = Counter(unexpected[-1]), Counter(missing[-1])
     field = next(iter((fields - expected_fields) + (expected_fields - fields)))
-    return [_change(field, f"the same new id in {fields[field]} entries", f"it in {expected_fields[field]}")]
+    return [_change(field, f"the same new id in {fields[field]} entries", f"{expected_fields[field]} entries")]
 
 
 def _uses(values: Sequence[HiddenValue]) -> Counter[tuple[_Field, ...]]:

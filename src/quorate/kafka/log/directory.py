@@ -102,7 +102,7 @@ def _close_unless_deleted(partition: PartitionLog) -> Steps:
     if partition.deleted:
         yield partition.volume.pause  # Pause, because this code is running inside the call that deletes the log.
     elif not closed:
-        raise StorageError(f"{partition.folder} may not be synced: an unexpected error has ended its close")
+        raise StorageError(f"{partition.folder} may not be synced: an unexpected error occurred while closing it")
 
 
 def _stored_high_watermark(partition: PartitionLog) -> int:

@@ -66,7 +66,7 @@ def _require_empty(folder: str) -> None:
     except FileNotFoundError:
         return
     if there:
-        raise UsageError(f"{folder} holds {there[0]}: a backup is restored to an empty data folder")
+        raise UsageError(f"{folder} holds {there[0]}: a backup must be restored to an empty data folder")
 
 
 def first_running(members: Iterable[tuple[str, int]]) -> str:
@@ -166,7 +166,7 @@ def _kv(file: str, backup: str, times: int) -> str:
     ):
         remedy = f"Run {directory.command(config, 'rejoin kv')}" if len(config.members) > 1 else "Move it away"
         raise UsageError(
-            f"{config.data_dir} has data, but a backup is restored to an empty data folder. {remedy} first"
+            f"{config.data_dir} has data, but a backup must be restored to an empty data folder. {remedy} first"
         )
     _require_stopped([split_host_port(member.addresses[PEER]) for member in config.members])
     with opened(backup) as disk:

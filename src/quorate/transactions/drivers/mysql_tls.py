@@ -51,7 +51,7 @@ def resolve(parameters: Mapping[str, Any]) -> tuple[dict[str, Any], str]:
     mode = max(filter(None, modes), key=_MODES.index, default="")
     if isinstance(own, ssl.SSLContext):
         if single or _is_weaker(own, mode):
-            raise ConnectionBrokenError("ssl is an SSLContext, which does not carry out the other TLS settings")
+            raise ConnectionBrokenError("ssl is an SSLContext, which does not enforce the other TLS settings")
         return {**chosen, "ssl": own}, mode
     if mode == "DISABLED" and not own and not single:
         return {**chosen, "ssl_disabled": True}, mode

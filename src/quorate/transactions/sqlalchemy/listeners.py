@@ -141,7 +141,7 @@ def _after_transaction_end(session: Session, transaction: SessionTransaction) ->
     joined = session.info.get(KEY)
     if joined is not None and transaction.parent is None and not joined[0].ending:
         # Even without a connection, the Session may have dropped objects that were not flushed yet.
-        joined[0].doom("an enlisted Session was ended by itself")
+        joined[0].doom("an enlisted Session was ended separately")
     scope = _scopes.pop(transaction, None)
     if scope is None:
         return

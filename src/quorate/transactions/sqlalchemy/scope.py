@@ -387,7 +387,7 @@ class JoinedScope(TransactionScope):
         enlisted = enlistment.enlisted
         if enlisted is None or self.over:
             return
-        self.doom(f"the connection of {enlisted.name} was ended by itself")
+        self.doom(f"the connection of {enlisted.name} was ended separately")
         self.transaction._txn.branches.remove(enlisted)
         self.wait(self.coordinator.executor.run(abort([enlisted])))
         _let_go(enlisted)
