@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -522,3 +523,14 @@ def test_a_sweep_leaves_a_running_commit_to_its_own_process(tmp_path: Path) -> N
         decided = decide_only(tx)
         assert coordinator.sweep().committed == []
         tx._apply(decided)
+
+
+def test_the_documented_participant(
+    kv: Client, cluster: KvService, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    kv.put("apples", b"7")
+    code = snippets.snippet("guides/transactions/participants.md", 'Kv("inventory"')
+    names = {"Coordinator": partial(Coordinator, timeout=TRANSACTION_TIMEOUT), "Kv": Kv, "Path": Path}
+    exec(code.replace("10.0.0.1:7002,10.0.0.2:7002", cluster.hosts), names)
+    assert values(kv, "apples") == [b"6"]
