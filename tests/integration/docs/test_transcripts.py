@@ -1,0 +1,115 @@
+"""Follows the guides as a reader would: saves the files that a page shows, and runs its commands in a shell.
+
+A code block is a file if its first line is a comment with the file's name. A ``console`` block is a transcript: one
+command, and lines that it must print in this order. In those lines, ``…`` stands for any text.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+
+import pytest
+import yaml
+from tests.support import databases
+from tests.support.processes import ROOT, free_ports
+from tests.support.snippets import DOCS, snippet
+
+pytestmark = pytest.mark.slow
+
+_FILE = re.compile(r"```\w+\n(# ([\w/]+\.\w+)\n.*?)```", re.DOTALL)
+_TRANSCRIPT = re.compile(r"```console\n\$ (.*?)```", re.DOTALL)
+
+
+class Reader:
+    """A folder with the files of one page. ``replacements`` maps the page's ports and paths to this machine's."""
+
+    def __init__(self, page: str, folder: Path, replacements: Mapping[str, object] | None = None) -> None:
+        text = (DOCS / page).read_text(encoding="utf-8")
+        if replacements:
+            text = re.sub("|".join(map(re.escape, replacements)), lambda shown: str(replacements[shown[0]]), text)
+        for code, name in _FILE.findall(text):
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_text(code, encoding="utf-8")
+        self._folder = folder
+        self.transcripts: list[str] = _TRANSCRIPT.findall(text)
+
+    def run(self, transcript: str, status: int = 0) -> str:
+        """Run the command of a transcript, check its exit status and its output, and return the output."""
+        command, *shown = transcript.splitlines()
+        done = subprocess.run(
+            ["bash", "-c", command], cwd=self._folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        )
+        assert done.returncode == status, done.stdout
+        assert "Traceback" not in done.stdout, done.stdout
+        remaining = iter(done.stdout.splitlines())
+        for expected in shown:
+            pattern = ".+".join(map(re.escape, expected.split("…")))
+            assert any(re.fullmatch(pattern, line) for line in remaining), f"no {expected!r} in:\n{done.stdout}"
+        return done.stdout
+
+    def run_all(self) -> None:
+        assert self.transcripts
+        for transcript in self.transcripts:
+            self.run(transcript)
+
+
+@pytest.fixture(autouse=True)
+def programs(monkeypatch: pytest.MonkeyPatch) -> None:
+    if reason := databases.why_no_postgres() or databases.why_no_mariadb():
+        pytest.skip(reason)
+    folders = (os.path.dirname(sys.executable), str(databases.INSTALLED / "mariadb/bin"))
+    monkeypatch.setenv("PATH", os.pathsep.join((*folders, databases.path_with_postgres())))
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+
+
+@pytest.mark.parametrize(
+    "page", ["testing/run.md", "testing/mysql.md", "guides/orms-and-queues.md", "guides/transactions/recovery.md"]
+)
+def test_the_commands_print_what_the_page_shows(page: str, tmp_path: Path) -> None:
+    Reader(page, tmp_path).run_all()
+
+
+def test_compose(tmp_path: Path) -> None:
+    database, cache = free_ports(2)
+    Reader("testing/compose.md", tmp_path, {"15432": database, "16379": cache}).run_all()
+
+
+def test_participants(tmp_path: Path) -> None:
+    shutil.copy(ROOT / "examples/folder.py", tmp_path)
+    Reader("guides/transactions/participants.md", tmp_path, {"PATH/TO/CLONE": ROOT}).run_all()
+
+
+def test_traffic_finds_the_bug(tmp_path: Path) -> None:
+    reader = Reader("testing/traffic.md", tmp_path)
+    reader.run(reader.transcripts[0], status=1)
+
+
+@pytest.mark.soak
+def test_traffic_accepts_the_fix(tmp_path: Path) -> None:
+    reader = Reader("testing/traffic.md", tmp_path)
+    search, check_fix, _ = reader.transcripts
+    reader.run(search, status=1)
+
+    app, fix = tmp_path / "likes.py", snippet("testing/traffic.md", "likes = likes + 1")
+    app.write_text(re.sub(r"\[likes\] = .*\n.*\n", fix, app.read_text()))
+    shutil.rmtree(tmp_path / "tests")  # The recording replaces the tests.
+    reader.run(check_fix)
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(1200)
+def test_traffic_in_ci_passes_with_a_known_finding(tmp_path: Path) -> None:
+    reader = Reader("testing/traffic.md", tmp_path)
+    *_, update_baseline = reader.transcripts
+    reader.run(update_baseline)
+
+    job = yaml.safe_load(snippet("testing/traffic.md", "runs-on", "yaml"))["jobs"]["explore"]
+    *_, search, upload = job["steps"]
+    shards = job["strategy"]["matrix"]["shard"]
+    outputs = [reader.run(search["run"].replace("${{ matrix.shard }}", str(shard))) for shard in shards]
+    assert any("1 known" in output for output in outputs), outputs
+    assert {report.suffix for report in (tmp_path / upload["with"]["path"]).iterdir()} == {".html", ".json", ".xml"}
