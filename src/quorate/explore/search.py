@@ -18,6 +18,7 @@ from pathlib import Path
 
 from quorate.cluster.data_dir import reserved_ports, unavailable_reason
 from quorate.cluster.description import ClusterDescription
+from quorate.common import internal_errors
 from quorate.errors import QuorateError, UsageError
 from quorate.explore import coverage, known_findings, plan, recording, timers, waits
 from quorate.explore.application.apps import HOST, ApplicationError
@@ -86,7 +87,11 @@ class Search:
 
     async def run(self) -> None:
         """Run the search, and stop all processes afterwards. Raises QuorateError if the scenario cannot be searched."""
-        with tempfile.TemporaryDirectory(prefix="quorate-explore-") as folder:
+        earlier_errors = internal_errors.total()
+        with (
+            tempfile.TemporaryDirectory(prefix="quorate-explore-") as folder,
+            internal_errors.counted(asyncio.get_running_loop().call_soon_threadsafe),
+        ):
             library = faketime.find_library() if self._scenario.later else None
             clock = faketime.FakeClock(library, Path(folder)) if library else None
             has_only_web_apps = all(app.is_web_app for app in self._scenario.apps)
@@ -96,6 +101,9 @@ class Search:
                 self._emit(StageStarted("the application also works outside requests, so the search begins again"))
                 self.result = Result(self.result.name)
                 await self._search(clock, is_synchronous=False)
+        if internal_errors.total() > earlier_errors:
+            # A proxy that fails only drops its connection, so the experiment may have passed without its fault.
+            self.result.gaps.append("The runs in which Quorate had an internal error. Please report its traceback.")
 
     async def _search(self, clock: faketime.FakeClock | None, *, is_synchronous: bool) -> None:
         scenario, options = self._scenario, self._options

@@ -4,6 +4,7 @@ import json
 import signal
 import socket
 import subprocess
+import sys
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -27,6 +28,16 @@ def test_a_lost_update_is_found_and_a_failed_action_is_not_accused(tmp_path: Pat
     assert f"1 finding from 1 race and {4 - counts['equivalent']} faults" in output
     assert len(ElementTree.parse(xml).findall(".//failure")) == 1
     assert "<svg" in page.read_text()
+
+
+def test_an_error_in_the_proxy_is_not_a_pass(tmp_path: Path) -> None:
+    planted = "from quorate.faults import kinds; kinds.DropResponse.after = None; import quorate.cli.main as cli"
+    arguments = ["explore", str(server(tmp_path, "count")), replay(ExperimentKind.LOST_RESPONSE, "redis SET count")]
+    command = [sys.executable, "-c", f"{planted}; raise SystemExit(cli.main())", *arguments]
+    done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert done.returncode == 3, done.stdout + done.stderr
+    assert "internal error" in done.stdout
+    assert done.stderr.count("Traceback") == 1
 
 
 def test_the_pop_with_the_job_gets_the_fault_and_computing_is_not_idle(tmp_path: Path) -> None:

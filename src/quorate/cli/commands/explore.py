@@ -117,6 +117,8 @@ def run(arguments: argparse.Namespace) -> int:
     if not syscalls.read_procfs("self/stat"):
         for line in _WITHOUT_PROCFS:
             report(line)
+    # The search adds a handler that counts errors, so Python's default handler would no longer print them.
+    logging.getLogger("quorate").addHandler(logging.StreamHandler())
     for name in _NOISY_LOGGERS:
         logging.getLogger(name).setLevel(logging.ERROR)
     terminal = TerminalReport(sys.stderr if arguments.json == "-" else sys.stdout, report)
