@@ -58,7 +58,8 @@ app = FastAPI(lifespan=lifespan)
 async def put_order(order_id: UUID, new: NewOrder, tx: Tx) -> dict[str, Any]:
     """Store an order. The client chooses the id, so it can safely repeat the request after any error."""
     session = await tx.enlist(sessions)
-    # A repetition waits for its original. It only locks the row, so that its commit waits for a synchronous standby.
+    # A repeated request waits here for the first one. It then locks the existing row, so that its own commit also
+    # waits for a synchronous standby.
     row = insert(Order).values(id=order_id, item=new.item, amount=new.amount)
     row = row.on_conflict_do_update(index_elements=["id"], set_={"id": order_id}, where=false())
     if await session.scalar(row.returning(Order.id)):

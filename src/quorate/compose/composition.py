@@ -109,7 +109,7 @@ class Composition:
         for server, member in zip(servers, members, strict=True):
             for host, port in _listening(member):
                 if reason := unavailable_reason(port, host):
-                    way_out = "stop its user, or change the port in a second --compose file"
+                    way_out = "free the port, or change it in a second --compose file"
                     raise server.container.origin.error(f"{member.container}: port {port}: {reason}; {way_out}")
         return members
 

@@ -169,7 +169,7 @@ class Deployment:
     def _listen_on(self, shared: str) -> None:
         host, port = address = split_host_port(shared)
         if reason := unavailable_reason(port, host):
-            raise UsageError(f"{self._scenario.compose}: port {port}: {reason}; stop its user, or change the port")
+            raise UsageError(f"{self._scenario.compose}: port {port}: {reason}; free the port, or change it")
         accept = partial(SharedPortForwarder, self._network, address, partial(self._route, shared))
         self._cleanup.enter_context(closing(self._network.listen(host, port, accept)))
 

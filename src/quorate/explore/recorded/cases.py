@@ -415,9 +415,9 @@ def _require_success(sample: Sample, replay: Recording, *, must_write: bool) -> 
         cause = "Its token has expired. Let tokens last for a day under [env], and record again"
     else:
         cause = (
-            "If its login was refused, its token has expired, or the application generates a secret at each start, "
-            "or keeps its sessions in memory: set a fixed secret and a long lifetime under [env]. Otherwise it may "
-            "depend on a file, or on a cache in the process"
+            "If its login was refused, set a fixed secret and a long token lifetime under [env]. Perhaps the token has "
+            "expired, or the application generates a secret at each start or keeps its sessions in memory. If the "
+            "login worked, the request may depend on a file, or on a cache in the process"
         )
     raise ApplicationError(f"the replay of request {sample.number} on its saved data {result}. {cause}.")
 
