@@ -1,4 +1,7 @@
-"""The types that all images share: ``Server``, which is read from a container, and ``Home``, its member's folder."""
+"""The types that all images share.
+
+A ``Server`` describes what a container would run. A ``Home`` is the folder of the Quorate member that replaces it.
+"""
 
 import itertools
 import os
@@ -34,7 +37,7 @@ class NotAServerError(Exception):
 
 
 class Stage(NamedTuple):
-    """Provides folders, ports and options for new members, from ``cluster.description.Site`` or for a dry run."""
+    """Provides folders, ports and options for new members. Except in a dry run, it uses the cluster's ``Site``."""
 
     folder: Callable[[str, int, str], str]
     free_port: Callable[[], int]
@@ -85,7 +88,7 @@ class Home:
         return self.write(name, properties_file(plain))
 
     def copy(self, path: str) -> str:
-        """Copy one of the container's files, or those of a folder. Return the copy's path. Raises ConfigError."""
+        """Copy a file of the container, or all files in a folder. Return the copy's path. Raises ConfigError."""
         for each in self._files.children(path) or [path]:
             self.write(_ROOT + self._files.absolute(each), self._files.read(each))
         return self.path(_ROOT + self._files.absolute(path))
@@ -127,7 +130,8 @@ class Home:
     def database(self, inside: int, make: Callable[[int], MemberSpec]) -> MemberSpec:
         """Return the member of an SQL server whose port in the container is ``inside``.
 
-        ``make`` returns the server for a port of 127.0.0.1. Only its proxy listens on the container's address.
+        ``make`` takes a port, and returns a server that listens on that port of 127.0.0.1. A proxy listens on the
+        container's address, and forwards connections to the server.
         """
         service, container = self._server.service, self._server.container
         port = container.published(inside) or self.stage.free_port()
@@ -161,7 +165,7 @@ class Server(ABC):
     TOOLS: ClassVar[str] = ""
     """A pattern for the image's other programs that a start script may call."""
     SHARES_CONTAINER: ClassVar[bool] = False
-    """Whether one script may start several servers, because each call has its own configuration."""
+    """Whether one script may start several servers. This requires each call to have its own configuration."""
     WORKING_DIR: ClassVar[str] = "/"
     service: str
     id: int | None = None
@@ -205,7 +209,7 @@ class Server(ABC):
         return Seat()
 
     def recall(self, data_dir: str) -> None:
-        """Read what earlier starts have left in the data folder. This follows ``meet``, and precedes any ``member``."""
+        """Read what earlier starts have left in the data folder. Call this after ``meet()`` and before ``member()``."""
         return
 
     @abstractmethod

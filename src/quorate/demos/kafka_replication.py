@@ -106,7 +106,7 @@ def run(demo: Demo) -> None:
         demo.part("Without it: acks=1 does not wait for the followers")
         demo.say("A producer sends {count} records at a time to the topic clicks.", count=BATCH)
         demo.say("With acks=1, the leader acknowledges a record as soon as it has the record itself.")
-        demo.say("The log ends are the numbers of records in the replicas on the brokers 1, 2 and 3.")
+        demo.say("The three numbers after 'log ends' show how many records brokers 1, 2 and 3 have.")
         demo.say("The ISR lists the in-sync replicas. The lowest log end among them is the high watermark.")
         topic = Topic(demo, kafka, "clicks", acks=1)
         topic.send()

@@ -126,7 +126,7 @@ def run(demo: Demo) -> None:
         state.show()
         master = sentinels.master
         demo.say("Names that begin with + are events in the sentinels' logs, which call a replica a slave.")
-        demo.say("An epoch numbers an election. Each sentinel votes once in it, so it has at most one winner.")
+        demo.say("An epoch numbers an election. Each sentinel votes once per epoch, so at most one can win.")
         # Add a delay, so that a request and its reply get different millisecond timestamps in the logs.
         sentinels.delay(5)
         with demo.following(

@@ -103,10 +103,12 @@ class NarratedLog(KvLog):
             self.demo.die("coordinator")
         stored = yield from super().decide(record, attached_writes)
         if stored.decision is Decision.COMMIT:
-            self.demo.message("coordinator", "log", "COMMIT: is written to the replicated log: all voted yes")
+            self.demo.message("coordinator", "log", "COMMIT: written to the replicated log, since all voted yes")
         elif not self.printed:
             self.printed = True
-            self.demo.message("coordinator", "log", "ABORT: is written to the replicated log: no decision came in time")
+            self.demo.message(
+                "coordinator", "log", "ABORT: written to the replicated log, since the deadline has passed"
+            )
         records = [*(yield from self.finished("", limit=10)), *(yield from self.records())]
         records.sort(key=lambda each: each.at)
         self.demo.node("log", role="decision log", log=[LogItem(each.decision.name) for each in records])

@@ -1,4 +1,4 @@
-"""Formats a node's directories in the layout of Apache Kafka's ``Formatter``, so that both programs start on them.
+"""Formats a node's directories as Kafka's ``Formatter`` does, so that both Quorate and Apache Kafka can use them.
 
 Every directory gets a ``meta.properties``. A controller's metadata directory first gets the *bootstrap snapshot*, with
 the features and users of a new cluster, and the initial voters of a dynamic quorum (KIP-853). A controller that joins
@@ -64,8 +64,8 @@ def format_node(
     found = Survey(disks, config, {})
     found.require_cluster(cluster_id)
     if found.with_partitions and not found.identities:
-        # Partitions in an unformatted directory are refused only if no directory is formatted. Otherwise they count as
-        # moved to a new disk, and the broker checks their topic ids.
+        # No directory says which cluster these partitions belong to. If another directory did, they would count as
+        # moved to a new disk, and the broker would check their topic ids.
         raise UsageError(
             f"{found.with_partitions[0]}/{PROPERTIES} is missing, so the cluster of the partitions in this folder"
             " is unknown: restore the file, or move the partitions away"

@@ -251,7 +251,7 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
         return self.executor.run(self.engine.sweep_now())
 
     def acknowledge(self, transactions: Iterable[str] | None, reason: str) -> list[str]:
-        """Close heuristic outcomes after their data is checked or repaired, as ``txn resolve --acknowledge`` does.
+        """Clear the reports of heuristic outcomes, like ``txn resolve --acknowledge``. Check or repair the data first.
 
         Args:
             transactions: The ids, such as those in ``sweep().unresolved``, or None for all that wait for an operator.
@@ -297,7 +297,7 @@ class Transaction(BaseTransaction):
         self._blocks: list[AtomicBlock] = []
         """The atomic blocks of enlisted Django connections."""
         self._thread: int | None = None
-        """The thread that entered the ``with`` block or, if there is no block, enlisted the Django connections."""
+        """The thread that entered this transaction with ``with``, or else the one that enlisted Django connections."""
         self._znodes: Znodes | None = None
 
     def __enter__(self) -> "Transaction":
@@ -375,7 +375,7 @@ class Transaction(BaseTransaction):
 
     @property
     def kv(self) -> "SyncKv":
-        """The keys of the store that holds the decision log, as part of this transaction.
+        """Transactional access to the keys of the store that holds the decision log.
 
         Raises:
             UsageError: The decision log is not in the key-value store, or the transaction is not active.
@@ -387,7 +387,7 @@ class Transaction(BaseTransaction):
 
     @property
     def znodes(self) -> "Znodes":
-        """The znodes of the ensemble that holds the decision log, as part of this transaction.
+        """Transactional access to the znodes of the ensemble that holds the decision log.
 
         Raises:
             UsageError: The decision log is not in ZooKeeper, or the transaction is not active.

@@ -150,19 +150,19 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
             "restore kafka-controller server.properties --from broker2 broker3",
         ),
         "rejoin": (
-            "set a stopped node's history aside, to resolve a conflict of two histories",
+            "set aside a stopped node's history if it conflicts with its cluster's",
             "rejoin zookeeper zoo.cfg",
         ),
         "unit": ("print a systemd unit for a server", "unit zookeeper /etc/zookeeper/zoo.cfg --user zookeeper"),
         "tool": (
-            "run a script of Kafka's or ZooKeeper's images, without Java",
+            "run a script from Kafka's or ZooKeeper's Docker images, without Java",
             "tool kafka-topics --bootstrap-server kafka:9092 --list",
             "tool cub kafka-ready -b kafka:9092 1 60",
         ),
         "completion": ("print the completion script for bash, zsh or fish", "completion bash"),
     },
 }
-"""The commands by the heading under which the help lists them. Each has its purpose, and then its examples."""
+"""The commands, grouped by their heading in the help. Each has its purpose, and then its examples."""
 COMMANDS = {name: entry for group in _GROUPS.values() for name, entry in group.items()}
 
 _DESCRIPTION = """\
@@ -197,7 +197,7 @@ class _Parser(argparse.ArgumentParser):
     _words: Sequence[str] = ()
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
-        """Reject unknown arguments here, because an outer parser does not know an action's options."""
+        """Reject unknown arguments here, because an outer parser does not know a subcommand's options."""
         self._words = args
         self._check_order(args[0].partition("=")[0] if args else "")
         arguments, unknown = super().parse_known_args(args, namespace)

@@ -8,8 +8,8 @@ A new cluster needs a two-phase commit among all servers that know one another:
    coordinator has aborted this one.
 3. When all have stored it, the coordinator commits. The others commit when they see a server that has committed.
 
-A server therefore helps to create at most one cluster, even if servers crash. Servers act only on the stored state in
-one another's status. A server that sees a cluster joins it instead, and ``autopilot`` makes it a voter.
+A server therefore helps to create at most one cluster, even if servers crash. Servers act only on state that the others
+report as stored. A server that sees a cluster joins it instead, and ``autopilot`` makes it a voter.
 """
 
 import logging
@@ -110,7 +110,7 @@ class ServerMembership:
 
     def statuses(self) -> dict[str, Status]:
         """Return the status of this server and of the responding servers of its cluster, by ID."""
-        # If a copy of a server responds too, the one at the stored address comes later, and wins.
+        # If a copy of a server responds too, the one at the stored address is sorted last, and wins.
         stored = {(contact.id, contact.address) for contact in self.state.contacts}
         others = sorted(self.discovery.statuses(), key=lambda one: (one.contact.id, one.contact.address) in stored)
         everybody = [*others, self.status()]
@@ -169,8 +169,8 @@ class ServerMembership:
             if other.state.cluster not in ("", self.state.cluster, *self.state.ancestors):
                 self.discovery.warn(
                     f"server {other.contact.name} at {other.contact.address} belongs to another cluster; to make it"
-                    " join this one, move the directory server in its data_dir away, and start it without -bootstrap or"
-                    " -bootstrap-expect=1"
+                    " join this one, move the folder 'server' out of its data_dir, and start it without -bootstrap"
+                    " or -bootstrap-expect=1"
                 )
         newest = max([status.state for status in self.statuses().values()], key=lambda state: state.log_index)
         newest = newest if newest.log_index > self.state.log_index else self.state
@@ -185,13 +185,15 @@ class ServerMembership:
         """
         address = self.former_address or self.state.moved_from
         twins = [other for other in others if other.contact.id == self.state.id and other.contact.address == address]
-        if not self.former_address:  # A twin that has not stored its address yet is the copy, and stops by itself.
+        if not self.former_address:
+            # Ignore a twin that has not stored its address yet. In that case the twin is the copy, and stops by itself.
             twins = [twin for twin in twins if address in [contact.address for contact in twin.state.contacts]]
         if not twins:
             return bool(self.former_address) and not self.discovery.tried
         self._failed(
-            f"this data_dir is a copy, and its original runs at {address}; stop that one if the server has moved. For"
-            f" another server, run `{self._set_aside}`. To copy a cluster, use `consul snapshot save` and `restore`"
+            f"this data_dir is a copy, and its original runs at {address}; if you are moving the server, stop the"
+            f" original. To start this one as an additional server, run `{self._set_aside}`. To copy a cluster, use"
+            " `consul snapshot save` and `restore`"
         )
         return True
 

@@ -18,7 +18,7 @@ from quorate.sentinel.config.model import PARALLEL_SYNCS, Address, KnownSentinel
 from quorate.sentinel.timings import DOWN_AFTER, FAILOVER_TIMEOUT
 
 _NUMBER_MAX = (1 << 63) - 1
-"""The largest quorum or time. The commands reject larger values, so every value that they save can be read again."""
+"""The largest quorum or time. SENTINEL SET and MONITOR have the same limit, so a saved file can be read again."""
 _EPOCH_MAX = (1 << 64) - 1
 _APPLIED_FIRST = ("resolve-hostnames", "announce-hostnames")
 """The directives that ``monitor`` lines depend on."""
