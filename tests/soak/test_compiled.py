@@ -38,8 +38,8 @@ def run(build: str, protocol: str, seed: int, trace: Path) -> str:
 @pytest.mark.parametrize("protocol", MODULES)
 def test_compiled_build_produces_same_events(protocol: str, tmp_path: Path) -> None:
     subprocess.run(["make", "compile"], cwd=ROOT, check=True)
-    where = [sys.executable, "-c", f"import {MODULES[protocol]} as module; print(module.__file__)"]
-    found = subprocess.run(where, env={**os.environ, "QUORATE_BUILD": "full"}, capture_output=True, text=True)
+    where = [sys.executable, "-c", f"import lab, {MODULES[protocol]} as module; print(module.__file__)"]
+    found = subprocess.run(where, env={**os.environ, "QUORATE_BUILD": "full"}, cwd=ROOT, capture_output=True, text=True)
     assert found.stdout.rstrip().endswith(".so")
     trace = tmp_path / "trace.json"
     for seed in range(1, SEEDS[protocol] + 1):
