@@ -10,14 +10,13 @@ TURN: Final = 30 * SECOND  # After this time, a relay with stuck events lets ano
 
 SHORTEST_POLL: Final = 5 * MILLISECOND  # Limits polling, because a query costs much more than an extra event.
 LONGEST_REST: Final = 2 * SECOND  # The longest pause after a slow query, which may only have waited for a lock.
-# The extra pause for each topic or key that a query excludes, because each exclusion makes the query more expensive.
-POLL_PER_EXCLUSION: Final = 500 * MICROSECOND
+POLL_PER_EXCLUSION: Final = 500 * MICROSECOND  # Each exclusion makes the query more expensive.
+"""The extra pause for each topic or key that a query excludes."""
 LONGEST_RESCAN_PAUSE: Final = 60 * SECOND  # An event with a reused sequence number waits at most this long.
 SURVEY: Final = 500 * MILLISECOND  # The interval between surveys. Polls rescan about this much history.
 
-# The timeout of a long poll. It is short, because the poll blocks migrations, and because slow query logs often start
-# at 100 ms.
-LONG_POLL: Final = 80 * MILLISECOND
+LONG_POLL: Final = 80 * MILLISECOND  # Short, because it blocks migrations, and slow query logs often start at 100 ms.
+"""The timeout of a long poll."""
 IDLE_AFTER: Final = 10 * SECOND  # Long polls end this long after the last event, because they cost more than pauses.
 
 ACTIVE: Final = 2 * SECOND  # After an event of another key, the batches of a busy key stay small for this long.
