@@ -145,9 +145,9 @@ def crash(failure: threading.ExceptHookArgs) -> None:
 def main(role: str, task: Task) -> None:
     logging.basicConfig(format="%(asctime)s %(name)s %(message)s")
     threading.excepthook = crash
-    set_traps(Path(task.folder))
     if task.bug:
         BUGS[task.bug]()
+    set_traps(Path(task.folder))  # This comes second, because a bug may replace the methods that the traps wrap.
     {"teller": teller, "relay": relay, "consumer": consumer}[role](task)
 
 
