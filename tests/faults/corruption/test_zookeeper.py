@@ -232,6 +232,7 @@ IN_MAKE_TEST = (
     "middle log: delete",
     "newest snapshot: flip nodes",
     "version-2/currentEpoch: flip to a lower epoch",
+    "version-2: old copy of an earlier epoch",
     "myid: flip to another member",
     "quorate.superblock: flip",
 )

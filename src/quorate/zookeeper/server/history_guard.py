@@ -98,12 +98,13 @@ class HistoryGuard:
         if not terms or (current_epoch > terms[-1].epoch and not alone):
             return  # an Apache server may have used the directory since the file was written
         self._terms = terms
-        self._established = epoch_of(last) == terms[-1].epoch
         if epoch_of(snapshot) == terms[-1].epoch and snapshot & LAST_COUNTER:
             # The file is written after a delay, so its ``end`` may lag. The snapshot's zxid is known to be committed.
             end = max(end, snapshot)
         if end <= last or (epoch_of(end) == epoch_of(last) and last & LAST_COUNTER):
             self._end = min(end, last)
+        # Either zxid proves the epoch. If ``version-2`` is an old copy, ``last`` is a lost zxid from a later epoch.
+        self._established = terms[-1].epoch in (epoch_of(last), epoch_of(self._end))
 
     def stop(self) -> None:
         self._file.flush()
