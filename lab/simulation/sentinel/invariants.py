@@ -2,6 +2,9 @@
 
 Each epoch has at most one leader, one master address and one vote per sentinel. A sentinel never forgets an epoch that
 it has announced, even after a crash.
+
+These rules are stricter than decision 49 in one case. Like Redis Sentinel, a sentinel still votes if it cannot save
+the vote. A run that fails just that save and then restarts the sentinel is reported as a violation.
 """
 
 from typing import Protocol
@@ -18,7 +21,7 @@ class AnnouncedEpochs:
     def __init__(self) -> None:
         self.current = self.config = self.vote = 0
         self.unsaved = False
-        """True if its disk has failed or hung. It keeps announcing the master, but no longer votes."""
+        """True if its disk has failed or hung. It keeps announcing the master, and may forget what it announced."""
         self.wiped = False
         """True if it has lost its file. Hellos from before that can still arrive."""
 
