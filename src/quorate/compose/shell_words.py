@@ -36,7 +36,7 @@ class Scope:
 
 @dataclass
 class Expansion:
-    """Expands words in a scope. ``output_of`` evaluates a script. All methods raise UnsupportedError."""
+    """Expands words in a scope. ``output_of`` evaluates a script. Any method may raise UnsupportedError."""
 
     scope: Scope
     output_of: Callable[[str], str]

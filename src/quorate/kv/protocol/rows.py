@@ -1,17 +1,18 @@
 """The service registry's rows, which the store holds beside its keys, and the commands that change them.
 
 A row's name is ``<table> <key>``, and the store does not interpret its data. A row may have *parents*, which are names
-too. Deleting a name deletes the rows that have it as a parent, whether or not a row has that name itself. Deleting the
+too. Deleting a name deletes the rows that have it as a parent, even if the parent does not exist as a row. Deleting the
 row ``lease_row(id)`` revokes that lease, and revoking the lease deletes the row. So one command removes a node, its
 services, its sessions and their locks.
 
 A table's *index* is the revision of its last change. If a row's first parent is ``<table>/<part>``, a change of the row
 advances the index of that part instead of the table's index.
 
-The body of CHANGE_ROWS is ``u64 time (ms), u8 kind, u32 length, body of that kind, operations``. The kind is 0 for no
-inner command, or a SEQUENCE or GRANT_LEASE that is applied with the operations. An operation is
-``u8 kind, u64 number, u32 length of the name, u32 length of the data, u32 length of the parents``, and these three
-fields.
+The body of CHANGE_ROWS is ``u64 time (ms), u8 kind, u32 length, body of that kind, operations``. The kind and its body
+are an optional inner command (SEQUENCE or GRANT_LEASE), which is applied together with the operations. If there is no
+inner command, the kind is 0. An operation is
+``u8 kind, u64 number, u32 length of the name, u32 length of the data, u32 length of the parents``, followed by the
+name, the data and the parents.
 """
 
 from collections.abc import Iterable, Mapping

@@ -435,7 +435,7 @@ class _TokenEndpoints(_Endpoints):
         return self._shown(token, secret)
 
     def _expanded_json(self, id_: str, secret: str) -> JsonObject:
-        """Like ``_token_json``, with the token's roles and with the policies of both."""
+        """Like ``_token_json``, but add the token's roles, its own policies and the policies of those roles."""
         shown = self._token_json(id_, secret)
         roles = [self._role_json(self._tokens.roles[link["ID"]]) or {} for link in shown.get("Roles", ())]
         linked = dict.fromkeys(link["ID"] for holder in (shown, *roles) for link in holder.get("Policies", ()))
@@ -466,7 +466,7 @@ class _LegacyEndpoints(_Endpoints):
     """The token endpoints of Consul before 1.4, which identify a token by its secret. Each may raise HttpError."""
 
     def set(self, request: Request, rest: str) -> Pending:
-        """Handle ``PUT /v1/acl/create`` and ``PUT /v1/acl/update``. Both create a token that does not exist."""
+        """Handle ``PUT /v1/acl/create`` and ``PUT /v1/acl/update``. Both create the token if it does not exist."""
         fields = Fields(decode(request.body, DECODE_FAILED, dict) if request.body else {}, DECODE_FAILED)
         fields.only(("id", "name", "type", "rules", *_ECHOED_FIELDS))
         if not fields.text("ID") and request.path.endswith("/update"):
