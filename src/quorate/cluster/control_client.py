@@ -37,13 +37,10 @@ class ControlClient:
 
     def __init__(self, data_dir: str) -> None:
         refuse_foreign(data_dir)
-        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self._socket.settimeout(_TIMEOUT / SECOND)
         self._data_dir = data_dir
         self._turn = threading.Lock()
-        self._received = b""
-        self._unanswered = 0
-        """The number of requests whose responses have not been read, including those that were interrupted."""
+        self._is_awaiting_response = False
+        """Stays true if a request times out or is interrupted. Its response may then still arrive."""
         self.faults: list[tuple[float, str]] = []
         """The injected faults: the time in seconds since the Unix epoch, and a description."""
         self.own_rules: set[int] = set()
@@ -54,15 +51,24 @@ class ControlClient:
             with open(os.path.join(data_dir, CONTROL), encoding="utf-8") as file:
                 self.path = file.read()
                 """The path of the control socket."""
-            # After a crash the file remains, and another user could create a socket at its path.
-            if os.stat(self.path).st_uid != os.geteuid():
-                raise PermissionError(self.path)
-            self._socket.connect(self.path)
+            self._socket = self._connect()
         except (OSError, ValueError):
-            self._socket.close()
             raise UsageError(
                 f"no `quorate up` runs with the data folder {data_dir}; name one with --data-dir"
             ) from None
+
+    def _connect(self) -> socket.socket:
+        # After a crash the file with the path remains, and another user could create a socket at that path.
+        if os.stat(self.path).st_uid != os.geteuid():
+            raise PermissionError(self.path)
+        connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        connection.settimeout(_TIMEOUT / SECOND)
+        try:
+            connection.connect(self.path)
+        except OSError:
+            connection.close()
+            raise
+        return connection
 
     def send(self, command: messages.Command) -> None:
         """Send a command, and wait until it has taken effect.
@@ -96,13 +102,18 @@ class ControlClient:
             self.faults.append((time.time(), messages.summary(request)))
         with self._turn:
             try:
+                if self._is_awaiting_response:
+                    # Use a new connection, so that the late response is not taken for the response to this request.
+                    self._socket.close()
+                    self._socket = self._connect()
+                self._is_awaiting_response = True
                 self._socket.sendall(messages.encode(request))
-                self._unanswered += 1
-                while self._received.count(b"\n") < self._unanswered:
+                line = b""
+                while not line.endswith(b"\n"):
                     data = self._socket.recv(1 << 16)
                     if not data:
                         raise ClusterError("`quorate up` has ended")
-                    self._received += data
+                    line += data
             except TimeoutError:
                 raise SupervisorTimeoutError(
                     f"`quorate up` in {os.path.realpath(self._data_dir)} did not respond "
@@ -110,9 +121,7 @@ class ControlClient:
                 ) from None
             except OSError as error:
                 raise ClusterError(f"`quorate up` does not respond: {error}") from None
-            # Responses arrive in order, so any earlier lines belong to requests that timed out or were interrupted.
-            line = self._received.splitlines()[-1]
-            self._received, self._unanswered = b"", 0
+            self._is_awaiting_response = False
         response = json.loads(line)
         if "error" in response:
             raise ClusterError(response["error"])
