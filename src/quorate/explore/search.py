@@ -38,6 +38,7 @@ from quorate.explore.selection import Selection
 from quorate.explore.tasks import together
 from quorate.explore.verdict.findings import Result
 from quorate.explore.verdict.noise import Noise
+from quorate.runtime.loop import log_failure
 from quorate.runtime.process import faketime
 
 
@@ -87,10 +88,12 @@ class Search:
 
     async def run(self) -> None:
         """Run the search, and stop all processes afterwards. Raises QuorateError if the scenario cannot be searched."""
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(log_failure)
         earlier_errors = internal_errors.total()
         with (
             tempfile.TemporaryDirectory(prefix="quorate-explore-") as folder,
-            internal_errors.counted(asyncio.get_running_loop().call_soon_threadsafe),
+            internal_errors.counted(loop.call_soon_threadsafe),
         ):
             library = faketime.find_library() if self._scenario.later else None
             clock = faketime.FakeClock(library, Path(folder)) if library else None

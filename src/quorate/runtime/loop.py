@@ -46,7 +46,7 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
         _log.info("this Python or this system lacks %s; fallbacks are in use", ", ".join(missing))
     gc.set_threshold(*_GC_THRESHOLDS)
     loop = _new_event_loop()
-    loop.set_exception_handler(_log_failure)
+    loop.set_exception_handler(log_failure)
     asyncio.set_event_loop(loop)
     environment = _environment(loop)
     environment.manager = manager = ServiceManager(environment)
@@ -153,7 +153,8 @@ def _environment(loop: asyncio.AbstractEventLoop) -> AsyncioEnvironment:
     return FaultyEnvironment(loop)
 
 
-def _log_failure(loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
+def log_failure(loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
+    """An exception handler for an event loop. It logs the failure of a callback as an internal error."""
     error = context.get("exception")
     _log.error(
         "%s", context.get("message", "a callback failed"), exc_info=error if isinstance(error, BaseException) else None

@@ -30,8 +30,13 @@ def test_a_lost_update_is_found_and_a_failed_action_is_not_accused(tmp_path: Pat
     assert "<svg" in page.read_text()
 
 
-def test_an_error_in_the_proxy_is_not_a_pass(tmp_path: Path) -> None:
-    planted = "from quorate.faults import kinds; kinds.DropResponse.after = None; import quorate.cli.main as cli"
+@pytest.mark.parametrize(
+    "after",
+    ["None", "lambda self, link, *_: (link.loop.call_soon(lambda: 1 / 0), link.drain()) and None"],
+    ids=["handler", "callback"],
+)
+def test_an_error_in_the_proxy_is_not_a_pass(after: str, tmp_path: Path) -> None:
+    planted = f"from quorate.faults import kinds; kinds.DropResponse.after = {after}; import quorate.cli.main as cli"
     arguments = ["explore", str(server(tmp_path, "count")), replay(ExperimentKind.LOST_RESPONSE, "redis SET count")]
     command = [sys.executable, "-c", f"{planted}; raise SystemExit(cli.main())", *arguments]
     done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=TIMEOUT_S)
