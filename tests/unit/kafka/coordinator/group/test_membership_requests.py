@@ -281,7 +281,8 @@ def test_group_is_downgraded_when_its_last_new_member_leaves() -> None:
     with bench.stalled():
         calls = (beat("a", -1), heartbeat(member, generation), sync(member, generation), join(member), leave(member))
         replies = [bench.begin(call) for call in calls]
-    assert [error(reply()) for reply in replies] == [0] + [ErrorCode.COORDINATOR_LOAD_IN_PROGRESS] * 4
+    rejoin, retry = ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    assert [error(reply()) for reply in replies] == [0, rejoin, rejoin, retry, retry]
     assert bench.error(heartbeat(member, generation)) == ErrorCode.REBALANCE_IN_PROGRESS
     assert bench.begin(join(member, protocols=[protocol("next")]))() is None, "all protocols of the members count"
     bench.reload()
