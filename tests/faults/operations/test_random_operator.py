@@ -47,6 +47,10 @@ SEQUENCES = [
     ("kafka-image", "kill 3; unmount 1; unmount 2; start 1; start 2; write; repair"),
     ("kafka-defaults", "outage; wipe 3; repair; move 2; start 2; repair; rewind 3; start 3; write; repair"),
     ("kafka-single", "edit; start 2; start 3; repair"),
+    *[
+        (cluster, "restore 1; repair; kill 2; kill 3; restore 1; start 1; repair")
+        for cluster in ("store", "consul", "zookeeper", "kafka-static")
+    ],
 ]
 STEPS = 8
 SEQUENCE_S = 90.0

@@ -165,11 +165,6 @@ class Stage:
             tasks = self.arrange(scenario, len(left))
             reached = fault([changed_task(task, strike=point) for task, point in zip(tasks, left, strict=True)])
             left = [point for point in left if all(task["strike"] != point for task in reached)]
-            if any(occurrence > 1 for _, _, occurrence in left):
-                # A sweep queries its participants concurrently, so it repeats some reads a varying number of times.
-                # Give up such a repetition only if a new run without faults does not have it either.
-                usual = self.points(scenario)
-                left = [point for point in left if point[2] == 1 or point in usual]
             if not left:
                 return
             self.short += SHORT
