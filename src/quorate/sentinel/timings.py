@@ -120,7 +120,7 @@ ABANDON_AFTER: Final = 10 * SECOND  # Five of the longest election timeouts.
 FOUNDING_TURN: Final = 1 * SECOND  # Two of the polls in which sentinels report their groups.
 """Before a sentinel creates the Paxos group, it waits this long for each sentinel with a lower id to do so.
 
-The wait ends as soon as a sentinel reports a group. Its only purpose is to keep two sentinels from creating rival
+The wait ends as soon as a sentinel reports a group. Its only purpose is to keep two sentinels from creating separate
 groups. A group agrees on nothing until it has the required voters. If two groups are still forming, one of them gives
 way.
 """

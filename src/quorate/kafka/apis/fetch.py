@@ -182,7 +182,7 @@ class FetchApi:
 
 
 class _Activity(Enum):
-    """What a fetch is doing.
+    """The state of a fetch.
 
     A poll changes the state from WAITING to POLLING and back. Each read of a log passes through STARTING_READ.
     """
