@@ -10,6 +10,7 @@ root, they run as a separate account.
 ``.deps/databases``, such as ``mysql-9,postgresql-18``. MySQL then takes the place of MariaDB (``xa_server``).
 """
 
+import contextlib
 import fcntl
 import functools
 import os
@@ -111,6 +112,20 @@ def why_no_pgbouncer() -> str:
     return "" if PgBouncer.program() else "PgBouncer is not installed"
 
 
+_unused_folders: list[Path] = []
+
+
+def _delete_unused_folders() -> None:
+    """Delete the folders of the servers that were garbage collected.
+
+    A finalizer must not do this itself. Deleting takes seconds, and the garbage collector can interrupt any thread,
+    such as the one in which a later test's proxy accepts connections.
+    """
+    with contextlib.suppress(IndexError):
+        while True:
+            shutil.rmtree(_unused_folders.pop(), ignore_errors=True)
+
+
 class Server:
     """A database server process. ``settings`` overrides the defaults, which sync to disk as in production."""
 
@@ -123,9 +138,10 @@ class Server:
         self.process: subprocess.Popen[bytes] | None = None
         if os.geteuid() == 0:
             # The account needs access, and pytest makes its own directory private at every start.
-            self.folder = Path(tempfile.mkdtemp(prefix="quorate-"))
+            _delete_unused_folders()
+            self.folder = Path(tempfile.mkdtemp(dir=_scratch().name))
             shutil.chown(self.folder, self._account())
-            weakref.finalize(self, shutil.rmtree, self.folder, ignore_errors=True)
+            weakref.finalize(self, _unused_folders.append, self.folder)
         else:
             folder.mkdir(parents=True)
         self.create()
