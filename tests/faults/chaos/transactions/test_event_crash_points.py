@@ -9,6 +9,7 @@ all steps.
 """
 
 import itertools
+import math
 import secrets
 import threading
 import time
@@ -159,11 +160,16 @@ class Stage:
         return [point for point in min(traces, key=len) if self._all_steps or point[1].endswith(scenario.in_ci)]
 
     def at_every_point(self, scenario: Scenario, fault: Callable[[list[Task]], list[Task]]) -> None:
-        """Apply the fault, which returns the tasks that have reached their points, until it has hit every point."""
+        """Apply the fault, which returns the tasks that have reached their points, until it has hit every point.
+
+        A sweep handles its participants concurrently, so some of its points occur only in some runs. Each round
+        therefore gives a missed point twice as many tasks, up to about one batch in total.
+        """
         left = self.points(scenario)
-        for _ in range(ROUNDS):
-            tasks = self.arrange(scenario, len(left))
-            reached = fault([changed_task(task, strike=point) for task, point in zip(tasks, left, strict=True)])
+        for attempt in range(ROUNDS):
+            points = left * min(2**attempt, math.ceil(BATCH / len(left)))
+            tasks = self.arrange(scenario, len(points))
+            reached = fault([changed_task(task, strike=point) for task, point in zip(tasks, points, strict=True)])
             left = [point for point in left if all(task["strike"] != point for task in reached)]
             if not left:
                 return
