@@ -36,6 +36,9 @@ log = getLogger(__name__)
 
 Group = ClassicGroup | ConsumerGroup
 
+DOWNGRADED = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+"""The code that a waiting action gets if its consumer group has become a classic group. Clients retry after it."""
+
 
 class GroupShard:
     """The groups and offsets of one partition, with their timers and their writes to the log.
@@ -241,10 +244,10 @@ class GroupShard:
             assert member.classic is not None
             classic.members.set_protocols(classic.members.by_id[member.id], member.classic.protocols)
         self.groups[group.id] = classic
-        group.close(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
         classic.start_sessions(now)
         classic.rebalance(now)
         self.process_events(classic)
+        group.close(DOWNGRADED)
 
     def _replace(self, group: Group, *new: tuple[bytes, bytes | None]) -> None:
         """Write the group's tombstones, followed by the ``new`` records. Its offsets stay."""

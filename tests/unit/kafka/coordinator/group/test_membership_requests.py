@@ -279,10 +279,9 @@ def test_group_is_downgraded_when_its_last_new_member_leaves() -> None:
     second = bench.ask(join(protocols=[protocol("range"), protocol("next")]))
     member, generation = second["member_id"], second["generation_id"]
     with bench.stalled():
-        calls = (beat("a", -1), heartbeat(member, generation), sync(member, generation), join(member), leave(member))
+        calls = (beat("a", -1), heartbeat(member, generation), sync(member, generation))
         replies = [bench.begin(call) for call in calls]
-    rejoin, retry = ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
-    assert [error(reply()) for reply in replies] == [0, rejoin, rejoin, retry, retry]
+    assert [error(reply()) for reply in replies] == [0] + [ErrorCode.REBALANCE_IN_PROGRESS] * 2
     assert bench.error(heartbeat(member, generation)) == ErrorCode.REBALANCE_IN_PROGRESS
     assert bench.begin(join(member, protocols=[protocol("next")]))() is None, "all protocols of the members count"
     bench.reload()
@@ -290,6 +289,17 @@ def test_group_is_downgraded_when_its_last_new_member_leaves() -> None:
     assert (row["group_state"], row["protocol_data"]) == ("Stable", "range")
     owned = {each["member_id"]: assigned({"assignment": each["member_assignment"]}) for each in row["members"]}
     assert owned == {first: [0, 1], member: []}
+
+
+def test_join_and_leave_that_wait_during_a_downgrade_apply_to_the_classic_group() -> None:
+    bench = GroupBench(OFFSETS_TOPIC)
+    bench.ask(beat("a", subscribed_topic_names=[]))
+    staying, leaving = (bench.ask(join())["member_id"] for _ in range(2))
+    with bench.stalled():
+        replies = [bench.begin(call) for call in (beat("a", -1), join(staying), leave(leaving))]
+    assert [error(reply()) for reply in replies] == [0, 0, 0]
+    (row,) = bench.ask(describe("g"))["groups"]
+    assert [member["member_id"] for member in row["members"]] == [staying]
 
 
 @pytest.mark.parametrize(("policy", "kind"), [("upgrade", "consumer"), ("bidirectional", "classic")])

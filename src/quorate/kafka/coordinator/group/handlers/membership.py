@@ -3,6 +3,7 @@
 JoinGroup (versions 0 to 9), SyncGroup (0 to 5), Heartbeat (0 to 4) and LeaveGroup (0 to 5).
 """
 
+from collections.abc import Callable
 from functools import partial
 
 from quorate.common.environment import Environment
@@ -15,7 +16,7 @@ from quorate.kafka.coordinator.group.handlers.mixed_membership import (
     respond_to_leave,
 )
 from quorate.kafka.coordinator.group.settings import GroupSettings
-from quorate.kafka.coordinator.group.shard import Group, GroupShard
+from quorate.kafka.coordinator.group.shard import DOWNGRADED, Group, GroupShard
 from quorate.kafka.coordinator.shards import CoordinatorShards
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
@@ -63,6 +64,19 @@ class MembershipApis:
             raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
         return shard, group
 
+    def _when_not_busy(
+        self, request: Request, shard: GroupShard, group: ConsumerGroup, action: Callable[[ErrorCode], None]
+    ) -> None:
+        """Like ``GroupShard.when_not_busy``. If the group is downgraded first, the classic group gets the request."""
+
+        def resume(code: ErrorCode) -> None:
+            if code == DOWNGRADED:
+                self.handlers()[request.header.api](request)
+            else:
+                action(code)
+
+        shard.when_not_busy(group, resume)
+
     def join(self, request: Request) -> None:
         message = request.message
         group_id, member_id = message["group_id"], message["member_id"]
@@ -79,7 +93,7 @@ class MembershipApis:
             request.respond({"error_code": error.code, "member_id": member_id})
             return
         if isinstance(group, ConsumerGroup):
-            shard.when_not_busy(group, partial(self._mixed.join, request, join, shard, group))
+            self._when_not_busy(request, shard, group, partial(self._mixed.join, request, join, shard, group))
             return
         group.join(self._env.now(), join)
         shard.process_events(group)
@@ -124,7 +138,7 @@ class MembershipApis:
                 raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
             shard, group = self._group(message["group_id"])
             if isinstance(group, ConsumerGroup):
-                shard.when_not_busy(group, partial(self._mixed.sync, request, shard, group))
+                self._when_not_busy(request, shard, group, partial(self._mixed.sync, request, shard, group))
                 return
             group.sync(
                 self._env.now(),
@@ -147,7 +161,7 @@ class MembershipApis:
         try:
             shard, group = self._group(message["group_id"])
             if isinstance(group, ConsumerGroup):
-                shard.when_not_busy(group, partial(self._mixed.heartbeat, request, shard, group))
+                self._when_not_busy(request, shard, group, partial(self._mixed.heartbeat, request, shard, group))
                 return
             group.heartbeat(
                 self._env.now(), message["member_id"], message["group_instance_id"], message["generation_id"]
@@ -165,7 +179,7 @@ class MembershipApis:
         try:
             shard, group = self._group(message["group_id"])
             if isinstance(group, ConsumerGroup):
-                shard.when_not_busy(group, partial(self._mixed.leave, request, leaving, shard, group))
+                self._when_not_busy(request, shard, group, partial(self._mixed.leave, request, leaving, shard, group))
                 return
             codes = group.leave(self._env.now(), leaving)
             shard.process_events(group)

@@ -115,7 +115,7 @@ class MixedMembership:
         message = request.message
         protocol_type, protocol = message["protocol_type"], message["protocol_name"]
         try:
-            _check_member_request(code)
+            _check(code)
             member = group.classic_member(message["member_id"], message["group_instance_id"], message["generation_id"])
             assert member.classic is not None
             chosen = member.classic.protocols[0][0]
@@ -132,7 +132,7 @@ class MixedMembership:
     def heartbeat(self, request: Request, shard: GroupShard, group: ConsumerGroup, code: ErrorCode) -> None:
         message = request.message
         try:
-            _check_member_request(code)
+            _check(code)
             member = group.classic_member(message["member_id"], message["group_instance_id"], message["generation_id"])
             group.classic_heartbeat(self._env.now(), member, self._assignment_interval(group))
         except KafkaError as error:
@@ -173,11 +173,3 @@ def _check(code: ErrorCode) -> None:
     """Raise KafkaError if ``code`` is an error."""
     if code:
         raise KafkaError(code)
-
-
-def _check_member_request(code: ErrorCode) -> None:
-    """Like ``_check``, for Heartbeat and SyncGroup, where aiokafka treats COORDINATOR_LOAD_IN_PROGRESS as fatal.
-
-    That code means that the group was downgraded while the request waited. The new classic group is rebalancing.
-    """
-    _check(ErrorCode.REBALANCE_IN_PROGRESS if code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS else code)
