@@ -37,13 +37,15 @@ class Definition:
     """The definition of one service. ``Interpolation`` explains ``unset`` and ``errors``."""
 
     name: Text
+    folder: Path
+    """The folder of the project that first defines the service. It is the default build context."""
     keys: dict[str, Any] = field(default_factory=dict)
     unset: list[str] = field(default_factory=list)
     errors: list[ConfigError] = field(default_factory=list)
 
     def merged(self, later: "Definition") -> "Definition":
         keys = _merge(self.keys, later.keys)
-        return Definition(later.name, keys, self.unset + later.unset, self.errors + later.errors)
+        return Definition(later.name, self.folder, keys, self.unset + later.unset, self.errors + later.errors)
 
 
 class _Scope(NamedTuple):
@@ -72,12 +74,11 @@ class Document:
         self.shared_files: dict[tuple[str, str], Mount] = {}
         scope = self._scope(paths[0].parent, [], _Scope(paths[0].parent, environ), Origin(str(paths[0])))
         self.profiles = set(re.findall(r"[^,\s]+", scope.variables.get("COMPOSE_PROFILES", "")))
-        name = scope.folder.resolve().name
-        for path in paths:
-            content = self._read(path, scope, Origin("--compose"))
+        contents = [self._read(path, scope, Origin("--compose")) for path in paths]
+        self.name = scope.variables.get("COMPOSE_PROJECT_NAME") or _project_name(contents, scope)
+        scope = scope._replace(variables={**scope.variables, "COMPOSE_PROJECT_NAME": self.name})
+        for path, content in zip(paths, contents, strict=True):
             self._add(content, path, scope)
-            name = str(Interpolation(scope.variables).apply(content.get("name")) or name)
-        self.name = scope.variables.get("COMPOSE_PROJECT_NAME") or re.sub(r"[^a-z0-9_-]", "", name.lower()).lstrip("_-")
 
     def _scope(self, folder: Path, env_files: list[Path], outer: _Scope, origin: Origin) -> _Scope:
         if not env_files and (folder / ".env").is_file():
@@ -110,7 +111,7 @@ class Document:
             except MALFORMED:
                 raise _malformed(section) from None
         for name in content.get("services", {}):
-            earlier = self.services.get(name, Definition(name))
+            earlier = self.services.get(name, Definition(name, scope.folder))
             self.services[name] = earlier.merged(self._service(name, content, path, scope))
 
     def _include(self, entry: dict[str, Any], scope: _Scope) -> None:
@@ -130,7 +131,7 @@ class Document:
         written = interpolation.apply(content["services"][name] or {})
         if not isinstance(written, dict):
             raise _malformed(name)
-        own = Definition(name, {}, interpolation.unset, interpolation.errors)
+        own = Definition(name, scope.folder, {}, interpolation.unset, interpolation.errors)
         for key, value in written.items():
             try:
                 own.keys[key] = _normalized(key, value, scope)
@@ -144,6 +145,17 @@ class Document:
             scope = scope._replace(folder=path.parent)
         scope = scope._replace(depth=scope.depth + 1)
         return self._service(base_name, self._read(path, scope, base_name.origin), path, scope).merged(own)
+
+
+def _project_name(contents: Sequence[dict[str, Any]], scope: _Scope) -> str:
+    """Return the last ``name`` in the files, or else the folder's name. Raises ConfigError."""
+    interpolation = Interpolation(scope.variables)
+    name = scope.folder.resolve().name
+    for content in contents:
+        name = str(interpolation.apply(content.get("name")) or name)
+    if interpolation.errors:
+        raise interpolation.errors[0]
+    return re.sub(r"[^a-z0-9_-]", "", name.lower()).lstrip("_-")
 
 
 def _malformed(key: Any) -> ConfigError:
@@ -197,12 +209,21 @@ def _normalized(key: Text, value: Any, scope: _Scope) -> Any:
     elif key == "extends":
         value = (value, None) if isinstance(value, str) else (value["service"], value.get("file"))
     elif key == "build":
-        value = {"context": value} if isinstance(value, str) else value
-        context = Mount(scope.path(value.get("context", ".")), key.origin)
-        # The default has a key of its own, so that it does not replace the context from an earlier file.
-        context_key = "context" if "context" in value else "default_context"
-        value = {**value, context_key: context, "args": _assignments(value.get("args") or {}, scope)}
+        value = _build_options({"context": value} if isinstance(value, str) else value, key.origin, scope)
     return value
+
+
+def _build_options(written: dict[str, Any], origin: Origin, scope: _Scope) -> dict[str, Any]:
+    """Return the options of ``build``, with ``context`` as a ``Mount`` and ``args`` as a mapping."""
+
+    def normalized(option: str, value: Any) -> Any:
+        if isinstance(value, Override):
+            return Override(normalized(option, value.value))
+        if option == "args":
+            return _assignments(value or {}, scope)
+        return Mount(scope.path(value), origin) if option == "context" and value else value
+
+    return {option: normalized(option, value) for option, value in {"args": {}, **written}.items()}
 
 
 def _assignments(value: Any, scope: _Scope) -> dict[str, Any]:

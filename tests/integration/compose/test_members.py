@@ -143,6 +143,30 @@ def test_an_override_file_keeps_the_build_context(load: Load) -> None:
     assert load(MASTER + "a: {build: cache}", files)["a"].service == "redis"
 
 
+def test_the_default_build_context_is_the_folder_of_the_project_that_has_the_service(load: Load) -> None:
+    files = {
+        "Dockerfile": "FROM redis",
+        "other/Dockerfile": "FROM zookeeper",
+        "other/base.yml": "services: {included: {build: {args: {A: a}}}}",
+        "compose2.yml": "include: [other/base.yml]",
+        "compose3.yml": "services: {included: {build: {args: {B: b}}}, reset: {build: {context: !reset null}}}",
+    }
+    found = load("extending: {extends: {file: other/base.yml, service: included}}\nreset: {build: other}", files)
+    services = {name: member.service for name, member in found.items()}
+    assert services == {"extending": "redis", "reset": "redis", "included": "zookeeper"}
+
+
+def test_the_project_name_is_a_variable_in_all_files(load: Load) -> None:
+    replica = "a: {image: redis, command: '--replicaof ${COMPOSE_PROJECT_NAME}-master-1 6379'}"
+    found = load(MASTER + replica, {"compose2.yml": "name: shop"})
+    assert f"replicaof {address(found['master'])} 6379" in lines(found["a"], "redis.conf")
+
+
+def test_a_project_name_without_its_required_variable_is_refused(load: Load) -> None:
+    with pytest.raises(ConfigError, match=r"compose2.yml:1.*the variable UNSET is required"):
+        load(MASTER, {"compose2.yml": "name: ${UNSET:?the stage}"})
+
+
 def test_container_names_begin_with_the_normalized_project_name(load: Load) -> None:
     files = {"compose2.yml": "name: ${UNSET:-My.Shop}\ninclude: [other.yml]", "other.yml": "name: other"}
     found = load(MASTER + "a: {image: redis, command: --replicaof myshop-master-1 6379}", files)
