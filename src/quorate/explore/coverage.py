@@ -85,7 +85,10 @@ def _limits(runner: Runner, workloads: Sequence[Workload], apps: Mapping[str, Ap
 def _timer_limits(runner: Runner, profile: Profile, oracles: Collection[Oracle]) -> Iterator[str]:
     """Yield a description of the delayed work that starts too late for the search to see it."""
     scenario = runner.scenario
-    if any(oracle.has_timer_run for oracle in oracles):
+    # The search may advance the clock after the scenario's actions, but not after the recorded requests.
+    kinds_of_cases = {oracle.case.is_recorded for oracle in oracles}
+    probed_kinds = {oracle.case.is_recorded for oracle in oracles if oracle.has_timer_run}
+    if probed_kinds and probed_kinds == kinds_of_cases:
         sleep = waits.SLOW_TIMER if runner.uses_fast_clock else runner.timer_wait
         yield f"Work that is due more than {Later(scenario.later)}, or for which a process sleeps over {sleep:g} s."
         yield "Work that becomes due by the clock of a Go program or a static program, which libfaketime cannot move."

@@ -39,8 +39,9 @@ def test_traffic_that_never_arrives_is_not_a_pass(tmp_path: Path) -> None:
 
 @pytest.mark.soak
 @pytest.mark.skipif(not faketime.find_library(), reason=faketime.MISSING)
-def test_timers_are_not_reported_as_tested_if_the_clock_never_moved(tmp_path: Path) -> None:
-    scenario = with_traffic(tmp_path, "traffic = '@ test /users'\nraces = false")
+@pytest.mark.parametrize("actions", ["", "[actions]\nusers = '@ test /users'"], ids=["alone", "beside an action"])
+def test_timers_are_not_reported_as_tested_if_the_clock_never_moved_for_traffic(tmp_path: Path, actions: str) -> None:
+    scenario = with_traffic(tmp_path, "traffic = '@ test /users'\nraces = false", actions)
     text = scenario.read_text().replace("later = false", "later = true")
     scenario.write_text(re.sub(r"web = '(.*) serve", r"web = '\1 migrate && \1 serve", text))
     output = explore(scenario, 0, "--jobs=1", SECRET="fixed")
