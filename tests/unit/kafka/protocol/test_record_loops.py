@@ -46,7 +46,12 @@ TOPICS: list[dict[str, object]] = [
     {"max.decompressed.message.bytes": 100},
     {"compression.type": "lz4"},
 ]
-SEEDS = pytest.mark.parametrize("seeds", [range(2000), pytest.param(range(2000, 200_000), marks=pytest.mark.soak)])
+
+
+def seed_ranges(quick: int, total: int) -> pytest.MarkDecorator:
+    """Give a test the first ``quick`` seeds. The soak tier runs the rest in ten parts, each within the time limit."""
+    parts = [pytest.param(range(quick + part, total, 10), marks=pytest.mark.soak) for part in range(10)]
+    return pytest.mark.parametrize("seeds", [range(quick), *parts])
 
 
 def random_records(random: Random) -> list[Record]:
@@ -96,7 +101,7 @@ def validated(data: bytes, topic: dict[str, object]) -> object:
         return error.code, error.message, getattr(error, "record_errors", None)
 
 
-@SEEDS
+@seed_ranges(2000, 200_000)
 @pytest.mark.patches
 def test_validation_has_the_same_result_without_the_fast_path(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
     accepted = 0
@@ -138,7 +143,7 @@ def read_with_cursor(data: bytes, batch: BatchHeader) -> Iterator[tuple[int, int
         raise cursor_error(batch, error) from None
 
 
-@SEEDS
+@seed_ranges(2000, 200_000)
 def test_cursor_reads_what_the_decoder_reads(seeds: range) -> None:
     def compare(data: bytes) -> bool:
         batch = read_batch(data)
@@ -163,7 +168,7 @@ def filtered(record_filter: RecordFilter, data: bytes) -> bytes:
         return bytes(end.value)
 
 
-@pytest.mark.parametrize("seeds", [range(150), pytest.param(range(150, 10_000), marks=pytest.mark.soak)])
+@seed_ranges(150, 10_000)
 def test_compaction_keeps_the_newest_record_of_each_key(seeds: range) -> None:
     """The offset map is as full as it can be. Tombstones stay until the second pass after their delete horizon."""
     for seed in seeds:
