@@ -3,7 +3,7 @@
 Paxos cannot tolerate that, so the world's invariants are off. These are checked instead (decision 45):
 
 - A quorum that needs an empty member beside others elects no leader.
-- A quorum that has made a second history stops when the intact member returns.
+- If a quorum has made a second history, the conflict is detected when the intact member returns.
 - With the right volumes back, all members have the first history, and nothing of the second.
 """
 

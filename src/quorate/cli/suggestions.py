@@ -14,7 +14,7 @@ SYNONYMS: Final = {
     "set": ("put", "write"),
     "watch": ("follow", "monitor"),
 }
-"""The verbs that the commands share, each with its synonyms in other tools. No action is named by a synonym."""
+"""The verbs that the commands share, each with its synonyms in other tools. The synonyms are not valid actions."""
 _GUESSES: Final = {
     "up": ("start", "restart", "launch", "init"),
     "up --services redis": ("redis",),

@@ -27,7 +27,7 @@ _SERVICE_GROUPS = {
     "sentinel": ("sentinel", "redis"),
     "mariadb": ("mysql",),
 }
-"""The names in ``--services`` that stand for a service and those that it needs."""
+"""Maps a name in ``--services`` to the services that it starts, including their dependencies."""
 _STANDARD_PORTS = {
     "kafka": 9092,
     "zookeeper": 2181,

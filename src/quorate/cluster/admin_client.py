@@ -18,7 +18,7 @@ _SOCKET = "admin.sock"
 _PREFIX = "/quorate/v1/"
 _STATUS_TIMEOUT = 5 * SECOND
 _GRACE = 5 * SECOND
-"""How much longer than the timeout of a membership change the client waits before it considers the leader dead."""
+"""The extra time to wait after a membership change's timeout. The client then considers the leader dead."""
 _LEADER_TIMEOUT = 40 * SECOND
 """The time to wait for a leader to be elected, or to respond."""
 _NO_LEADER = 503

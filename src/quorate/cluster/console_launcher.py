@@ -56,8 +56,8 @@ class ConsoleLauncher:
     Args:
         listener: The listening socket.
         data_dir: The cluster's data directory, which gets the console's log.
-        faults: Whether the console may inject faults, which is always allowed if the cluster proxies upstream servers.
-            The console then requires a token, because a rule can kill the user's processes, and the log shows the
+        faults: Whether the console may inject faults. This is always true if the cluster proxies upstream servers.
+            Fault injection requires a token, because a rule can kill the user's processes, and the log shows the
             requests of those processes.
         secured: Whether the cluster requires credentials. The console has them, so it then requires a token.
     """

@@ -72,7 +72,7 @@ class _Marker(NamedTuple):
     """The content of the marker file."""
 
     ports: Ports
-    """The ports of the uniform ensembles."""
+    """The ports of the members that ``quorate.uniform_cluster`` produces."""
     started: Sequence[str] = ()
     """The ensembles of the last start."""
     members: Mapping[str, str] = {}
@@ -182,7 +182,7 @@ class DataFolder:
             One message for each recorded port that had to change, and one if the ports from ``first`` are unavailable.
 
         Raises:
-            UsageError: A port of ``base`` or ``fixed`` is in use, or a service has data from another number of members.
+            UsageError: A port of ``base`` or ``fixed`` is in use, or a service's data is for a different cluster size.
         """
         counts = self._counts(nodes, dict.fromkeys(default_services()) if sizes is None else sizes)
         pinned = self._pinned(fixed or {}, counts)
@@ -292,8 +292,8 @@ class DataFolder:
             # Generate all files before writing any, because some depend on what other members have written.
             for name, service in SERVICES.items():
                 if (self.options.temporary or service.optional) and name not in started:
-                    # Skip a service that is not started. Its files would only record changed ports, and no later start
-                    # needs that record for a temporary cluster or an optional service.
+                    # Skip a service that is not started. Its files would only record changed ports for a later start,
+                    # which is unnecessary if the cluster is temporary or the service is optional.
                     continue
                 for number in range(1, len(self.ports[name]) + 1):
                     folder = self.member(name, number)

@@ -41,9 +41,9 @@ class ClusterDescription(NamedTuple):
     fsync: bool = False
     """Whether the members sync their files even in a temporary folder."""
     faults: bool = True
-    """Whether faults of the network, the clock and single requests may be injected, and data may be reset."""
+    """Whether tests may reset the data, and inject network faults, clock faults and faults in single requests."""
     safeguards: bool = False
-    """Whether the members may use Quorate's safeguards, which protect clients more than the originals do."""
+    """Whether the members may use Quorate's safeguards: protections for clients that the original servers lack."""
     log_level: str = "info"
     timeout: float = math.inf
     """The seconds after which the start fails, unless all members are serving."""

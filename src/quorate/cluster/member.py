@@ -39,13 +39,13 @@ class MemberSpec(NamedTuple):
     """The names of the members that must have responded before this one is started."""
 
     ports: Mapping[str, int] = {}
-    """All ports on which it listens, by the names of ``Service.ports`` where those apply."""
+    """All ports on which it listens. The keys are the names from ``Service.ports``, where those apply."""
     endpoints: Mapping[str, str] = {}
-    """The addresses for clients on this machine, by the labels of ``Service.endpoints``. A controller has none."""
+    """The addresses for clients on this machine, keyed as in ``Service.endpoints``. A controller has none."""
     advertised: Mapping[str, str] = {}
     """The addresses that are shown to the user, where they differ from ``endpoints``."""
     credentials: Mapping[str, str] = {}
-    """The login for ``endpoints``, with the names of ``Service.credentials``."""
+    """The login for ``endpoints``, with the same keys as ``Service.credentials``."""
     page: str = "-"
     """The URL of its status page."""
 
@@ -61,7 +61,7 @@ class MemberSpec(NamedTuple):
     All keys have the same host, which is the container's IP address.
     """
     published: Mapping[str, str] = {}
-    """The member's real address for each published address on which ``quorate explore`` listens instead."""
+    """If ``quorate explore`` listens on the published addresses, this maps each one to the member's real address."""
 
     polled_at: str = ""
     """The address at which the supervisor polls the role of an external program. It is "" for Quorate's own servers."""

@@ -101,7 +101,7 @@ class Supervisor:
             stop_seconds: The time that children get to stop before they are killed.
             control: The file to which the control socket's path is written. If empty, there is no control socket.
             network: Whether to enable network and clock faults.
-            parent: The PID of the parent process, if its exit is to stop the cluster.
+            parent: The PID of the parent process, if the cluster must stop when that process exits.
             owner: The PID of the process on whose behalf ``parent`` started the cluster, or 0.
             console: Starts the web console on demand.
             repeat_table: Whether to show the table after each change. Otherwise it is shown once, when all children are

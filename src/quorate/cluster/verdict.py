@@ -36,7 +36,7 @@ class Verdict(NamedTuple):
 
 
 def verdict_of(members: Mapping[str, Health | None], *, members_only: bool = False) -> Verdict:
-    """Return the verdict. Members that are not among ``members`` matter only through the reports of the others.
+    """Return the verdict. A server that is not in ``members`` counts only if the others report on it.
 
     Args:
         members: The health of members of one service, by address. It is None for one that did not respond.

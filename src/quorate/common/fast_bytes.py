@@ -1,4 +1,6 @@
-"""The functions of librt that the hot codecs use (decision 34). Only Kafka's ``record_loops`` also imports librt.
+"""The functions of librt that the hot codecs use (decision 34).
+
+The only other module that imports librt is Kafka's ``record_loops``.
 
 mypyc resolves these re-exports at compile time, so compiled callers still call librt's C functions directly.
 """

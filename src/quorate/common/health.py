@@ -19,7 +19,7 @@ UNSUPPORTED_REQUEST: Final = "unsupported request: "
 ZOOKEEPER_ARGUMENT: Final = b" health\n"
 """The bytes after ``srvr`` that request a line with the health. Apache's servers ignore them."""
 MARKER: Final = "quorate_health="
-"""The text before the JSON object, in a protocol that has no JSON."""
+"""The prefix that marks the JSON health report inside a response that is not itself JSON."""
 
 
 class Health(NamedTuple):

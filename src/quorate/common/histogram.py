@@ -8,7 +8,7 @@ _RECENT_MAX: Final = 256
 
 
 class Histogram:
-    """A distribution: the sum, the extremes, and counts in buckets that are a quarter of a power of two wide.
+    """A distribution: the sum, the extremes, and bucket counts. There are four buckets for each power of two.
 
     Values are non-negative integers below 2**63. A quantile is off by at most an eighth of its value.
     """
@@ -101,7 +101,7 @@ class Histogram:
         return self.total / (self.count or 1)
 
     def quantile(self, share: float) -> float:
-        """Return the value that ``share`` (0 to 1) of all values do not exceed, or 0 if the histogram is empty."""
+        """Return a quantile (``share`` is from 0 to 1, and 0.5 gives the median), or 0 if the histogram is empty."""
         count = self.count
         if not count:
             return 0.0

@@ -26,7 +26,7 @@ class RegexLimitError(RegexError):
 class Regex:
     """A compiled regular expression.
 
-    A match takes time in proportion to the length of the text, times the instructions, times the captured groups.
+    The time for a match is proportional to ``text length * compiled instructions * captured groups``.
 
     Args:
         pattern: The expression, in RE2 syntax.

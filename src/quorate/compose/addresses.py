@@ -24,7 +24,7 @@ OWN: Final = "address"
 
 
 def assign(site: Site, names: Sequence[str], *, can_share: bool) -> dict[str, str]:
-    """Reserve and return the address of each container that the folder has ever had. Raises UsageError.
+    """Reserve and return the address of each container, including those of earlier starts. Raises UsageError.
 
     If ``can_share`` is true and the system has only one loopback address, all containers get 127.0.0.1.
     """

@@ -24,7 +24,7 @@ _MAX_DEPTH: Final = 20
 
 
 class EnvFile(NamedTuple):
-    """An entry of ``env_file``, with the variables that ``${NAME}`` references in that file can use."""
+    """An entry of ``env_file``. ``variables`` has the values for expanding ``${NAME}`` in that file."""
 
     path: Path
     origin: Origin

@@ -1,8 +1,8 @@
 """A container's virtual file system, and the checks that keep a compose file from reading outside its project.
 
-A path in a compose file never reaches a server as it is. It is looked up here, among the mounts and the files that the
-container's script has written, and the server gets a copy. So nothing writes to the project, a mount that no server
-reads costs nothing, and ``Project.check`` sees every file that is read, after its symbolic links are resolved.
+A path in a compose file is never passed directly to a server. It is looked up here, among the mounts and the files that
+the container's script has written, and the server gets a copy of the file. So nothing writes to the project, and unused
+mounts are not copied. Also, ``Project.check`` sees every file that is read, after its symbolic links are resolved.
 """
 
 import os

@@ -128,7 +128,7 @@ class Home:
         )
 
     def database(self, inside: int, make: Callable[[int], MemberSpec]) -> MemberSpec:
-        """Return the member of an SQL server whose port in the container is ``inside``.
+        """Return the member of an SQL server. The argument ``inside`` is its port in the container.
 
         ``make`` takes a port, and returns a server that listens on that port of 127.0.0.1. A proxy listens on the
         container's address, and forwards connections to the server.

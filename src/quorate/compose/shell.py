@@ -477,7 +477,8 @@ class Shell:
         if arguments == ["random-uuid"]:
             return _Result()  # Print nothing, because the cluster chooses its own id.
         if path == "/etc/confluent/docker/run":
-            # Evaluate the two scripts that `run` calls first, because many compose files append commands to them.
+            # `run` begins by calling these two scripts. Evaluate them, because many compose files append commands to
+            # them.
             self._source("/etc/confluent/docker/configure; /etc/confluent/docker/ensure", is_inline=True)
         if self.calls and self._calls_folder != self._files.working_dir:
             raise UnsupportedError("programs in different working directories")

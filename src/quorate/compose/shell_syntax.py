@@ -32,7 +32,7 @@ class UnsupportedError(Exception):
         """The file and line on this machine that correspond to ``line``, if the script is a file."""
 
     def config_error(self, command: Origin, way_out: str) -> ConfigError:
-        """Return the error for the user. ``command`` is the line that has or calls the script."""
+        """Return the error for the user. ``command`` is the line that contains the script or calls it."""
         where = f"line {self.line} of its script" if self.line else "its command"
         return (self.file_line or command).error(f"{where} uses {self}, which Quorate does not evaluate; {way_out}")
 

@@ -48,7 +48,8 @@ _RULES: Final = {
 class Loss(NamedTuple):
     """Consecutive writes that were lost.
 
-    ``member`` acknowledged them, and the member ``lacking`` did not have them. Either name is "" if it is unknown.
+    ``member`` names the server that acknowledged them. ``lacking`` names the server that did not have them. Either name
+    is "" if it is unknown.
     """
 
     writes: int

@@ -1,4 +1,4 @@
-"""The epoch and lag of members. Each service defines them differently, in its ``measure`` in the service table."""
+"""The epoch and lag of members. Each service defines them differently (see ``Service.measure``)."""
 
 from collections.abc import Sequence
 from typing import Final

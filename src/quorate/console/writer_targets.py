@@ -25,7 +25,8 @@ _REPLICATION_TIMEOUT: Final = 1 * SECOND
 class Target(ABC):
     """A set of values with the name ``name``. Each method raises a ``QuorateError`` if it fails or times out.
 
-    The clients of ``reading`` have their own connections, so that a read-back does not hold up the writes.
+    The arguments ``writing`` and ``reading`` have separate connections, so that a read-back does not hold up the
+    writes.
     """
 
     source: ClassVar[str]

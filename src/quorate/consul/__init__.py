@@ -5,7 +5,7 @@
 ``server``
     what turns servers into one cluster: discovery, membership and autopilot;
 ``api``, ``endpoints``, ``dns``
-    what a server responds to, with one module or package of ``endpoints`` per API path;
+    a server's request handlers, with one module or package of ``endpoints`` per API path;
 ``rpc``
     the requests between agents and servers;
 ``catalog``, ``kv``

@@ -50,9 +50,9 @@ FORGET_AFTER: Final = 30 * SECOND  # Exceeds ORPHANED_AFTER.
 """A server that is not a voter is forgotten after this time without a response."""
 JOIN_INTERVAL: Final = 30 * SECOND  # Consul's retry_interval.
 """The interval between requests to a join address while the server is healthy."""
-ABORT_AFTER: Final = 10 * SECOND  # Twice the age up to which a status counts as current (5 s).
+ABORT_AFTER: Final = 10 * SECOND  # Twice the 5 s for which a status counts as current.
 """The time within which the first servers of a new cluster must store the proposal to create it."""
-ORPHANED_AFTER: Final = 20 * SECOND  # Far above the sum of that age (5 s) and STATUS_TIMEOUT.
+ORPHANED_AFTER: Final = 20 * SECOND  # Far above STATUS_TIMEOUT plus the 5 s for which a status is current.
 """The time after which no status of a replaced coordinator is still in flight, or counts as current."""
 DEAD_AFTER: Final = (2 * SECOND, 10 * SECOND)  # Two and ten polls.
 """How long a voter may be silent before autopilot removes it, for an even and for an odd number of voters.

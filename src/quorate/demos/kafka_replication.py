@@ -89,7 +89,7 @@ def lose_the_leader(demo: Demo, kafka: KafkaService, topic: Topic) -> None:
     demo.node(leader, status="down", leads=False)
     demo.event(kafka.leader_of(topic.name), "is the new leader, elected from the ISR")
     topic.state.show_leader(kafka.leader_of(topic.name))
-    topic.flush()  # The producer sends the records that are not acknowledged to the new leader.
+    topic.flush()  # The producer sends its unacknowledged records to the new leader.
     topic.show()
     kafka.heal()
     leader.start()

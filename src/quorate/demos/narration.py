@@ -140,7 +140,7 @@ class Demo:
         self._verdict(observed, "anomaly", phrase(text, **values))
 
     def state(self, observed: bool, text: str, /, **values: object) -> None:
-        """Report an intermediate state, which is no result yet. Raises CheckFailedError unless it was ``observed``."""
+        """Report an intermediate state, not a final result. Raises CheckFailedError unless it was ``observed``."""
         self._verdict(observed, "state", phrase(text, **values))
 
     def check(self, holds: bool, text: str, /, **values: object) -> None:
@@ -175,7 +175,7 @@ class Demo:
                 The named groups are the template's values. The group ``to`` is the number or name of the node that
                 receives a message. A ``Lost`` template marks a message that does not arrive. No line is printed twice.
             until: Texts that the logs must contain. The block ends when all of them have appeared.
-            history: Whether to begin with the members' start, instead of now.
+            history: Whether to include the earlier log lines, back to when the members started.
             names: Texts to replace in the log lines before the search, such as addresses.
             observe: Called with the member's name and the text of every log line, after the line's event. It may
                 call ``node`` and ``message``.

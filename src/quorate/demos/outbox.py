@@ -23,7 +23,7 @@ NAIVE_TOPIC, TOPIC = "orders", "outbox.event.order"
 
 
 def show_tables(demo: Demo, database: str) -> None:
-    """Report the committed rows. An event appears as the end of its id."""
+    """Report the committed rows. An event is shown as the last eight characters of its id."""
     queries = {
         "orders": "select id::text from orders",
         "outbox": "select right(id::text, 8) from quorate_outbox",

@@ -1,4 +1,4 @@
-"""Redis Sentinel: the sentinels agree that the master is down, elect one of them, and that one promotes a replica.
+"""Redis Sentinel: the sentinels agree that the master is down and elect a leader, which promotes a replica.
 
 Redis replicates asynchronously, so a failover keeps only the writes that had reached the replica. ``WAIT`` tells a
 client whether its writes have reached the replicas, but only if it is sent after those writes on the same connection.

@@ -22,7 +22,7 @@ _BLOCK_MIN: Final = 20
 _BLOCK_MAX: Final = 100
 """The bounds on the entries of a block. Small blocks compress badly, and large ones make each change expensive."""
 _GZIP_HEADER: Final = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
-"""The deflate method, without a name, a time or an operating system (RFC 1952, section 2.3)."""
+"""A gzip header that selects deflate. It has no file name, time or operating system (RFC 1952, section 2.3)."""
 _GZIP_TRAILER: Final = struct.Struct("<II")
 
 Encoding = Generator[None, None, bytes]
@@ -63,7 +63,10 @@ class _Piece:
 
 
 _Pieces = dict[tuple[str, bool], tuple[str | None, _Piece]]
-"""A block's encodings by media type and compactness, each with the application of the entry before the block."""
+"""A block's encodings by media type and compactness.
+
+Each is stored with the application name of the last entry in the previous block.
+"""
 
 
 class _Block:
@@ -116,7 +119,7 @@ class Listing:
         self._blocks[start:stop] = [_Block(positions[span], entries[span]) for span in spans]
 
     def body(self, version: int, hash_code: str, format: Format) -> Encoding:
-        """Encode the entries as they are now, whatever changes between the time slices."""
+        """Encode the entries as they are now, even if they change between the time slices."""
         blocks = [(block.entries.copy(), block.pieces) for block in self._blocks if block.entries]
         return _body(blocks, version, hash_code, format)
 

@@ -32,7 +32,7 @@ def report_id(id: str) -> str:
 
 
 def reported(instance: Instance) -> str:
-    """Return the status that the instance reports, or DOWN if that is UP and a check from another API fails."""
+    """Return the status that the instance reports. UP becomes DOWN if a check from another API is critical."""
     reported_status = str(instance.extra.get(SOURCE, {}).get("status", UP))
     ours = (lease_id(instance.id), report_id(instance.id))
     others = tuple(check for check in instance.checks if check.id not in ours)

@@ -245,8 +245,8 @@ class Examination:
             if self.experiment.kind.is_race:
                 self._snapshots = [snapshot]
             if self._may_recover(outcome):
-                # A synchronous application would retry later only after an error. A race injects none, so a short wait
-                # is enough.
+                # A short wait is enough after a race in a synchronous application. Such an application retries only
+                # after an error, and a race injects no error.
                 is_final = self.experiment.kind.is_race and runner.profile.is_synchronous
                 await runner.linger(waits.START_QUIET if is_final else runner.timer_wait)
                 late = await self._snapshot(snapshot.run)

@@ -18,7 +18,7 @@ from quorate.faults.protocols.sql_request import SqlRequest
 from quorate.faults.request import Request
 
 KEYS: Final = " (keys)"
-"""A suffix for a table's name. The combined name stands for which rows exist, regardless of their content.
+"""A suffix for a table's name. ``orders (keys)`` stands for the existence of rows in ``orders``, not their content.
 
 A foreign key check reads this name, and a deletion or a lock writes it. So the check does not conflict with an ordinary
 update of the parent table.
@@ -155,8 +155,8 @@ def _names(service: str, request: Request) -> list[str]:
         return [stable_name(key) for key in keys]
     if service == "kafka":
         return list(request.names.get("topic", [_EVERYTHING])) if request.operation in _KAFKA_WRITES else []
-    # A request with a path counts as touching the whole service. A write to a path also affects its parent and prefix
-    # queries, and the data behind a URL is unknown.
+    # A request with a path counts as touching the whole service. This is because a write to a path also affects the
+    # parent path and the results of prefix queries, and because the data behind a URL is unknown.
     return [_EVERYTHING] if request.write or request.names.get("path") else []
 
 

@@ -90,7 +90,7 @@ class Oracle:
     def checker(
         self, runner: Runner, experiment: Experiment, recovery: Sequence[Later] = (), clock_shift: int = 0
     ) -> Checker:
-        """Return the checker for a run of an experiment, after which the steps of ``recovery`` have been taken."""
+        """Return the checker for a run of an experiment. ``recovery`` lists the restarts that followed the run."""
         runs = []
         for schedule in experiment.serial_schedules:
             if not schedule:
@@ -200,7 +200,8 @@ def _has_acted_on_stale_data(backlog: Sequence[Step], serial: Sequence[Step]) ->
 def _has_interleaved(backlog: Sequence[Step], alone: Sequence[Sequence[Step]]) -> bool:
     """Return whether the workers ran two background jobs at once, so that the run may contain a race.
 
-    The sign of this is a write that is preceded by more reads of its data than when its action runs alone.
+    This is detected by counting how often the data of each write was read before that write. The jobs overlapped if the
+    count is higher in ``backlog`` than in the runs of each action alone.
     """
     usual: Counter[Point] = Counter()
     for steps in alone:

@@ -92,7 +92,7 @@ class App(NamedTuple):
 
 
 class Route(NamedTuple):
-    """The response to the outgoing HTTP calls that match two shell patterns."""
+    """A configured response to outgoing HTTP calls. The shell patterns ``method`` and ``path`` select the calls."""
 
     method: str
     path: str

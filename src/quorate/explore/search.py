@@ -53,7 +53,7 @@ class Options:
     command: str
     """The command line, for the reports."""
     budget: float = math.inf
-    """The seconds after the start of the search in which recordings and experiments may begin."""
+    """The time limit in seconds, counted from the start of the search. No recording or experiment begins after it."""
     selection: Selection = field(default_factory=Selection)
     known: frozenset[str] = frozenset()
     """The lines of the baseline file."""

@@ -76,7 +76,7 @@ class Forwarder:
                 connection.abort()
 
     def relay_eof(self) -> bool:
-        """Let the server decide which responses a client still gets after it has shut down its sending side."""
+        """Pass the client's half-close on to the server, which then decides which responses it still sends."""
         if self._server is not None:
             cast(Stream, self._server).write_eof()
         return self._server is not None

@@ -1,7 +1,7 @@
 """The policy of a member or a proxy process. It applies the supervisor's rules, and writes the request log.
 
-A killed process may have connections to any member. So its death is recorded in a file, which a member looks for when
-a connection with a session closes.
+A client that a rule kills may also be connected to other members, so the kill is recorded in a file. Each member checks
+for that file whenever it loses a connection that has a session.
 """
 
 import os
@@ -46,7 +46,7 @@ class Injector(FaultPolicy):
         return Interceptor(self._hook.loop, self, adapter, handler, self._sessions, self._budget)
 
     def intercept(self, ports: Iterable[int], adapter: Callable[[], AnyAdapter]) -> None:
-        """Give each connection that is accepted on one of the ports an interceptor, with a new adapter."""
+        """Wrap each new connection on these ports in an interceptor with its own adapter."""
         for port in ports:
             self._hook.wrappers[port] = lambda handler: self.wrap(adapter(), handler)
 

@@ -412,7 +412,8 @@ class Interceptor:
         self._pending.clear()
         self._requests.buffer.clear()
         self._budget.release(self)
-        # If the handler has received only a part of a request, no request to end the sessions can be sent after it.
+        # Ending the sessions takes extra requests. These cannot be sent while the handler is waiting for the rest of a
+        # partial request.
         can_send = was_connected and not (self._passed or self._requests.rest)
         if not (can_send and self._has_orphaned_sessions()):
             self._handler.closed(reason)

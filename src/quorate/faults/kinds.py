@@ -52,7 +52,9 @@ class RuleFault(Fault):
 
 
 class AwaitResponse(Fault):
-    """Prepares to inject a fault after the request is executed. If the request has no response, a no-op provides one.
+    """Waits for a request's response, so that a fault can be injected after the request is executed.
+
+    If the request has no response, a no-op is sent after it, and the response to the no-op is used instead.
 
     With ``alone``, later requests wait for the response. If the server rejects this request, the fault can then still
     be injected into the next one.
@@ -192,7 +194,7 @@ class Crash(RuleFault):
 
 
 class KillClient(RuleFault):
-    """Calls ``kill``, which kills the sender, and ends the connection."""
+    """Kills the sender by calling ``kill``, and then ends the connection."""
 
     action = "kill_client"
     options = ("after_commit", "ancestor")

@@ -1,8 +1,10 @@
 """The rules that inject faults into single requests, as a member applies them (docs/testing/faults.md).
 
 A rule counts its matches over all members. Each match appends one byte to the rule's file, in the supervisor's private
-directory, and the resulting offset is the number of the match. So the count is shared, and survives a crash. A second
-file counts the faults in the same way, because a fault after the commit happens later than its match, or not at all.
+directory, and the resulting offset is the number of the match. So the count is shared, and survives a crash.
+
+A second file counts the injected faults in the same way. The two counts can differ, because a rule with
+``after_commit`` injects its fault some time after the match, or not at all.
 """
 
 import asyncio

@@ -89,7 +89,7 @@ async def _kafka(target: ClientTarget) -> None:
     if target.role == "broker":
         found = target.credentials
         login = Login(found["mechanism"], found["user"], found["password"]) if "password" in found else None
-        # Double the timeout, because ``Connections`` allows one request only half of it.
+        # Double the timeout, because ``Connections`` limits each request to half of its timeout.
         with closing(Connections(target.address, target.tls, login, 2 * target.timeout)) as connections:
             await probe.run(connections)
 

@@ -94,7 +94,8 @@ class ConsulInspector:
     async def put(self, key: str, value: bytes, index: int, flags: int) -> bool:
         """Set a key if its modify index is ``index``, where 0 means a missing key. A lock on the key is kept.
 
-        A request is repeated after a lost response, so False may also mean that this call has set the key.
+        The result can be False even though this call has set the key, because the request is retried after a lost
+        response.
         """
         response = await self._request("PUT", _key_path(key), {"cas": index, "flags": flags}, value)
         return require_registry(response).json() is True

@@ -17,7 +17,7 @@ from quorate.sentinel.protocol.master_health import Blocker, MasterHealth, parse
 
 _DOWN: Final = frozenset(("s_down", "o_down", "disconnected"))
 _ASSESSED_MAX: Final = 200
-"""The maximum number of masters whose replicas are read from a sentinel that lacks SENTINEL HEALTH."""
+"""If a sentinel lacks SENTINEL HEALTH, the client computes the health itself, for at most this many masters."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,7 @@
-"""The instances and health checks of services. A Consul server imports these without the client in ``consul``."""
+"""The instances and health checks of services.
+
+These classes have their own module, so that a Consul server can import them without loading the client in ``consul``.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

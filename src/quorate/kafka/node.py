@@ -246,7 +246,7 @@ class Broker:
             env, metadata.controllers, config.initial_topics, lambda: self._confirm(self._initial_topics_arrived)
         )
         self.awaits_initial_topics = bool(config.initial_topics)
-        """True until this broker's metadata has the topics that it creates at its start."""
+        """True until the initial topics, which this broker creates at start-up, appear in its metadata."""
         self.lifecycle: BrokerLifecycleManager | None = None
         quotas = ClientQuotaManager(env, config, metadata.image)
         clients = MetadataApis(config, metadata, creator)

@@ -51,8 +51,8 @@ def partition_problems(image: MetadataImage, topics: TopicConfigs) -> list[str]:
 def restoring_problem(replicas: ReplicaManager) -> str:
     """Return why the broker is not ready because of its logs, or an empty string.
 
-    A broker that has lost partitions waits only for copies from leaders that are already serving. So the wait cannot
-    block a rollout that starts the next broker only after this one is ready.
+    A broker that has lost partitions is not ready while it copies them, but it waits only for leaders that are already
+    serving. Waiting for other brokers could block a rollout, which may start them only after this broker is ready.
     """
     if not replicas.opened:
         return "it is opening its partitions. Wait for that"

@@ -64,8 +64,8 @@ def format_node(
     found = Survey(disks, config, {})
     found.require_cluster(cluster_id)
     if found.with_partitions and not found.identities:
-        # No directory says which cluster these partitions belong to. If another directory did, they would count as
-        # moved to a new disk, and the broker would check their topic ids.
+        # Refuse, because no directory says which cluster these partitions belong to. One formatted directory would be
+        # enough: the broker would then treat the partitions as moved to a new disk, and check their topic ids.
         raise UsageError(
             f"{found.with_partitions[0]}/{PROPERTIES} is missing, so the cluster of the partitions in this folder"
             " is unknown: restore the file, or move the partitions away"

@@ -15,7 +15,7 @@ CONTROLLER_SILENCE_MAX: Final = 5 * SECOND  # Below broker.session.timeout.ms (9
 CONTROLLER_BACKOFF: Final = 20 * MILLISECOND  # Kafka's controller.quorum.retry.backoff.ms.
 """The delay before a request that no controller accepted is retried, unless a new leader appears first."""
 ERROR_BACKOFF: Final = 1 * SECOND  # Long enough that a lasting error causes little load.
-"""The delay before a node tries again to report its log directories, or to use a state log."""
+"""The delay before a node tries again to report its log directories, or to load or write a coordinator's log."""
 VOTERS_INTERVAL: Final = 500 * MILLISECOND  # Much shorter than the restart that a configuration change needs.
 """How often a controller compares the configured voters with the stored ones, or looks for the quorum."""
 INITIAL_STATE_TIMEOUT: Final = 2 * SECOND  # Kafka's controller.quorum.request.timeout.ms.
@@ -50,7 +50,7 @@ LIFECYCLE_BACKOFF_MIN: Final = 50 * MILLISECOND  # Below RECONNECT_GRACE, so tha
 LIFECYCLE_BACKOFF_MAX: Final = 1 * SECOND  # Below broker.heartbeat.interval.ms (2 s).
 """The bounds of the exponential backoff after a broker's failed registration or heartbeat."""
 HEARTBEAT_DELAY_MAX: Final = 2 * SECOND  # Kafka's controller.quorum.request.timeout.ms.
-"""A broker is not ready while the response to a heartbeat is overdue by this time."""
+"""How late the response to a heartbeat may be before the broker counts as not ready."""
 SHUTDOWN_TIME: Final = 5 * SECOND  # Below the 10 s after which Docker kills a stopping container.
 """The time for which a stopping broker waits until other brokers have taken over its leaderships.
 

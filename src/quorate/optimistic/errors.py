@@ -17,7 +17,7 @@ class MissingValueError(QuorateError, LookupError):
 
 
 class VersionMismatchError(QuorateError):
-    """The value does not have the version that the caller gave. Nothing was written, and it is never retried."""
+    """The value does not have the version that the caller gave. Nothing was written. This error is never retried."""
 
     __optimistic_conflict__ = False
 
@@ -33,6 +33,6 @@ class OutcomeUnknownError(QuorateError):
 
 
 class AfterCommitError(QuorateError):
-    """The transaction has committed, but one of your hooks then raised ``__cause__``. It is never retried."""
+    """The transaction has committed, but one of your hooks then raised ``__cause__``. This error is never retried."""
 
     __optimistic_conflict__ = False

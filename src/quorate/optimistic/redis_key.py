@@ -27,7 +27,7 @@ class RedisKey(Key):
     The version is a hash of the value, so a key that returns to an earlier value has its earlier version.
 
     Args:
-        client: A client of redis-py or valkey-py, blocking or for asyncio, also from ``Sentinel.master_for``.
+        client: A blocking or asyncio client of redis-py or valkey-py. It may come from ``Sentinel.master_for``.
         key: The key.
         default: The value that is passed to ``change`` if the key is missing. The key is then created.
 

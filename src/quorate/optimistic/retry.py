@@ -267,7 +267,7 @@ async def repeat(policy: Retry, attempt: Callable[[], Coroutine[Any, Any, Value]
     def call() -> Any:
         return attempt() if is_async else run_blocking(attempt())
 
-    call.__qualname__ = name  # RetriesExhaustedError shows it.
+    call.__qualname__ = name  # This name appears in the message of RetriesExhaustedError.
     value: Value = await resolved(policy.call(call))
     return value
 

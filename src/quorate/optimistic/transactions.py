@@ -161,7 +161,7 @@ async def unbroken(adapter: Adapter, row: object) -> AsyncIterator[None]:
     try:
         yield
     except ConflictError as error:
-        # Unless it comes from an error of the database, this conflict has left the transaction usable.
+        # Skip the check if a database error caused the conflict, because the transaction may then be unusable.
         if error.__cause__ is None and not await _has_mark(adapter, "attempt", mark):
             raise ended_early(row) from None
         raise

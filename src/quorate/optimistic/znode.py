@@ -96,7 +96,8 @@ class Znode(Key):
         try:
             return await super()._attempt(change, version)
         except (MissingValueError, VersionMismatchError):
-            # Nothing was written. This server may lag behind the one at which the caller saw the znode.
+            # Sync and try once more, because this server may lag behind the one at which the caller saw the znode. The
+            # retry is safe, because nothing was written.
             await resolved(self._client.sync(self._key))
         return await super()._attempt(change, version)
 

@@ -150,7 +150,7 @@ def _parse_url(url: str) -> tuple[str, dict[str, Any]]:
 
 
 def _query_options(query: Mapping[str, Sequence[str]]) -> dict[str, Any]:
-    """Return the last value of each option, and SQLAlchemy's ``host=a:1&host=b:2`` in the form of libpq."""
+    """Return the last value of each option. SQLAlchemy's ``host=a:1&host=b:2`` is converted to libpq's form."""
     options = {name: values[-1] for name, values in query.items()}
     if hosts := query.get("host"):
         pairs = [host.split(":") if re.fullmatch(r"[\w.-]+:\d+", host) else [host, ""] for host in hosts]

@@ -40,7 +40,8 @@ def add(
     """Add an event to the connection's transaction. A relay publishes it at least once if the transaction commits.
 
     Events with the same ``aggregate_type`` and ``aggregate_id`` keep their order, provided that the earlier one was
-    added in the same transaction or had been committed. So change or lock the aggregate's row before this call.
+    added in the same transaction, or was committed before the later one is added. To ensure that, change or lock the
+    aggregate's row before this call.
 
     The call is one INSERT, and never commits. Like any other INSERT, it is lost unless you commit afterwards.
 

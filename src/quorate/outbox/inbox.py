@@ -101,7 +101,7 @@ class Expiry:
             rows = await adapter.fetch(f"select cast(id as char) as id {oldest}", self._consumer)
             count = len(rows)
             # Lock one row at a time, and stop at the first locked row. Otherwise InnoDB would block inserts into the
-            # gaps around the rows of a multi-row statement, and after each skipped row.
+            # gaps around the rows of a multi-row statement, and into the gap after each skipped row.
             for row in rows:
                 key = (self._consumer, row["id"])
                 if not await adapter.fetch(f"select 1 {old} and id = %s for update skip locked", *key):

@@ -103,7 +103,7 @@ class _Transfer:
     sent_at: float = 0.0
     acknowledged: int = 0
     failure: Failure | None = None
-    """The failure of the event after the acknowledged ones. Later reports do not count."""
+    """The reason why the first unacknowledged event failed. Later delivery reports are ignored."""
 
 
 class Publisher:

@@ -127,7 +127,7 @@ class Relay:
                 with closing(publisher or Publisher(self._settings, self._prefix)) as current:
                     publisher = None
                     self._relay(current)
-            except Exception as error:  # For example from a callback in the producer's settings.
+            except Exception as error:  # For example, a callback in the producer's settings can raise anything.
                 self._report([str(error) or repr(error)], None if isinstance(error, QuorateError) else error)
             finally:
                 self._disconnect()

@@ -97,7 +97,7 @@ class Table(ABC):
 
     @abstractmethod
     def _name_in(self, column: str, names: Sequence[str]) -> tuple[str, object]:
-        """Return the condition that the column has exactly one of these values, and its parameter."""
+        """Return an SQL condition and its parameter. It holds if the column exactly matches one of ``names``."""
 
     @abstractmethod
     def _among(self, events: Sequence[Row]) -> tuple[str, object, object]:

@@ -2,7 +2,8 @@
 
 Every change is one entry in the log of the store. ``done`` is called once. It receives None
 when the change is committed and visible in this member's catalog, and otherwise ``UNKNOWN``, ``UNAVAILABLE`` or another
-error text. A caller that looks at ``catalog`` to decide what to change must pass ``barrier`` first.
+error text. A caller that looks at ``catalog`` to decide what to change must first wait for the read barrier
+(``barrier``), which ensures that the catalog is up to date.
 """
 
 from collections.abc import Callable
@@ -88,7 +89,11 @@ class Registry:
 
     @property
     def loaded(self) -> bool:
-        """Whether the catalog may serve stale reads: it has been current, or it has data and there is no leader."""
+        """Whether the catalog may serve stale reads.
+
+        That is allowed if it has been up to date at least once. It is also allowed if it has data and there has been
+        no leader for ``START_TIMEOUT``.
+        """
         return self.barrier.passed or (
             self.service.leaderless_ms >= START_TIMEOUT // MILLISECOND and self.catalog.index > 1
         )

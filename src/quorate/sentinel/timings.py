@@ -75,7 +75,7 @@ ANNOUNCE_WITHIN: Final = 50 * MILLISECOND  # Several round trips. A silent repli
 MANUAL_PROMOTION_TIMEOUT: Final = 8 * SECOND  # Exceeds PAUSE_MAX and REPLY_TIMEOUT together.
 """The time from the selection to the promotion in SENTINEL FAILOVER, during which the old master may refuse writes."""
 FIRST_ATTEMPT_WINDOW: Final = 2 * SECOND  # Two ask-periods, in which Redis Sentinel collects its votes.
-"""The time after ODOWN in which Redis Sentinel first selects a replica to promote."""
+"""The time after ODOWN within which Redis Sentinel makes its first attempt to select a replica to promote."""
 FAILOVER_RETRY_FIRST: Final = 1 * SECOND  # One INFO_PERIOD_FAST, after which the replicas have reported again.
 """The delay before a failover is tried again. It doubles each time, up to twice ``failover-timeout``."""
 SWITCH_WINDOW: Final = 1 * SECOND  # The default ping-period, within which a running server is reconnected.
@@ -118,7 +118,9 @@ GROUP_POLL_PERIOD: Final = 500 * MILLISECOND  # Half of FOUNDING_TURN, so that a
 ABANDON_AFTER: Final = 10 * SECOND  # Five of the longest election timeouts.
 """The time without a leader after which a sentinel leaves its group for one that works."""
 FOUNDING_TURN: Final = 1 * SECOND  # Two of the polls in which sentinels report their groups.
-"""Before a sentinel creates the Paxos group, it waits this long for each sentinel with a lower id to do so.
+"""The time that each sentinel gets to create the Paxos group.
+
+Before a sentinel creates the group, it waits this time multiplied by the number of reachable sentinels with a lower id.
 
 The wait ends as soon as a sentinel reports a group. Its only purpose is to keep two sentinels from creating separate
 groups. A group agrees on nothing until it has the required voters. If two groups are still forming, one of them gives

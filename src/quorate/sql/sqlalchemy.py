@@ -15,7 +15,10 @@ from quorate.sql.adapter import Adapter, Columns, Stage, numbered
 from quorate.sql.sqlite3 import Sqlite
 
 ENLISTED = "quorate"
-"""The key in ``Session.info`` of a session that takes part in two-phase commit, even before its first statement."""
+"""The key in ``Session.info`` that marks a session as taking part in two-phase commit.
+
+The key is present even before the session's first statement.
+"""
 
 
 class _SqlAlchemy(Adapter):
@@ -182,7 +185,7 @@ def _undoing_changes(session: Session) -> Iterator[None]:
     try:
         yield
     except BaseException:
-        if session.is_active:  # Otherwise a flush has failed, and the session has undone everything.
+        if session.is_active:  # After a failed flush, the session is inactive and has already undone everything.
             note_changes()
             for instance in deleted:
                 make_transient(instance)

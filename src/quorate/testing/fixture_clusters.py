@@ -125,7 +125,7 @@ def _database(spec: Spec, cluster: Cluster) -> DatabaseService:
 
 
 def _renew(lease: Lease) -> bool:
-    """Give the server an empty database. Return False if a test has left more than data behind, such as a role."""
+    """Give the server an empty database. Return False if a test has left other state behind, such as a role."""
     server = _database(lease.spec, lease.cluster)
     with suppress(QuorateError, OSError):
         if not server._has_clients():

@@ -137,7 +137,7 @@ class KafkaContainer:
         return self
 
     def with_bind_ports(self, container: int | str, host: int | str | None = None) -> Self:
-        """Make the broker listen on the port ``host``.
+        """Make the broker listen on a fixed port. ``host`` is the port number on this machine.
 
         This has an effect only if ``container`` equals ``self.port``.
         """

@@ -289,9 +289,9 @@ class Service:
         """Finish the start, once all members are serving."""
 
     def _prepare_containers(self) -> None:
-        """Finish the start of members from a compose file, which may form several clusters.
+        """Finish the start. This is called instead of ``_prepare`` if the members come from a compose file.
 
-        It replaces ``_prepare``.
+        Such members may form several clusters.
         """
 
 

@@ -97,7 +97,7 @@ class ZooKeeperService(HostsService):
         self._client.run(work())
 
     def advance(self, seconds: float) -> None:
-        """Advance the clock, removing expired TTL nodes and empty containers, and expiring sessions without a client.
+        """Advance the clock. This removes expired TTL nodes and empty containers, and expires disconnected sessions.
 
         With several members, sessions expire after six ticks (three seconds), once all members have reported their
         connected clients.

@@ -70,8 +70,8 @@ class Postgres(PostgresParticipant):
         Args:
             name: The participant's name: 1 to 40 characters of a-z, 0-9, _ and -, the same in every process.
             conninfo: A libpq connection string or URL, or a SQLAlchemy URL. libpq's environment variables and service
-                file fill in the rest. If there are several hosts, the writable one is used. The user must be that of
-                the enlisted connections, or a superuser, because PostgreSQL lets no other user end a prepared
+                file fill in the rest. If there are several hosts, the writable one is used. Connect as the same user
+                as the enlisted connections, or as a superuser, because PostgreSQL lets no other user end a prepared
                 transaction.
             direct: The server's own address in the same form, if ``conninfo`` leads to a pooler such as PgBouncer. The
                 second phase and recovery use it, so that they never wait for one of the pooler's connections.

@@ -473,7 +473,7 @@ class TransactionState:
         self._hooks.append(hook)
 
     def due_hooks(self) -> list[Callable[[], Any]]:
-        """Return the hooks to call now: all of them, only once, if the transaction is committed."""
+        """Return the ``on_commit`` hooks if the transaction is committed. Each hook is returned only once."""
         if self.state != COMMITTED:
             return []
         hooks, self._hooks = self._hooks, []

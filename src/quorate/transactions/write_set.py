@@ -1,7 +1,7 @@
 """A transaction's reads and writes in a store. Reads are validated at the commit, and writes are buffered until then.
 
-In the store or the ensemble that holds the decision log, they are attached to the decision itself, so that the store
-needs no prepare (``logs``). In any other store they become a branch (``participants.kv``).
+If the store (or ensemble) also holds the decision log, the reads and writes are attached to the decision itself, so the
+store needs no prepare (``logs``). In any other store they become a branch (``participants.kv``).
 """
 
 from collections.abc import Sequence

@@ -9,7 +9,7 @@ from quorate.errors import UsageError
 
 KEY: Final = r"[\w-]+(?:\.[\w-]+)*"
 VALUE: Final = r"[^\0\r\n]*"
-"""A line break would add another setting to the configuration file."""
+"""The pattern of a value. It excludes line breaks, which would add another setting to the configuration file."""
 SECRET: Final = re.compile(r"pass|auth$|secret|token|credentials|encrypt|jaas\.config|\.key$", re.IGNORECASE)
 _PLAIN: Final = re.compile(r"-?[0-9.]+[a-z]{0,2}|true|false|yes|no")
 
@@ -36,5 +36,8 @@ def canonical(name: str, key: str) -> tuple[str, str]:
 
 
 def shown(name: str, value: str) -> str:
-    """Return a setting for a message. Only a number or a switch is shown, because other values may hold secrets."""
+    """Format a setting for use in a message.
+
+    The value is shown only if it is a number or a switch, because other values may hold secrets.
+    """
     return f"{name}={value}" if _PLAIN.fullmatch(value) and not SECRET.search(name) else name

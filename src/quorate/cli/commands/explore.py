@@ -163,7 +163,7 @@ def _known_findings(arguments: argparse.Namespace) -> frozenset[str]:
     if arguments.update_baseline:
         if not arguments.baseline:
             raise UsageError("--update-baseline needs --baseline FILE")
-        known_findings.add(Path(arguments.baseline), ())  # Add nothing, to detect an unwritable path early.
+        known_findings.add(Path(arguments.baseline), ())  # Fail early if the file is not writable.
     return known_findings.read(Path(arguments.baseline)) if arguments.baseline else frozenset()
 
 

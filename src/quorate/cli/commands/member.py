@@ -3,7 +3,7 @@
 For the store, it contacts a member on this machine through the unix socket in its data directory. After a failure,
 running the same command again completes the change. ``cli.ensemble_members`` has ZooKeeper's part.
 
-``move`` and ``force`` are the exceptions: they act on the files of a stopped member.
+``move`` and ``force`` do not contact a running member. They act on the files of a stopped member.
 """
 
 import argparse

@@ -21,7 +21,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         ("kafka-broker", rejoin.kafka_broker, _KAFKA_FILE, "a Kafka broker, which accepts the controllers' history"),
     ):
         sub = services.add_parser(service, help=purpose)
-        # As for `quorate kafka`, the variables of Kafka's container images can replace the file.
+        # As with `quorate kafka`, the variables of Kafka's container images can replace the file.
         optional = "?" if file == _KAFKA_FILE else None
         sub.add_argument("config", metavar=file, nargs=optional, help="the stopped node's configuration file")
         sub.set_defaults(action=action)

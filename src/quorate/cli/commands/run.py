@@ -114,7 +114,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _host_names(data_dir: str) -> dict[str, str]:
-    """Return the IP address for each container name that can be made to resolve, and report the other names."""
+    """Map the containers' host names to IP addresses. Omit and report names that will not resolve on this system."""
     with closing(ControlClient(data_dir)) as control:
         members = control.members()
     names = {name: min(member.named).rpartition(":")[0] for member in members if member.named for name in member.names}
@@ -230,8 +230,8 @@ def _execute(words: list[str], environment: dict[str, str], signals: Collection[
         if add_names:
             add_names()
         die_with_parent()
-        # Send the command's pid to the supervisor. Only here, between fork and exec, is the pid known before the
-        # command can add a fault rule.
+        # Send the command's pid to the supervisor. Do it between fork and exec, when the pid is already known but the
+        # command cannot add a fault rule yet.
         with suppress(QuorateError), closing(ControlClient(environment[discovery.VARIABLE])) as control:
             control.send(messages.TestProcess(os.getpid()))
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)

@@ -36,7 +36,7 @@ _DEFAULT_PORT = 2181
 _PAUSE = 100 * MILLISECOND
 """The interval between probes of members that are not serving yet."""
 _FIRST_TIMEOUT = 300 * MILLISECOND
-"""The timeout for the probes that most likely match a member's service.
+"""The timeout for the first probes, which are those for the service that the member most likely runs.
 
 The other probes are sent only if these return no status, because servers log the requests that they cannot parse.
 """

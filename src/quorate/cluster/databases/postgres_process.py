@@ -1,7 +1,7 @@
 """The wrapper of PostgreSQL. ``cluster.databases.wrapper`` explains its task.
 
-Each of the server's processes has its own session, so no single signal reaches them all, and a paused or busy backend
-outlives the postmaster.
+The wrapper has to kill PostgreSQL's processes one by one. Each has its own session, so no single signal reaches them
+all. Killing only the postmaster (the main process) would leave a paused or busy backend alive.
 """
 
 import gzip
@@ -68,7 +68,7 @@ def _hand_over(data: Path, account: tuple[int, int]) -> None:
 
 class _PostgresWrapper(Wrapper):
     STOP = signal.SIGINT  # SIGTERM would wait for the clients to disconnect.
-    QUIT = signal.SIGQUIT  # The postmaster stores nothing. After this signal, it only releases the shared memory.
+    QUIT = signal.SIGQUIT  # On this signal, the postmaster releases its shared memory and exits without saving.
 
     def __init__(self, programs: Path, file: Path) -> None:
         folder = file.parent

@@ -43,7 +43,7 @@ class InitialData(NamedTuple):
     admin_password: str
     root_password: str
     name: str = DATABASE
-    """The first database, or ""."""
+    """The name of the first database to create, or ""."""
     user: str = ""
     """A further account, which has all rights in the first database."""
     password: str = ""

@@ -62,7 +62,7 @@ class Database(NamedTuple):
     init_files: Sequence[str] = ()
     """The paths of the ``.sql`` and ``.sql.gz`` files that psql runs in the new database."""
     init_hint: str = ""
-    """The text that follows the error of an init file."""
+    """A hint that is appended to the error message if an init file fails."""
 
 
 def is_safe(name: str, value: str) -> bool:

@@ -73,7 +73,7 @@ class Group(NamedTuple, Generic[_Server]):
     servers: Mapping[_Server, Storage]
     """The storage of each server. In a new group, the first server is the master."""
     at: Callable[[str, int], _Server | None]
-    """Returns the server that a host and a port in the saved configuration files refer to."""
+    """Takes a host and a port from a saved configuration file, and returns the matching server."""
     saved: _Server | None
     """The master with the highest epoch in the sentinels' files."""
 

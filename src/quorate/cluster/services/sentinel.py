@@ -124,7 +124,7 @@ def _directive(key: str, master: str) -> str:
 
 
 def _initial_state(layout: MemberLayout, master: int) -> str:
-    """Return a state that lists the replicas of the master with the port ``master``.
+    """Return the text of a state file that lists the replicas. ``master`` is the master's port.
 
     A sentinel needs up to ten seconds to discover the replicas by itself, and could not fail over during that time.
     """

@@ -60,7 +60,7 @@ class ClusterOptions(NamedTuple):
     faults: bool = False
     """True if faults may be injected."""
     safeguards: bool = True
-    """False to turn off Quorate's safeguards for a test. They protect clients more than the originals do."""
+    """False to turn off Quorate's safeguards for a test. These are protections for clients that the originals lack."""
     mariadb: bool = False
     """True if the service mysql must be MariaDB."""
 
@@ -78,7 +78,7 @@ class MemberLayout(NamedTuple):
     folder: str
     """The absolute path of the member's directory."""
     members: Sequence[Mapping[str, int]]
-    """The ports by name of each member of the service, including this one."""
+    """For each member of the service, including this one: its ports by name."""
     platform: Mapping[str, Sequence[Mapping[str, int]]] = {}
     """The ports of the members of every service, by service."""
     moved: Mapping[int, int] = {}
@@ -220,7 +220,7 @@ class Service(NamedTuple):
     """Returns what a client needs to authenticate, by name. ``cluster.discovery`` passes it to the commands.
 
     The names are ``mechanism``, ``user``, ``password``, ``token``, and the files ``ca``, ``certificate`` and ``key``.
-    A database server also has ``database``, and MySQL ``admin_password``.
+    A database server also has ``database``, and MySQL adds ``admin_password``.
     With ``unverified``, Quorate's clients accept any certificate of the member.
     """
     login: ProbeLogin | None = None

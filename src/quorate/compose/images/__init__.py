@@ -49,6 +49,6 @@ def running(command: str) -> Image | None:
 def find(name: str) -> Image | None:
     """Return the entry for an image such as ``docker.io/bitnami/kafka:3.9``."""
     last = re.split("[:@]", name.rpartition("/")[2])[0]
-    # Remove the publisher, which registries without nested names put in front, as in "bitnami-kafka".
+    # Remove the publisher's prefix. A registry without nested names has "bitnami-kafka" for "bitnami/kafka".
     last = re.sub(r"^(quorate|bitnami|confluentinc|apache|library)-", "", last)
     return next((image for image in IMAGES if re.fullmatch(image.names, last)), None)

@@ -183,7 +183,7 @@ def _bitnami_flags(variables: Mapping[str, str]) -> Iterator[str]:
 
 
 def _plain(value: Value) -> Any:
-    """Return a value with the types of JSON."""
+    """Convert a value to plain dicts, lists and scalars, so that it can be written as JSON."""
     content = value.children() if isinstance(value.value, hcl.Block) else value.value
     if isinstance(content, dict):
         return {name: _plain(item) for name, item in content.items()}

@@ -4,8 +4,8 @@ An init file could do that in two ways:
 
 * Through the server, as a superuser. To prevent that, the files run as an ordinary user. That user is not promoted
   afterwards, because the files may have left triggers behind. Before version 16, the right to create roles leads to all
-  other rights, so plain statements about roles are taken out of the files, and ``ADMIN`` runs them first. No role may
-  replicate, because a replication slot names a library.
+  other rights, so plain statements about roles are taken out of the files, and ``ADMIN`` runs them first. No role gets
+  the ``REPLICATION`` attribute, because a replication slot names a plugin library for the server to load.
 * Through a psql meta-command. To prevent that, psql gets each statement in hexadecimal, and runs it with ``\gexec``. If
   this module splits a file differently from psql, the result is a syntax error and never a meta-command.
 

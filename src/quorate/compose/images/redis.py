@@ -208,7 +208,7 @@ class Redis(Server):
         return member._replace(credentials=self._credentials())
 
     def _is_passed_on(self, line: _Directive) -> bool:
-        """Return whether the server gets a directive. Raises ConfigError for one that needs a permission."""
+        """Return whether to pass a directive to the server. Raises ConfigError for one that needs a permission."""
         container, name = self.container, line.name
         if name in directives.OUTPUTS or _MANAGED.fullmatch(name):
             return False

@@ -1,8 +1,8 @@
 """The forms that create, edit and delete the store's keys, Consul's keys and znodes.
 
 A form holds the revision of the value that it has shown. Version numbers would not be enough, because they start again
-when a key is deleted and created anew. Revisions start again in a new cluster at the same address, so the form also
-holds a digest of the value. The write itself is a compare-and-set, so it is safe to repeat.
+when a key is deleted and created anew. Even revisions can repeat if a new cluster is started at the same address, so
+the form also holds a digest of the value. The write itself is a compare-and-set, so it is safe to repeat.
 """
 
 import hashlib

@@ -22,7 +22,7 @@ def _kafka(sources: Sources) -> KafkaClient:
 
 
 def _page(title: str, path: str, query: Query) -> Context:
-    """Describe a form that belongs to the view ``path`` of a topic or a group."""
+    """Describe a form for a topic or a group. ``path`` is the view to which the form links back."""
     name = query.required("name")
     return {"title": title, "subject": name, "back": url(path, name=name)}
 

@@ -14,7 +14,7 @@ from quorate.inspection.zookeeper import ZooKeeperClient
 _LEVELS: Final = 4
 """The number of ancestors that the tree shows."""
 _SIBLINGS: Final = 12
-"""The number of znodes that the tree shows on the level of an ancestor."""
+"""The maximum number of children that the tree shows under each ancestor."""
 
 
 async def summary(sources: Sources) -> Summary:

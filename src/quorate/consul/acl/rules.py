@@ -80,7 +80,7 @@ class Rules:
 
     @cached_property
     def reads_all(self) -> set[str]:
-        """The types of which every resource may be read."""
+        """The resource types to which the token has full read access."""
         return {kind for kind in NAMED_RESOURCES if self.allows_prefix(kind, "", False)}
 
     @cached_property

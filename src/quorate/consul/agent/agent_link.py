@@ -48,7 +48,8 @@ class AgentLink:
     """An agent's connection to its cluster.
 
     Args:
-        env: The clock, and the connections to the servers, with TLS if it is configured. This class adds ``encrypt``.
+        env: The clock, and the connections to the servers, with TLS if it is configured. This class adds authentication
+            with the gossip key (``encrypt``).
         config: The agent's settings. The node's ID is taken from ``state``.
         state: The local services and checks.
         secret: Proves to the servers that this agent is the one that joined. It must outlast a restart.

@@ -24,7 +24,7 @@ FOLDER: Final = "agent"
 PATH: Final = f"{FOLDER}/journal"
 _NEW: Final = f"{PATH}.new"
 _OBSOLETE_MAX: Final = 256 << 10
-"""The file is rewritten when it is this many bytes larger than twice its live content."""
+"""The file is rewritten when its size exceeds ``2 * live content + _OBSOLETE_MAX`` bytes."""
 _LAZY_DELAY: Final = 1 * SECOND
 _RETRY_DELAY: Final = 2 * SECOND
 _encode: Final = json.JSONEncoder(separators=(",", ":")).encode

@@ -115,7 +115,7 @@ class ServerPool:
         self.confirmed_at = 0
         """The time at which the current server last responded to a heartbeat."""
         self.known: list[str] = []
-        """The servers' addresses, as one of them has listed them."""
+        """The list of server addresses that a server has sent to this agent."""
         self.acls: bool | None = None
         """Whether the servers enforce ACLs; None if no server has ever responded."""
         self.listeners: list[Callable[[], None]] = []
@@ -327,7 +327,8 @@ class ServerPool:
     def _may_adopt(self, server: Server) -> bool:
         """Return whether the agent may switch to this server's cluster.
 
-        Except for the local server or an explicit ``join``, all other servers of the agent's cluster must have failed.
+        The agent switches only if all other servers of its own cluster have failed, unless ``server`` is the local
+        server or the target of an explicit ``join``.
 
         As in Consul, an agent reconnects to the addresses of its servers, and ``retry_join`` counts only at the start.
         A join address may have been reassigned to another cluster, so a server at a new address is accepted only if a

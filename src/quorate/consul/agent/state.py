@@ -470,8 +470,8 @@ class LocalState:
 def _size_error(record: Record, kept: Sequence[Check]) -> str | None:
     """Return an error text if the record may be too large for the servers.
 
-    The servers would then also refuse every later status of its checks. The size includes the ``kept`` checks, unless
-    the record has checks with the same IDs.
+    The servers would then also refuse every later status of its checks. The size includes the ``kept`` checks, except
+    for those that the record replaces (by ID).
     """
     checks = {check.id: check._replace(output="") for check in (*kept, *record.checks)}
     size = len(pack(for_catalog(record._replace(checks=tuple(checks.values())), "")))

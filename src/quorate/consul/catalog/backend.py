@@ -22,7 +22,8 @@ from quorate.registry.state.replica import Plan
 CONSUL_SERVICE = "consul"
 """The name of the service whose instances are the members themselves.
 
-Each is on the node that has the member's name, so a server's member must be named after its agent's node.
+Each instance appears on the node with the same name as the member. A server must therefore use its agent's node name as
+its member name.
 """
 _MEMBER_ALIVE = Check(SERF_HEALTH, "Serf Health Status", PASSING, "Agent alive and reachable")
 
@@ -209,7 +210,7 @@ class CatalogBackend:
         return self._last[1]
 
     def rows(self, instances: Sequence[Instance]) -> Iterable[Row]:
-        """Return a row for each instance. Its record is the instance with its node as it is now."""
+        """Return a row for each instance. The row's record is a pair: the instance and its current node."""
         if len(instances) <= ROWS_PER_STEP:
             return [(one.node, one.service, (one, self.node_of(one))) for one in instances]
         nodes = self.nodes()

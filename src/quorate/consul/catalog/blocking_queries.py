@@ -78,7 +78,7 @@ def consistency_header(request: Request) -> tuple[tuple[str, str], ...]:
 class Lists:
     """Serves lists. Clients share a watch while they wait, and those with equal rights share a body.
 
-    If a client may not read any row, its body is not cached, so its request leaves nothing in memory.
+    If the ACLs hide all rows from a client, the body is not cached, so the request leaves nothing in memory.
     """
 
     def __init__(self, backend: CatalogBackend) -> None:

@@ -56,7 +56,10 @@ def _tagged(instance: Instance) -> JsonObject:
 
 
 def service_meta(instance: Instance) -> dict[str, str]:
-    """Return the metadata. Spring Cloud Consul's ``secure`` is added for a TLS port that another API registered."""
+    """Return the metadata.
+
+    If the instance uses TLS and was registered through another API, add the key ``secure`` for Spring Cloud Consul.
+    """
     return {**instance.meta, "secure": "true"} if instance.secure and instance.source != SOURCE else dict(instance.meta)
 
 

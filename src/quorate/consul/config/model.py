@@ -25,7 +25,7 @@ class Definition(NamedTuple):
     body: Mapping[str, Any]
     """The JSON of ``PUT /v1/agent/service/register`` or ``PUT /v1/agent/check/register``."""
     token: str = ""
-    """The token that registers it in the catalog. If it is empty, one of the agent's tokens does."""
+    """The token that registers it in the catalog. If it is empty, one of the agent's tokens is used."""
     source: str = ""
     """Its file and line, such as ``web.hcl:3``, for error messages."""
 
@@ -61,7 +61,7 @@ class AclConfig(NamedTuple):
     default_policy: str = "allow"
     """``allow`` or ``deny``."""
     down_policy: str = "extend-cache"
-    """The policy while no server resolves tokens: ``allow``, ``deny``, ``extend-cache`` or ``async-cache``."""
+    """The policy used if no server can resolve a token: ``allow``, ``deny``, ``extend-cache`` or ``async-cache``."""
     token_ttl: float = 30.0
     """The time for which a client caches a resolved token."""
     initial_management_token: str = ""

@@ -46,7 +46,7 @@ class Value(NamedTuple):
     def children(self, aliases: Mapping[str, str] | None = None) -> "dict[str, Value]":
         """Return the entries of this block, without those that are null.
 
-        With ``aliases``, the names are those of settings: they ignore case, and an alias stands for its setting.
+        If ``aliases`` is given, the keys are converted to lower case, and each alias is replaced by its setting's name.
         In HCL, a block is a list of one block, and the lists of a repeated key are joined.
         """
         found: dict[str, Value] = {}
@@ -65,7 +65,7 @@ class Value(NamedTuple):
         return found
 
     def typed(self, kind: str) -> "Value":
-        """Return this with a value of type ``kind``. Raises ConfigError, which does not show the value.
+        """Return a copy whose value has the type ``kind``. Raises ConfigError, which does not show the value.
 
         A duration stays a string. The items of ``STRINGS`` and ``BLOCKS``, and the values of a ``MAP``, are Values.
         """

@@ -308,7 +308,7 @@ class _Resolution:
         return tuple(islice((record for record in records if record.kind in (CNAME, A, AAAA)), _RESOLVED_MAX))
 
     def _pointer(self, name: dns.name.Name) -> dns.name.Name | None:
-        """Return the name of a node with the address that ``name`` reverses, or else that of a service."""
+        """Answer a reverse (PTR) lookup: return the name of a node with that address, or else of a service."""
         try:
             address = str(ip_address(dns.reversename.to_address(name)))
         except (dns.exception.DNSException, ValueError):

@@ -1,6 +1,6 @@
 """``/v1/event``: user events. The latest events are replicated, so that all members list the same ones.
 
-In Consul, an agent keeps the events that it receives and whose filters it matches. Here an event's recipients are
+In Consul, an agent keeps a received event if the filters select that agent. Here an event's recipients are
 decided when it is fired, and stored with it. They must not change later, or ``consul watch`` would repeat events.
 """
 

@@ -88,7 +88,7 @@ class KvEndpoint:
     ) -> QueryResult:
         """Read a prefix, and set ``empty[0]`` to whether it has no keys.
 
-        As in Consul, any key's change moves the index of a prefix without keys. Spring
+        As in Consul, if a prefix has no keys, its index advances whenever any key in the store changes. Spring
         Cloud Consul needs that: it watches its prefixes in turn, and most of them have no keys.
         """
         authorizer: Authorizer = request.authorizer
@@ -99,7 +99,7 @@ class KvEndpoint:
         if keys_only and separator and all_seen:
             items = _skipping_folders(store, start, end, separator)
         else:
-            # If the client may not read any key, fetch only one. That is enough to determine the index and the headers.
+            # If the ACLs hide all keys, fetch only one. That is enough to determine the index and the headers.
             limit = 0 if authorizer.allows_any("key") else 1
             items, _ = store.range(start, end, store.revision, limit)
         empty[0] = not items

@@ -299,7 +299,7 @@ def _with_item(node: Node, item: Item, record: Record | None) -> Node:
 def _record(item: Item, text: object, node: str) -> Record:
     """Decode an item's record. Raises HttpError if it belongs to another item, as only ``item`` was authorized."""
     try:
-        json_body.loads(data := _typed(text, str).encode())  # This rejects what other members may fail to decode.
+        json_body.loads(data := _typed(text, str).encode())  # Reject JSON that other members might not decode.
         record = for_catalog(unpack_instance(data) if item[0] else unpack_node(data), node)
         if b"\\u" in data:
             pack(record)  # This rejects half of a surrogate pair.

@@ -14,7 +14,7 @@ _KINDS = {str: "string", bool: "bool", int: "number", float: "number", list: "ar
 class Fields:
     """A JSON object with typed getters, which raise HttpError 400 for a value of the wrong type.
 
-    ``error_prefix`` starts each error text, and ``type_name`` is the name of the Go struct in it.
+    ``error_prefix`` starts each error text, and ``type_name`` is the Go struct that the text mentions.
     """
 
     def __init__(self, values: dict[str, Any], error_prefix: str, type_name: str = "") -> None:

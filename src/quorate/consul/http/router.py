@@ -47,7 +47,7 @@ def after_barrier(
     call: Callable[[], Response | Pending],
     failure: Callable[[], Response] = HttpError(500, NO_LEADER).response,  # noqa: B008
 ) -> Pending:
-    """Respond with the result of ``call`` once ``wait`` has passed a read barrier. ``call`` may raise HttpError."""
+    """Wait for a read barrier with ``wait``, then respond with the result of ``call``, which may raise HttpError."""
     pending = Pending()
     wait(partial(_passed, pending, call, failure))
     return pending

@@ -147,7 +147,7 @@ def result_of(status: int, body: bytes) -> Result | HttpError:
 class KeyQuery(BlockingQuery):
     """A blocking query on a key range.
 
-    ``whole`` returns whether a change of any key moves the index.
+    If ``whole()`` returns True, the query watches the whole store, because any key's change then advances its index.
     """
 
     def __init__(

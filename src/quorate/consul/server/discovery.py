@@ -2,8 +2,8 @@
 
 A join address names a server's agent port, which is used only to look up the address of the server port. Everything
 else is exchanged on the server port, where servers are authenticated. A poll identifies the server that sends it, and
-the response lists the servers that the responder reaches. So all servers find one another if their join addresses
-connect them in any direction.
+the response lists the servers that the responder reaches. So all servers find one another as long as their join
+addresses link them together. It does not matter which of two servers names the other.
 """
 
 import logging
@@ -129,7 +129,10 @@ class Discovery:
             log.warning("%s", message)
 
     def join(self, address: tuple[str, int], done: Done) -> None:
-        """Ask the agent port at each IP address of a host for its server. ``done`` receives an error text, or None."""
+        """Contact the agent port on each of a host's IP addresses, to learn the address of the server port.
+
+        ``done`` receives an error text, or None.
+        """
         name = join_host_port(*address)
 
         def resolved(addresses: list[str]) -> None:

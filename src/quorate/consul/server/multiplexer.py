@@ -33,7 +33,7 @@ class Route(NamedTuple):
 
 
 Resolve = Callable[[str, int], Route | None]
-"""Maps the host and port that a protocol dials to a route, or to None if the server's address is unknown."""
+"""Takes the host and port of an outgoing connection. Returns its route, or None if the server's address is unknown."""
 _Listeners = dict[tuple[str, int], Callable[[], Handler]]
 
 

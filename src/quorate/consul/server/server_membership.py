@@ -3,7 +3,7 @@
 A new cluster needs a two-phase commit among all servers that know one another:
 
 1. The coordinator is the server with the lowest ID among those that have ``bootstrap_expect``. It stores a proposal
-   when at least that many servers respond, and none of them has a cluster or another proposal.
+   when at least ``bootstrap_expect`` servers respond, and none of them has a cluster or another proposal.
 2. Each *founder* (a server that the proposal names) stores the proposal. It supports no other proposal until the
    coordinator has aborted this one.
 3. When all have stored it, the coordinator commits. The others commit when they see a server that has committed.

@@ -322,7 +322,7 @@ class Deployment:
             return any(point.operation == "Fetch" for point in tap.sent)
         polls = {} if self.traffic.is_learning else self.traffic.polls(app.name)
         if polls:
-            # A standby sends only some of the polls, such as that for the leader's lease.
+            # A copy on standby sends only some of the app's polls. For example, it may poll only the leader's lease.
             has_polled = any(point.resources and self.traffic.is_polled(point) for point in tap.sent)
             is_standby = has_polled and self.silence > waits.START_QUIET
             return is_standby or max(polls, key=lambda point: len(polls[point])) in tap.sent
@@ -418,7 +418,7 @@ class Deployment:
         if self.silence < silence or self.is_starting:
             return False
         # During a pause, a pending request may be waiting for the paused request's locks. That is correct behaviour, so
-        # it counts as idle without the long wait for a response.
+        # do not wait the full ``RESPONSE_WAIT`` before counting the application as idle.
         wait = silence if self.traffic.run.pauses else waits.RESPONSE_WAIT
         return all(self.clock.now - arrival >= wait for arrival in self.traffic.pending.values())
 

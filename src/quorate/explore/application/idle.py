@@ -74,7 +74,7 @@ class _ProcessTable:
             return
         known, self._parents, self._children = self._parents, {}, {}
         for pid in alive:
-            # A process gets another parent only when its own ends.
+            # Reuse the known parent while it is alive, because a process is reparented only when its parent exits.
             parent = known[pid] if known.get(pid) in alive else _status(str(pid)).parent
             self._parents[pid] = parent
             self._children.setdefault(parent, []).append(pid)

@@ -44,7 +44,7 @@ from quorate.zookeeper.client.session import UnsentError
 log = logging.getLogger(__name__)
 
 _LOCK_DELAY: Final = 15.0
-"""The seconds for which Consul, by default, refuses the lock of an expired session to all others."""
+"""Consul's default lock delay. After a session expires, its locks cannot be acquired for this many seconds."""
 _NO_SOCKET: Final = "/dev/null/use-127.0.0.1-in-place-of-localhost"
 """An invalid socket path, whose name tells the user what to change when it appears in an error message.
 
@@ -57,7 +57,7 @@ class Snapshot(NamedTuple):
 
     stores: Mapping[str, Contents]
     ports: Mapping[str, int]
-    """The ports of ``$WEB`` and similar variables in the runner that has saved it. The data may contain them."""
+    """The ports of ``$WEB`` and similar variables in the runner that took the snapshot. They may occur in the data."""
 
 
 class Destination(NamedTuple):
@@ -278,7 +278,7 @@ class Servers:
             await asyncio.to_thread(self._advance, _LOCK_DELAY, "consul")
 
     def _expire_in_zookeeper(self, session: tuple[int, bytes]) -> None:
-        # Ignore the error if the session has already ended. ``expire`` then fails to take the session over.
+        # ``expire`` has to take the session over, which fails if the session has already ended. Ignore that error.
         with closing(ServiceSet(self._supervisor.data_dir)) as services, suppress(UnsentError):
             services.get(ZooKeeperService).expire(session)
 

@@ -142,7 +142,7 @@ class Traffic:
         self.learned_footprints: set[Footprint] = set()
         """The data that the apps have touched outside requests while ``is_learning`` was set."""
         self.ambient: frozenset[Point] = frozenset()
-        """The statements that most requests send. The first of each in a task is not an effect."""
+        """The statements that most requests send. Their first occurrences in a task do not count as effects."""
         self._reads: Counter[Signature] = Counter()
 
     def begin_run(self) -> Trace:

@@ -28,7 +28,7 @@ def default_path(scenario: Path) -> Path:
 
 
 def write(path: Path, traffic: RecordedTraffic) -> None:
-    """Replace the file at a ``default_path``. Raises OSError."""
+    """Write the traffic to ``path``, which comes from ``default_path``, replacing any old file. Raises OSError."""
     contents: dict[bytes, int] = {}
 
     def plain(sample: Sample) -> object:

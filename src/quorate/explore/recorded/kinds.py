@@ -151,7 +151,8 @@ def classify(recorded: Sequence[RecordedRequest]) -> RecordedTraffic:
         if analysis.recorded.request.method in SAFE_METHODS:
             if not any(step.is_effect for step in steps):
                 continue
-            # Treat pages as one route if they send exactly the same statements, as many do to begin a session.
+            # Treat pages as one route if they send exactly the same statements. For example, many pages send only the
+            # statements that begin a session.
             route = pages.setdefault(tuple(step.point for step in steps), route)
         groups[route][_signature(analysis, steps, bookkeeping)].append(analysis)
 
@@ -274,7 +275,8 @@ def _ambient_for(analysis: _Analysis, ambient: Collection[Point], bookkeeping: s
     steps = analysis.recorded.steps
     written = {name.lower() for step in own_steps(steps, ambient) for _, name in step.footprint.writes}
     named = _footprint_names(reference.column for reference in analysis.references)
-    # A framework may save the session in every request, including the one that puts something into it.
+    # An ambient write can also do the request's own work, so check which tables have really changed. For example, a
+    # framework may save the session in every request, but only some requests modify the session.
     changed = _footprint_names({column for column, is_real in analysis.changes.items() if is_real} - bookkeeping)
     relevant = set()
     for step in steps:

@@ -60,7 +60,11 @@ def of_two_kinds(first: RequestKind, second: RequestKind) -> Iterator[Pair]:
 
 
 def of_one_kind(kind: RequestKind, login: Login) -> Iterator[Pair]:
-    """Yield a pair of two different requests of one kind, in each direction: from one user, or from two."""
+    """Yield up to two pairs, each with two different requests of the same kind.
+
+    In one pair, the guest was recorded before the host. In the other, it was recorded after the host. ``login`` decides
+    whether both requests come from the same user.
+    """
     for is_later in (False, True):
         for sample, other in sorted(permutations(kind.samples, 2), key=_distance):
             if (other.number > sample.number) != is_later or not _fits(other, sample):

@@ -107,7 +107,8 @@ def is_needed(race: Experiment, paused: Sequence[Step], competitor: Footprint) -
     transaction = takewhile(lambda other: other.point.operation != "COMMIT", reversed(paused[: paused.index(step)]))
     conflicting = [other for other in transaction if other.footprint.conflicts_with(competitor)]
     writes = [other for other in conflicting if other.footprint.writes]
-    # The condition of an UPDATE or DELETE misses the competitor's new rows, which matters if there is a second write.
+    # Keep the race if the transaction has several conflicting writes, and one of them uses existing rows (for example,
+    # an UPDATE, a DELETE or an INSERT ... SELECT). That write misses the rows that the competitor adds in the pause.
     has_condition = len(writes) > 1 and not all(map(_only_publishes, writes))
     return has_condition or not (conflicting and _is_blind_write(conflicting[0]))
 

@@ -25,7 +25,8 @@ _LONG_OUTPUT_LINE: Final = re.compile(r"(\n    .{1000}).+")
 class _MaskedDifference(Difference):
     """A difference with a stored signature.
 
-    Computing it from masked names could reorder its parts, and the suggested ``accept`` line would then not match.
+    If the signature were computed from the masked names, its parts could be in a different order. The suggested
+    ``accept`` line would then not match.
     """
 
     masked_signature: str = ""

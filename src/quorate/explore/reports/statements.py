@@ -92,7 +92,8 @@ def _compared_columns(text: str) -> dict[int, str]:
         depth += {"CASE": 1, "END": -1}.get(found[0].upper(), 0)
         if found["index"]:
             columns[int(found["index"])] = column
-        elif not (depth > 0 and is_secret_name(column)):  # Stay with a secret column in "password = CASE WHEN id = …".
+        # In "password = CASE WHEN id = …", attribute all values inside the CASE to the secret column.
+        elif not (depth > 0 and is_secret_name(column)):
             column = found["column"] or ""
     return columns
 

@@ -40,7 +40,7 @@ _TABLES: Final = """
     SELECT table_schema, table_name, table_type FROM information_schema.tables
     WHERE table_schema {} AND table_name NOT IN ('quorate_decisions', 'quorate_registers', 'quorate_txn')
 """
-"""Lists the application's tables, except the two-phase commit log, which a coordinator rejects after a restore."""
+"""Lists the application's tables. It omits the two-phase commit log, because a coordinator rejects a restored log."""
 _COLUMNS: Final = """
     SELECT table_schema, table_name, column_name, data_type, column_key = 'PRI',
         coalesce(generation_expression, '') <> '', extra LIKE '%auto_increment%'

@@ -39,7 +39,7 @@ _TABLES: Final = """
         AND relname NOT IN ('quorate_decisions', 'quorate_registers', 'quorate_txn')
     ORDER BY nspname, relname
 """
-"""Lists the application's tables, except the two-phase commit log, which a coordinator rejects after a restore."""
+"""Lists the application's tables. It omits the two-phase commit log, because a coordinator rejects a restored log."""
 _OBJECTS: Final = """
     SELECT relname::text, relkind = 'v' OR relispartition OR relrowsecurity,
         relhasrules OR relispartition OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid = class.oid AND NOT tgisinternal)

@@ -108,8 +108,8 @@ def diagnose(outcome: ExperimentOutcome) -> Diagnosis:
         return _diagnose_race(outcome, difference)
 
     kinds = {change.kind for change in difference.changes}
-    # Rows that contain only ids and times look equal after masking. If there is other extra data too, an additional row
-    # of this sort is not taken for a duplicate.
+    # Different rows look equal after masking if they contain only ids and times. So such a row counts as a duplicate
+    # only if the run has left no other extra data.
     copies = [change.entry for change in difference.changes if change.kind is ChangeKind.DOUBLED]
     has_content = any(set(entry.fields.values()) - {NEW_ID, TIME} for entry in copies)
     if has_content or (copies and ChangeKind.EXTRA not in kinds):

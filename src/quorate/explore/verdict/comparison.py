@@ -150,8 +150,8 @@ class Checker:
             usual = {_top_level(name) for other in successes for name in self._shape(other)}
             return any(name.startswith("body.") and _top_level(name) not in usual for name in shape)
         shared = set.intersection(*(set(self._shape(other).items()) for other in writing))
-        # After a failure, prefer the body's status fields. If the application has swallowed the error, they still claim
-        # success, even though other values differ.
+        # Unless this is a race, judge only by the body's status fields, if the successful responses share any. When the
+        # application swallows an injected error, these fields still report success, even though other values differ.
         status = {item for item in shared if item[0] in _STATUS_FIELDS and not self.is_race}
         return not (status or shared) <= set(shape.items())
 

@@ -11,7 +11,7 @@ from quorate.explore.verdict.comparison import Tolerated
 from quorate.faults.capture import Capture
 
 ANY_APP: Final = "an app"
-"""The sender's name if it is unknown which app called a URL, such as a webhook that a command has stored."""
+"""The name that is shown for an unknown sender. For example, any app may call a webhook URL that a command stored."""
 
 
 @dataclass(frozen=True)
@@ -240,7 +240,8 @@ def same_cause(outcome: ExperimentOutcome, other: ExperimentOutcome) -> bool:
             return True  # One unique constraint would fix both outcomes.
         if not outcome.difference.has_wrong_data and (outcome.point == other.point or same_action):
             return True  # A wrong response is a milder symptom of the same race.
-        # Either side of a race can be the one that is paused, and a stale write undoes what the other wrote.
+        # One bug can appear in two outcomes, because either request of a race can be paused. One sign of this is that
+        # the same data is stale in both outcomes: each time, the paused request has undone the other request's write.
         both_undo = bool(_stale(outcome.difference) & _stale(other.difference))
         same_write = outcome.point == other.point and (both_undo or share_damage)
         same_pair = sorted(names) == sorted(other_names)

@@ -357,7 +357,10 @@ def _identity(entry: DataEntry) -> tuple[str | None, ...]:
 
 
 def _shape(entry: DataEntry) -> DataEntry:
-    """Return an entry without what differs between starts: ids, times, and the numbers in a message, such as a PID."""
+    """Return an entry without the values that change each time the apps start.
+
+    These are ids and times. In a message, they also include all numbers, such as a PID.
+    """
     fields = {name: without_ids_and_times(value) for name, value in entry.fields.items()}
     if entry.kind.is_message:
         fields = {name: _NUMBER.sub("0", value) for name, value in fields.items()}

@@ -93,7 +93,8 @@ class KafkaRewriter(Rewriter):
             return frame
         header = self._awaited.popleft()
         if header.api is Api.API_VERSIONS and int.from_bytes(frame[8:10]) == ErrorCode.UNSUPPORTED_VERSION:
-            header = RequestHeader(header.api, 0, header.correlation_id, None)  # This error is in version 0 (KIP-511).
+            # A broker always encodes this error response with version 0 (KIP-511).
+            header = RequestHeader(header.api, 0, header.correlation_id, None)
         _, message = decode_response(header.api, header.version, frame[4:])
         if header.api is Api.API_VERSIONS:
             message["api_keys"] = [

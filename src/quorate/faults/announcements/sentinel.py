@@ -33,7 +33,8 @@ class SentinelRewriter(Rewriter):
         for line in BytesIO(data):
             self._lines.append(line)
             for reply in self._replies.feed(line):
-                # Encoding as RESP3 also suits a RESP2 client, because the types in its replies look the same in both.
+                # Encoding as RESP3 is safe even for a RESP2 client. The replies to such a client contain only types
+                # that have the same encoding in both versions.
                 pieces += [encode(reply, 3)] if self._rewrite(reply) else self._lines
                 self._lines = []
         return b"".join(pieces)

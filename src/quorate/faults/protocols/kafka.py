@@ -37,8 +37,8 @@ RETRIABLE: Final = {
     "FindCoordinator": "COORDINATOR_NOT_AVAILABLE",
 }
 PERMANENT: Final = {
-    # An authorization error is avoided here. It makes librdkafka's next call raise, which would hide that the
-    # application ignores delivery reports.
+    # Do not use an authorization error for Produce. After one, librdkafka's next call raises an exception, so the
+    # application would notice the failure even if it ignores delivery reports.
     "Produce": "MESSAGE_TOO_LARGE",
     **dict.fromkeys(("OffsetCommit", "TxnOffsetCommit"), "OFFSET_METADATA_TOO_LARGE"),
     **dict.fromkeys(("AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn"), "PRODUCER_FENCED"),

@@ -334,7 +334,11 @@ class MySqlAdapter(Adapter[MySqlRequest]):
         return wire.packet(bytes([wire.PING]))
 
     def can_fail(self, request: MySqlRequest, name: str) -> bool:
-        """Return False after COM_STMT_SEND_LONG_DATA, whose data the server would keep for the next execution."""
+        """Return whether the request can be refused with an error.
+
+        It cannot be refused after COM_STMT_SEND_LONG_DATA, because the server would keep that data for the next
+        execution.
+        """
         return not request.has_long_data
 
     def error(self, request: MySqlRequest, name: str, response: bytes) -> bytes:

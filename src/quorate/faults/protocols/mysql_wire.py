@@ -19,7 +19,7 @@ IN_TRANSACTION, AUTOCOMMIT, MORE_RESULTS, CURSOR_EXISTS = 1, 2, 8, 0x40
 NULL_BITMAP: Final = 9
 """The offset of the parameters in the arguments of COM_STMT_EXECUTE."""
 EOF_LIMIT: Final = 9
-"""An EOF packet is shorter than this, and a row that starts with the same byte is not."""
+"""An EOF packet is shorter than this. The length distinguishes it from a row that starts with the same byte."""
 
 _COMPRESS, _SSL, _DEPRECATE_EOF = 1 << 5, 1 << 11, 1 << 24
 _OPTIONAL_METADATA, _ZSTD, _QUERY_ATTRIBUTES = 1 << 25, 1 << 26, 1 << 27

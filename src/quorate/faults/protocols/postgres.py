@@ -44,7 +44,7 @@ ERRORS: Final = {
     "disk_full": "53100",
     "out_of_memory": "53200",
 }
-"""The SQLSTATE by the name that the manual's appendix A gives it."""
+"""Maps the name of each error to its SQLSTATE. The names are from appendix A of the manual."""
 
 _ERROR_NAMES: Final = {code: name for name, code in ERRORS.items()}
 _BATCHED: Final = (wire.PARSE, wire.BIND, wire.DESCRIBE, wire.EXECUTE, wire.CLOSE)
@@ -83,7 +83,7 @@ class _Results:
 
 
 class PostgresAdapter(Adapter[PostgresRequest]):
-    """One connection to PostgreSQL, whose encryption ``PlaintextRewriter`` declines."""
+    """One connection to PostgreSQL. It is unencrypted, because ``PlaintextRewriter`` declines encryption."""
 
     service = "postgres"
 
@@ -192,7 +192,7 @@ class PostgresAdapter(Adapter[PostgresRequest]):
             (self._prepared if name.startswith(b"S") else self._portals).pop(name[1:], None)
 
     def _resolve(self, statement: Statement) -> Statement:
-        """Return what a statement does on this connection. Of its calls, only those that may write remain."""
+        """Return what a statement does on this connection. ``calls`` keeps only the functions that may write."""
         if statement.defines:
             self._prepared[statement.prepared.encode()] = Script([statement._replace(defines=False, prepared="")], "")
             return Statement("PREPARE")

@@ -71,7 +71,8 @@ class ZooKeeperAdapter(Adapter[Request]):
             self._greeted = True
             return None
         xid, op = _REQUEST.unpack_from(message)
-        # The flag stays set, because a helper's pings have the same fixed xid as those of any client.
+        # Recognize Quorate's helpers by their range of xids. Remember the result for the whole connection, because a
+        # helper's pings have the same fixed xid as those of any client.
         self._own |= HELPER_XID <= xid < 2 * HELPER_XID
         if op not in OPERATIONS:
             return None

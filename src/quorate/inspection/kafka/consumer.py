@@ -49,9 +49,10 @@ class _Cursor:
         self.fetched: Iterator[Record] = iter(())
         """The records of the last Fetch that were not returned yet. They are decoded on demand."""
         self.shares = 1
-        """How many equal shares of a Fetch response this partition requests.
+        """The size that this partition requests in a Fetch. One share is the response size divided among partitions.
 
-        The number grows until a batch fits. Otherwise, each Fetch would return the records of only one partition.
+        While reading up to ``end``, the number doubles until a batch fits. If it stayed too small, each Fetch would
+        return the records of only one partition.
         """
 
     @property
@@ -71,7 +72,7 @@ class Consumer:
         self._committed = committed
         self._cursors: list[_Cursor] = []
         self.passed: dict[int, int] = {}
-        """For some partitions, an offset before which ``existing`` has yielded every record."""
+        """The progress of ``existing``, for some partitions. It has yielded all records below these offsets."""
 
     async def _offsets(self, timestamp: int) -> dict[int, int]:
         keys = [(self._topic.name, partition) for partition in self._partitions]

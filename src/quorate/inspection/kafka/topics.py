@@ -185,11 +185,12 @@ async def _change(
 ) -> int:
     """Have the controller create, extend or delete a topic.
 
-    ``repeated`` is the error code that means that there was nothing to do. Return that code in this case, and 0 after a
-    change.
+    Return 0 if the topic was changed. If there was nothing to do, the controller responds with the error code
+    ``repeated``, such as TOPIC_ALREADY_EXISTS, and that code is returned.
 
-    After an attempt with an unknown outcome, ``repeated`` counts as success, because that attempt may have made the
-    change. This does not apply if ``needless`` says that there was nothing to do before the first attempt.
+    If the request has already been sent once and a retry gets ``repeated``, the result is 0, because the earlier
+    request may have made the change. The caller can turn this off with ``needless``, if it knows that there was nothing
+    to do from the start.
     """
     attempted = False
 

@@ -53,7 +53,7 @@ _NOT_ALLOWED: Final = (ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.UNKNOWN_T
 UNKNOWN_TOPIC_ID is included because the check needs the topic's name.
 """
 _READ_TIMEOUT: Final = 1 * SECOND
-"""How long a fetch may wait beyond its deadline for the reads of other partitions, while it keeps files open."""
+"""The extra time that a fetch waits for a pending read after its deadline, if it already holds open files."""
 _PARTITIONS_PER_TURN: Final = 200
 """The number of partitions to poll in one turn of the event loop."""
 _COPY_MAX_BYTES: Final = 1 << 15
@@ -69,7 +69,8 @@ LINGER_MAX: Final = 10 * MILLISECOND
 _BURST: Final = 200 * MILLISECOND
 """The size of ``FetchLinger``'s token bucket, as a duration.
 
-After a quiet period, the broker sends without delay as many responses as the rate limit allows in this time.
+The bucket holds the tokens that accumulate in this time. After a quiet period, the broker can send that many responses
+without delay.
 """
 
 _Results = dict[tuple[PartitionReplica, FetchPartition], FetchedPartition]

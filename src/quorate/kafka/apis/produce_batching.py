@@ -36,7 +36,7 @@ _FASTEST_LIFETIME: Final = 1 * MINUTE
 _STALLED: Final = 100 * MILLISECOND
 """After this time in flight, a request is assumed to be waiting for a failed replica, and stops counting as load."""
 _OVERTAKEN: Final = 4
-"""A request also stops counting as load once it has been in flight this many times as long as the latest round."""
+"""A request also stops counting as load once its time in flight exceeds the latest round's duration by this factor."""
 
 
 class _Route:

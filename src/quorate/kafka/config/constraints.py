@@ -37,7 +37,7 @@ _ORDERED_IF_LIMITED = (
 )
 """Like ``_ORDERED``, for upper bounds that can be turned off.
 
-The last number is the lowest value at which the second setting is a limit. Lower values mean "unlimited".
+The last number is a threshold. If the second setting is below it, that setting means "unlimited" and is not checked.
 """
 
 

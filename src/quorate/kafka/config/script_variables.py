@@ -78,7 +78,8 @@ _DEBEZIUM_ROLES = {"combined": "broker,controller", "broker": "broker", "control
 def image_defaults(image_name: str, environ: Mapping[str, str]) -> Mapping[str, str]:
     """Return the variables that the image sets itself, which ``environ`` overrides. Raises ConfigError.
 
-    In Quorate's image, ``image_name`` is empty. There, ``NODE_ROLE`` shows that the variables are for Debezium's image.
+    ``image_name`` is empty inside Quorate's own image. In that case, the variable ``NODE_ROLE`` is taken as a sign that
+    the configuration was written for Debezium's image.
     """
     if "confluent-local" in image_name:
         return _CONFLUENT_LOCAL

@@ -199,5 +199,8 @@ class ServerConfig:
 
     @property
     def election_timeout_ms(self) -> int:
-        """The election timeout. The default is below Kafka's 1 s, as members notice a dead leader process at once."""
+        """The election timeout.
+
+        The default is lower than Kafka's 1 s, because members notice at once when the leader's process dies.
+        """
         return int(self.values.get("controller.quorum.election.timeout.ms", 500))

@@ -26,7 +26,7 @@ class ConfigSources:
         )
 
     def names(self) -> list[str]:
-        """Return the sorted names of all settings that are not internal, or that are set."""
+        """Return the sorted names of all settings. An internal setting is included only if it is set."""
         shown = [name for name, definition in definitions.broker().items() if not definition.internal]
         return sorted({*shown, *(name for _, values in self._set for name in values)})
 
@@ -41,7 +41,8 @@ class ConfigSources:
     def synonyms(self, name: str) -> list[ConfigSynonym]:
         """Return all values of a setting in order of precedence, the effective one first.
 
-        Equivalent settings in other units are included, but only after the first value of the setting itself.
+        Equivalent settings in other units are included. The list always starts with a value of ``name`` itself, so
+        equivalents that would come before that value are omitted.
         """
         names = definitions.alternatives(name)
         found: list[ConfigSynonym] = [

@@ -79,7 +79,7 @@ def check_misspelling(settings: StaticSettings, setting: Setting, prefix: str = 
 
 
 def check_listener_name(settings: StaticSettings, setting: Setting, listeners: Iterable[str]) -> None:
-    """Raise ConfigError if a guarded setting has a misspelled listener name, and the intended listener lacks it."""
+    """Raise ConfigError if a guarded setting has a misspelled listener name, unless the correct key is also set."""
     for meant in GUARDED:
         if setting.key.endswith(f".{meant}") and not _is_default(settings, meant, setting):
             written = setting.key.removeprefix("listener.name.").removesuffix(f".{meant}")

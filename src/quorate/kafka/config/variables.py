@@ -118,8 +118,8 @@ def read(
 ) -> ImageSettings:
     """Return the settings from the mounted file, the variables and ``overrides``, with the images' defaults.
 
-    If they say nothing about roles and controllers, the node is a cluster of its own. Unless ``image_name`` names
-    a known publisher, the variables show for which image they were written. Raises ConfigError.
+    If the settings name no roles and no controllers, the node forms a single-node cluster. If ``image_name`` does not
+    name a known publisher, the image is inferred from the variables. Raises ConfigError.
     """
     environ = {**script_variables.image_defaults(image_name, environ), **environ}
     publisher = next((name for name in _PUBLISHERS if name in image_name), "")

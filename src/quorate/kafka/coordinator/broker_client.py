@@ -26,7 +26,7 @@ Neither message is encoded, so each must contain every field that its receiver r
 
 
 class _LocalRequest:
-    """A request to this broker. Like one on a connection, it ends without a response after an error or a timeout."""
+    """A request to this broker itself. As with a remote request, the callback gets None after an error or a timeout."""
 
     __slots__ = ("_callback", "completed")
 

@@ -101,7 +101,7 @@ def write_barrier(contents: Iterable[tuple[str, bytes]], folder: str = "") -> li
 def replace(volume: Volume, path: str, content: bytes, superseded: Callable[[], bool] = lambda: False) -> Steps:
     """Replace the file atomically and durably.
 
-    No other writer may replace the file meanwhile, unless ``superseded`` reports that.
+    If another writer replaces the file meanwhile, ``superseded`` must return True. This write is then discarded.
     """
     temporary = path + TEMPORARY
     yield volume.submit(Write(temporary, 0, [content]))

@@ -81,7 +81,7 @@ _CUT_MAX: Final = 32
 _FULL_RETENTION: Final = 1 * SECOND
 """The longest pause between two passes of retention while the disk is full."""
 _RECENT_TIME: Final = 5 * SECOND
-"""A batch is served without verification for at most twice this time after it was appended."""
+"""The interval at which ``_age`` runs. A new batch is served without verification for at most two such intervals."""
 
 
 def _close_unless_deleted(partition: PartitionLog) -> Steps:
@@ -334,7 +334,9 @@ class LogDirectory:
         self.sync_position()
         try:
             yield volume.gather([_close_unless_deleted(partition) for partition in self.logs.values()])
-            self._delete()  # A log that was deleted meanwhile is not clean, so it must not keep its name.
+            # Rename the directories of the logs that were deleted meanwhile. They were not closed cleanly, so the next
+            # start must not find them under their old names.
+            self._delete()
             yield volume.submit(*self._checkpoint_barrier())
             if volume.error is not None:  # A background operation has failed meanwhile.
                 raise StorageError(str(volume.error))
@@ -435,7 +437,7 @@ class LogDirectory:
         self._packed_topic_ids = None
 
     def is_missing(self, key: tuple[str, int], topic_id: bytes) -> bool:
-        """Return whether the partition is in ``missing``, unless its log is known to have had another topic id."""
+        """Return whether the partition is in ``missing``. An entry with a different topic id does not count."""
         number = int.from_bytes(topic_id)
         return key in self.missing and self._topic_ids.get(key, number) == number
 
@@ -594,11 +596,11 @@ class LogDirectory:
     def _checkpoint_barrier(self, cut: Collection[tuple[str, int]] = ()) -> list[Operation]:
         """Return a write barrier with the current checkpoints of all logs, which the caller must submit at once.
 
-        With ``cut``, the files only lose the entries of these partitions. The other logs are not visited, and keep the
-        entries that they would have had without this barrier.
+        With ``cut``, the checkpoints are not rebuilt from the logs. Instead, the entries of these partitions are
+        removed from the last saved content, and all other entries stay unchanged.
         """
-        # Release the queue first. A held barrier would overwrite the newer checkpoints that the release writes ahead of
-        # it.
+        # Release the write queue first. Otherwise this barrier would wait in the queue. The release would then write
+        # newer checkpoints ahead of it, and the barrier would overwrite them with older ones.
         self._release()
         return self._pack_barrier(cut)
 

@@ -224,7 +224,8 @@ class _LogLoader:
         volume, segments, epochs, manifest = self._volume, self._segments, self._epochs, self._manifest
         oldest_time = yield from first_time(volume, segments[0])
         if 0 <= oldest_time < volume.env.wall_ms() - volume.schedule.producer_expiration:
-            # Producers that have been idle since the oldest batch have expired, so no snapshot has them.
+            # The oldest batch is older than the producer expiration time. So some producers may have expired, and would
+            # then be missing from the snapshots.
             recovery.producers.forgotten = True
         start, end = max(self._start_offset, segments[0].base_offset), segments[-1].end
         epochs.truncate_from_end(end)
@@ -295,8 +296,9 @@ def _with_gaps_checked(
 ) -> Manifest:
     """Lower ``written_from`` to the first listed segment that is missing or too short.
 
-    Otherwise the loss would pass as a normal gap. The cleaner also removes segments, but it rewrites the one before
-    them. After a crash during a cleaner pass, the manifest may be older than the cleaner's last change.
+    Otherwise the loss would pass as a normal gap. The cleaner also removes segments, but then it rewrites the preceding
+    segment. So a missing segment counts as lost if the preceding one still has its listed size. After a crash during a
+    cleaner pass, a short segment does not count as a loss, because the manifest may be out of date.
     """
     sizes_hold = known.clean or not manifest.rewriting
     summaries = {summary.base: summary for summary in manifest.segments}
@@ -380,7 +382,10 @@ def _open_segment(
 
 
 def _last_time_entry(volume: Volume, segment: LogSegment, times: int) -> Generator[Step, Any, tuple[int, int]]:
-    """Return the timestamp (ms) and relative offset in the last of the time index's ``times`` entries, or (-1, 0)."""
+    """Return the timestamp (ms) and relative offset in the last entry of the time index.
+
+    ``times`` is the number of entries. If it is 0, the result is (-1, 0).
+    """
     if not times:
         return -1, 0
     path = path_of(segment.folder, segment.base_offset, TIME_INDEX)

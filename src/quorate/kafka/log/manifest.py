@@ -47,7 +47,7 @@ class Manifest(NamedTuple):
     """The leader epochs, each with its start offset."""
     segments: tuple[SegmentSummary, ...] = ()
     epochs_from: int = 0
-    """The leader epochs of batches before this offset are not verified, and later batches may have lower ones."""
+    """Leader epochs are not verified before this offset. Up to it, they may decrease from one batch to the next."""
     rewriting: bool = False
     """Whether compaction or salvage may have replaced segments, so that their sizes differ from ``segments``."""
     lacks_records: bool = False

@@ -65,7 +65,7 @@ class LogAppendInfo:
 
     ``log_append_time`` is in milliseconds, or -1 if the topic keeps the clients' timestamps. ``duplicate`` means that
     a batch with these sequence numbers was appended earlier. The offsets and ``log_append_time`` are then that batch's
-    offsets and maximum timestamp, and ``confirm_duplicate`` must precede an acknowledgement.
+    offsets and maximum timestamp. Call ``confirm_duplicate`` before acknowledging a duplicate.
     """
 
     __slots__ = ("duplicate", "first_offset", "last_offset", "log_append_time", "log_start_offset")
@@ -184,7 +184,8 @@ class PartitionLog(LogFiles):
                 batches, which may be control batches and only get their offsets.
 
         Raises:
-            KafkaError: Nothing was appended. It is a ``RecordValidationError`` where Kafka reports single records.
+            KafkaError: Nothing was appended. If Kafka would list the invalid records, the error is a
+                ``RecordValidationError``.
         """
         if self.volume.error is not None:
             raise self.volume.failure()
@@ -595,8 +596,8 @@ class PartitionLog(LogFiles):
         space.
 
         The result is -1 for any other damage. It is also -1 if the only cleanup policy is compaction, because the
-        oldest segments then hold current values. A coordinator's log is an exception, as in Kafka, because none of its
-        groups or transactions could be served otherwise.
+        oldest segments then hold current values. As in Kafka, a coordinator's log may resume even though it is
+        compacted. Otherwise none of its groups or transactions could be served.
         """
         damage = self.health.damage
         may_skip = self._settings.delete or self.topic in _COORDINATOR_TOPICS
@@ -608,7 +609,10 @@ class PartitionLog(LogFiles):
         return -1
 
     def skip_missing_head(self, offset: int) -> None:
-        """Start the log at ``offset``, at most ``missing_head_end``, because no replica serves the earlier records."""
+        """Start the log at ``offset``, because no replica serves the earlier records.
+
+        ``offset`` must not exceed ``missing_head_end``.
+        """
         logger.warning(
             "%s: no replica has the segments before offset %d; the log now starts there", self.folder, offset
         )

@@ -23,9 +23,9 @@ from quorate.kafka.protocol.varints import Data
 EXPIRATION: Final = DEFAULT_SCHEDULE.producer_expiration * MILLISECOND
 """The default of ``producer.id.expiration.ms``. A producer that is idle for this long expires."""
 PRODUCERS_RETAINED: Final = 1000
-"""This many of the most recent producers survive a restart, regardless of the clock.
+"""The number of most recent producers that survive a restart, even if the clock says that they have expired.
 
-Kafka expires all of them when a broker's clock is set a day ahead, and then accepts their batches twice.
+Kafka expires all producers when a broker's clock is set a day ahead, and then accepts their batches twice.
 """
 STEP_PRODUCERS: Final = 250
 """The number of producers that one step encodes or decodes. That takes about a millisecond."""
@@ -463,9 +463,9 @@ class ProducerStateManager:
         """Encode a ``.snapshot`` file in steps, and return its pieces. The file has the state as of the first step.
 
         An entry of Kafka's format has only one batch, but after a restart the producer may retry any of five. So the
-        older batches precede it as extra entries, and Kafka keeps the last entry. No extra entry has a later timestamp
-        than the last entry, because Kafka could otherwise keep the extra entry after the last one has expired. An entry
-        with the producer id -1 represents ``forgotten``.
+        older batches are written first, as extra entries. Kafka keeps only the last entry of each producer. No extra
+        entry has a later timestamp than the last entry, because Kafka could otherwise keep the extra entry after the
+        last one has expired. An entry with the producer id -1 represents ``forgotten``.
         """
         # A state is replaced and never changed, so it is enough to copy the references.
         producer_ids, states = [*self._packed], [*self._packed.values()]

@@ -54,7 +54,7 @@ class FileSlice:
         return self.length
 
     def copy(self) -> bytes | None:
-        """Return the batches if that needs no disk access. Unlike the slice, they keep no file open."""
+        """Return a copy of the batches, or None if that would need disk access. The copy keeps no file open."""
         piece = self.file.peek(self.position, self.length)
         return None if piece is None else bytes(piece)
 

@@ -261,7 +261,7 @@ class LogRecovery:
     def drop(self, number: int, *, deleted: bool = False) -> None:
         """End the log before the segment with index ``number``, and set the segments from there on aside.
 
-        With ``deleted``, their deletion was interrupted, so they are removed.
+        ``deleted`` means that a deletion of these segments was interrupted. They are then removed instead of set aside.
         """
         for segment in self._segments[number:]:
             self.operations += [

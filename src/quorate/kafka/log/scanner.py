@@ -32,8 +32,9 @@ _CANDIDATE: Final = re.compile(rb"\x02(?<=\x00.{16})", re.DOTALL)
 class SegmentScanner:
     """A cursor over the batches of a segment, from the byte ``position`` to the byte ``end``.
 
-    After each ``yield from next()``, ``batch`` is the header of the batch at ``at`` in ``data``, and ``position`` is
-    its position in the file. ``batch`` is None at the end. For a large batch, ``data`` may hold only the beginning.
+    After each ``yield from next()``, ``batch`` is the header of the current batch. ``at`` is its position in the buffer
+    ``data``, and ``position`` is its position in the file. ``batch`` is None at the end. For a large batch, ``data``
+    may hold only the beginning.
 
     A batch's CRC does not cover its offset, length and leader epoch. The scanner therefore also requires offsets to
     increase from ``next_offset`` and to stay below ``limit``. If ``epochs`` is set, each batch from the offset

@@ -83,7 +83,7 @@ class LogSegment:
         self.first_time = -1
         """The maximum timestamp (ms) of the first batch, or -1 if it has none."""
         self.roll_time = UNKNOWN
-        """A batch with a timestamp (ms) after this one rolls the log.
+        """The log rolls when a batch has a timestamp later than this time (ms).
 
         The value is UNKNOWN until it is computed, and FULL if the next batch must roll the log in any case.
         """
@@ -172,7 +172,10 @@ class LogSegment:
         return start, stop, lasts[after - 1] + 1
 
     def highest_time(self) -> tuple[int, int]:
-        """Return the maximum timestamp (ms) and the last offset of the first batch with it, or (-1, base offset)."""
+        """Return the maximum timestamp (ms), and the last offset of the first batch that has this timestamp.
+
+        If no batch has a timestamp, return (-1, base offset).
+        """
         if self.times:
             recent = max(self.times)
             if recent > self.max_time:

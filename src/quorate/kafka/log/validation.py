@@ -1,10 +1,11 @@
 """Validation of a producer's record batch, with the error codes of Apache Kafka 4.4.
 
 The order of the checks is Kafka's: ProduceRequest.validateRecords, then UnifiedLog.analyzeAndValidateRecords, then
-LogValidator. As in Kafka, only errors of single records come with a message. A valid batch is recompressed if its codec
-is not the topic's ``compression.type``.
+LogValidator. As in Kafka, only errors about individual records come with a message. A valid batch is recompressed if
+its codec is not the topic's ``compression.type``.
 
-The compiled ``check_records`` accepts ordinary records. Any other batch is read again, by the code that has all rules.
+The compiled ``check_records`` accepts ordinary records. Any other batch is read again by ``_check_each_record``, which
+implements all the rules.
 """
 
 from collections.abc import Generator
@@ -122,7 +123,8 @@ class ClientBatch:
         ``now_ms`` is the log append time.
 
         Raises:
-            KafkaError: The batch is invalid. It is a ``RecordValidationError`` where Kafka reports single records.
+            KafkaError: The batch is invalid. If Kafka would list the invalid records, the error is a
+                ``RecordValidationError``.
         """
         while self._steps is not None:
             self.step()

@@ -87,7 +87,7 @@ class TopicImage:
 
 
 def folded_name(topic: str) -> str:
-    """Return a key that is equal for topic names that may collide in metrics or in a file system that ignores case."""
+    """Normalize a topic name. Names with the same result may collide in metrics or a case-insensitive file system."""
     return topic.lower().replace(".", "_")
 
 

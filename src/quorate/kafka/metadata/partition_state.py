@@ -12,7 +12,7 @@ DAMAGED = 2
 RECORDS_LOST = 3
 """Another ``leader_recovery_state`` that only Quorate has: the only eligible replica has lost records.
 
-The replica that the request names is then ``recovering``. It may be that same replica.
+The request names a replica, which is then marked as ``recovering``. It may name the replica that has lost the records.
 """
 
 

@@ -186,7 +186,7 @@ class Request:
 
 
 class ForwardedRequest(Request):
-    """A request that came in an Envelope. It has the identity of the broker's client, and not of the connection."""
+    """A request that came in an Envelope. It has the identity of the original client, not of the forwarding broker."""
 
     __slots__ = ("_envelope", "_host", "_principal")
 

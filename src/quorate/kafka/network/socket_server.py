@@ -3,8 +3,8 @@
 As in Kafka, a connection runs its next request only after the previous one has its response, so that a client reads its
 own writes. Produce requests are the exception: they are appended in order anyway, so a Produce request need not wait
 until the previous one is replicated. A follower's waiting Fetch ends when the follower's next request arrives, because
-that is how a follower reports a new offset (``replication.replica_fetcher``). A consumer's Fetch waits as long as it
-has asked to, but holds back a later request only for ``STALL_TIMEOUT``.
+that is how a follower reports a new offset (``replication.replica_fetcher``). A consumer's Fetch may wait for the full
+time that it has requested. But if another request is queued behind it, the Fetch ends after ``STALL_TIMEOUT``.
 
 Nothing is read from a client that has queued requests or does not read its responses. A connection therefore buffers at
 most one read of requests, plus one incomplete request of up to ``socket.request.max.bytes``. Memory is allocated as
@@ -521,8 +521,8 @@ class SocketServer:
             elif 0 < self._max_idle < idle_time:
                 client.close()
             elif idle_time > STALL_TIMEOUT:
-                # Reading is paused while a request is queued behind a waiting Fetch, so a disconnect would go
-                # unnoticed.
+                # End a waiting Fetch if a request is queued behind it. Reading is paused in that state, so a disconnect
+                # would go unnoticed.
                 client.end_blocking_fetch()
         self._timer = self.env.call_at(now + self._idle_check_interval, self._close_idle)
 

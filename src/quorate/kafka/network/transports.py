@@ -18,7 +18,10 @@ log = getLogger(__name__)
 _REPORT_INTERVAL: Final = 1 * MINUTE
 """The period over which the failures of an address are counted. The first failure with each reason is logged."""
 _PERSISTENT: Final = 5
-"""A failure that occurs this often is logged again as a warning. Fewer are normal when a node restarts."""
+"""The number of identical failures after which a warning is logged.
+
+A few failures are normal when a node restarts. A refused connection never causes this warning.
+"""
 _CLOSED_HERE: Final = ("closed here", "dropped here")
 
 
@@ -49,7 +52,7 @@ class Transports:
 
 
 class _PeerEnvironment(DelegatingEnvironment):
-    """An ``Environment`` like ``env`` for connections to one listener of the other nodes."""
+    """Wraps ``env`` for connections to ``listener`` on other nodes. It logs failures, and authenticates if needed."""
 
     def __init__(self, env: Environment, listener: str, login: Login | None) -> None:
         super().__init__(env)

@@ -32,7 +32,7 @@ _FIXED: Final = {
     "uuid": "16s",
 }
 _NULL_STRUCTURE: Final = (255, 0)
-"""The marker byte of a null structure, in a normal and in a tagged field. A structure that is present has 1."""
+"""The marker byte of a null structure, in a normal and in a tagged field. A non-null structure has the marker 1."""
 _NULL_READ: Final = ("> 127", "== 0")
 _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")

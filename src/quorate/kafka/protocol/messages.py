@@ -159,7 +159,7 @@ def encode_request(api: Api, version: int, correlation_id: int, client_id: str |
 
 
 def decode_response(api: Api, version: int, frame: bytes) -> tuple[int, Message]:
-    """Return the correlation id and body of a frame without its length. Raises RemoteProtocolError."""
+    """Return the correlation id and body of ``frame``, which has no length prefix. Raises RemoteProtocolError."""
     correlation_id, at = read_response_header(api, version, frame)
     return correlation_id, _decode(_api_name(api, "Response"), version, frame, at, RESPONSE_ITEMS)[0]
 

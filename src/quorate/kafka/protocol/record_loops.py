@@ -386,10 +386,10 @@ class OffsetMap:
 
     A bitmap marks the obsolete offsets, from ``first_offset`` on, so that most records are hashed only once. It has a
     fixed size, however far apart the offsets are, and a record outside it is looked up by its key. The caller must add
-    the records in order, and from ``first_offset`` on it must ask only about records that it has added.
+    the records in order. A record at or after ``first_offset`` must be added before it is looked up.
 
     The hash table and the bitmap share one array, which is never resized and is freed at once. Call ``allocate`` until
-    it is complete.
+    it returns False.
     """
 
     __slots__ = ("_bits", "_first_offset", "_seed", "_slots", "_table", "capacity", "size")

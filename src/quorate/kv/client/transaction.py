@@ -39,7 +39,7 @@ class AsyncTransaction:
             requests: The client's internals.
             deadline: The end of the time limit, in loop time.
             seconds: The time limit, for error messages.
-            local: If true, the first read need not be linearizable, because the commit validates all reads even if
+            local: If true, the first read may be stale. The caller must then validate the reads with a commit, even if
                 nothing is written.
         """
         self.revision = 0

@@ -126,7 +126,7 @@ UNDECIDED, COMMITTED, ABORTED, PREPARED = range(4)
 ID_MAX: Final = 128
 """The maximum size of an intent's id, ``<transaction>/<participant>``, whose parts are X/Open XA names."""
 RESERVED: Final = b"quorate/txn/"
-"""The prefix of decision records (``decisions``). They cannot be in a PREPARE, and need the DECISION op."""
+"""The prefix of decision records (``decisions``). Only the DECISION op may access them, and never in a PREPARE."""
 RESERVED_END: Final = b"quorate/txn0"
 SESSION_CHOSEN: Final = 1 << 62
 """The lowest session id that a client may choose. The store assigns smaller ids, so the two never collide."""
@@ -536,7 +536,7 @@ def stage_body(session: int, revision: int, records: Sequence[bytes]) -> bytes:
 def restore_body(session: int, stages: int, deleted: Sequence[bytes]) -> bytes:
     """Encode a RESTORE, which adopts the state that the STAGE commands of ``session`` have collected.
 
-    ``stages`` is the number of those commands. The row names in ``deleted`` are deleted after the restore.
+    ``stages`` is the number of those commands. ``deleted`` names the rows to delete after the restore.
     """
     return RESTORE_HEAD.pack(session, stages) + pack_fields(deleted)
 

@@ -102,9 +102,9 @@ class Result:
     Attributes:
         status: OK, or an error status of ``commands``.
         revision: The store's revision after the command.
-        numbers: With OK. For a COMMIT, the new version of each put and the number of keys of each deletion. For a
-            PREPARE or FINISH, the intent's state and commit revision. Otherwise the id or number that the command
-            returns.
+        numbers: With OK, the numbers that the command returns. A COMMIT returns the new version for each put, and the
+            number of keys for each deletion. A PREPARE or FINISH returns the intent's state and commit revision. Other
+            commands return an id or another number.
         items: With OK, the items of each read.
         conflicts: With CONFLICT, the failed conditions and writes.
         lockers: With LOCKED, the blocking intents.

@@ -83,7 +83,7 @@ def change_rows_body(now_ms: int, operations: Iterable[RowOperation], kind: int 
 
 
 def change_rows_of(data: bytes) -> tuple[int, list[RowOperation], int, bytes]:
-    """Return the arguments of ``change_rows_body``. Raises RemoteProtocolError or struct.error."""
+    """Decode a CHANGE_ROWS into the arguments of ``change_rows_body``. Raises RemoteProtocolError or struct.error."""
     now_ms, kind, size = _HEAD.unpack_from(data)
     at = _HEAD.size + size
     body, operations = data[_HEAD.size : at], []

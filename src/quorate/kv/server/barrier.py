@@ -21,8 +21,8 @@ class ReadBarrier:
     Attributes:
         passed: True once the copy has been current.
         cut_off: The callbacks of requests that wait for a change. Each is called to tell its request that no change can
-            arrive. ``close`` calls all callbacks. Those with the value True are also called when the member has had no
-            leader for ``HOLD_TIMEOUT``.
+            arrive. ``close`` calls all callbacks. If this dict maps a callback to True, it is also called when the
+            member has had no leader for ``HOLD_TIMEOUT``.
     """
 
     def __init__(self, env: Environment, read: Callable[[_Callback, int], None]) -> None:

@@ -2,10 +2,10 @@
 
 A connection's responses are buffered while a batch of events is handled, and then written at once.
 
-A client gets new responses only as fast as it reads them. While more than ``FLUSH_BYTES`` plus the network's queue is
-waiting for a client, the member handles none of that client's requests, sends it no watch events, and stops reading
-from it. A client is disconnected if it reads nothing for ``STALL_TIMEOUT``, or leaves a request incomplete for that
-long. Large values are written without a copy, so that many connections can wait for the same bytes.
+A client gets new responses only as fast as it reads them. Its unsent responses may fill the network's queue and another
+``FLUSH_BYTES``. Above that limit, the member handles none of that client's requests, sends it no watch events, and
+stops reading from it. A client is disconnected if it reads nothing for ``STALL_TIMEOUT``, or leaves a request
+incomplete for that long. Large values are written without a copy, so that many connections can wait for the same bytes.
 """
 
 import logging

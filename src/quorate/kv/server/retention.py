@@ -15,7 +15,8 @@ def compaction_due(store: MvccStore, revisions: int) -> int:
 
     Args:
         store: The leader's store.
-        revisions: Between one and two times this many revisions are kept. With 0, nothing is compacted.
+        revisions: The number of revisions that a compaction keeps. The next compaction is due when the history is
+            twice as long. With 0, nothing is compacted.
     """
     if revisions and horizon(store, 2 * revisions) > store.compacted:
         return horizon(store, revisions)

@@ -7,9 +7,9 @@ blocks no writer: it skips newer items.
 A compaction takes effect at once, but the memory of the compacted items is reclaimed in steps. No result depends on how
 much has been reclaimed.
 
-A member bounds its memory by discarding old values, starting with the keys whose old values take the most space. The
-items stay without their values, and all other keys remain readable at every revision. No command reads an old value, so
-the members need not discard the same values.
+A member bounds its memory by discarding old values, starting with the keys whose old values take the most space. Only
+the values are discarded, not the items. All other keys remain readable at every revision. Different members may discard
+different values, because no command reads an old value.
 """
 
 from bisect import bisect_left, bisect_right, insort

@@ -149,7 +149,7 @@ class Restorer:
 
     def finish(self) -> None:
         for _ in self.assemble():
-            """Take the steps that the caller has not taken."""
+            """Run any remaining steps of ``assemble``."""
 
     def _corruption_error(self, at: int, what: str) -> CorruptionError:
         return CorruptionError("a snapshot of the key-value store", self._fed + at, what)

@@ -130,8 +130,8 @@ def _name(host: str) -> str:
 def _may_be_browser(request: Request) -> bool:
     """Return whether a browser may have sent the request.
 
-    A page can change User-Agent but not Accept-Encoding, where a browser lists several codings, or ``identity`` for a
-    range request.
+    A page can change User-Agent but not Accept-Encoding. A browser lists several codings in that header, except in a
+    range request, where it sends ``identity``.
     """
     headers = request.headers
     return (

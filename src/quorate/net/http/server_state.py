@@ -16,7 +16,10 @@ MAX_BODY_BYTES = 1 << 20
 MAX_UNHANDLED_BYTES = 64 << 20
 """The budget of all connections together for incomplete bodies and queued requests."""
 IDLE_TIMEOUT = 30 * SECOND
-"""The time allowed from the end of a response to the end of the next request, and for reading more of a response."""
+"""The time that a client has after a response to send its next complete request.
+
+A client may also pause for this long while it reads a response.
+"""
 
 
 class _Evictable(Protocol):

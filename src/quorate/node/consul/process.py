@@ -51,7 +51,10 @@ log = logging.getLogger(__name__)
 _STOP_TIMEOUT: Final = 30 * SECOND
 """The time limit for shutdown. It is longer than an attempt to leave the cluster takes."""
 _JOIN_WAIT: Final = 10 * SECOND
-"""How long a client agent of a compose file waits for a server before it reports its role and lets the tests start."""
+"""How long a client agent waits for a server, if the agent comes from a compose file and has ``retry_join``.
+
+After this time, the agent reports its role anyway, which lets the tests start.
+"""
 _JOIN_POLL: Final = SECOND // 20
 _NO_SERVER: Final = "this client agent has no server that accepts it. Check the servers, retry_join and its log"
 

@@ -40,7 +40,7 @@ class RegistryComponent:
 
     Args:
         env: The process's environment.
-        store: The member of the store, whose log has the registry.
+        store: This server's member of the store. The registry is kept in the store's log.
         config: The agent's settings.
         describe_member: Returns the node name and the agent port's address of a store member, or None if unknown.
         access: Resolves the tokens of HTTP clients.

@@ -481,7 +481,7 @@ class ServerComponent:
         return next((split_host_port(contact.address)[1] for contact in contacts if contact.name == name), 0)
 
     def _route_to_member(self, name: str, channel: int) -> Route | None:
-        """Resolve a host name of a store member, which is its server's ID."""
+        """Return the route to a store member, or None. A member uses its server's ID as its host name."""
         contact = self._membership.contacts().get(name)
         return None if contact is None else Route(contact.address, channel, name)
 

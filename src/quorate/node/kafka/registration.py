@@ -38,7 +38,7 @@ _WARNING_DELAY = 10 * SECOND
 
 
 class _Broker(NamedTuple):
-    """The content of ``/quorate-kafka``: a broker's id, host for other brokers, listeners, and cluster id."""
+    """The content of ``/quorate-kafka``: a broker's id, inter-broker host, listeners, and cluster id."""
 
     id: int
     host: str

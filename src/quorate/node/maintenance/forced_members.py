@@ -1,4 +1,4 @@
-"""Lets a stopped ZooKeeper member start with a smaller member list than its data has (``quorate member force``)."""
+"""Lets a stopped ZooKeeper member start with a smaller member list than the stored one (``quorate member force``)."""
 
 import asyncio
 import os

@@ -69,8 +69,8 @@ def set_zookeeper_aside(folder: str) -> str:
 def zookeeper(file: str) -> str:
     """Set aside the data of a ZooKeeper member, and return a one-line summary. Raises UsageError or StorageError.
 
-    The superblock stays, so the member abstains from elections. Two such members would otherwise begin an empty
-    history.
+    The superblock stays, so the member abstains from elections. Otherwise two members without data could elect a
+    leader, and begin an empty history.
     """
     config = zoocfg.load(file)
     if config.standalone:
@@ -157,8 +157,9 @@ def _awaits_import(folder: str, log: str) -> bool:
 def _has_followed(config: ServerConfig) -> bool:
     """Return whether the broker's logs may have been written under the history of this node's controller.
 
-    If they were not, the logs may be the only complete copies of their partitions in the history that is kept. Their
-    positions then stay in place, for the controllers to check. Raises StorageError.
+    If they were not, the logs may belong to the history that the cluster keeps, and may be the only complete copies of
+    their partitions. The broker's position files then stay in place, so that the controllers can check them. Raises
+    StorageError.
     """
     contents = []
     for folder in config.log_dirs:

@@ -45,8 +45,8 @@ def restore(service: str, file: str, backup: str, restored: int) -> str:
     Args:
         service: ``zookeeper`` or ``kv``.
         file: The new member's configuration file.
-        backup: The directory that holds the backup. For ZooKeeper it may also be a snapshot file, and for the store
-            the member's own data directory.
+        backup: The directory that holds the backup. For ZooKeeper it may also be a snapshot file. For the store it
+            may also be the member's own data directory.
         restored: How often this backup or a later one has been restored before.
 
     Raises:

@@ -47,7 +47,7 @@ class Identity(NamedTuple):
     moved: bool = False
     """True from ``quorate member move`` until the log has all new addresses. Until then, ``listed`` has priority."""
     founder: bool = False
-    """True from ``--new-cluster`` or a restore until the member has run with a committed entry."""
+    """Set by ``--new-cluster`` or a restore. It is cleared once the running member has a committed entry."""
 
     def pack(self) -> bytes:
         text = json.dumps(self._asdict()).encode()
@@ -124,7 +124,7 @@ def create(config: KvConfig, *, joins: bool, restored: bool = False) -> None:
 
 
 def require_others(config: KvConfig) -> None:
-    """Raise ConfigError if the file names no member whose cluster this one could join."""
+    """Raise ConfigError if the file lists no other member, because there is then no cluster to join."""
     if len(config.members) == 1:
         raise ConfigError("kv.members has no other member to join; list the members of the cluster", config.file)
 

@@ -152,8 +152,8 @@ class MemberProcess:
         report_role()
 
     def _advanced(self, duration: int) -> None:
-        # Touch the sessions again after a test has advanced time. The leader may have been the last member to advance,
-        # and advancing discards the touches that it got earlier.
+        # Touch the sessions again after a test has advanced time. The leader discards earlier touches when its own
+        # clock advances, and that may have happened after all the other members advanced theirs.
         self.member.server.touch_connected()
 
     def _member_hosts(self) -> set[str]:

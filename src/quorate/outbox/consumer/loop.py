@@ -310,7 +310,8 @@ class AsyncConsumer(_Loop):
         async def call(method: Callable[..., Any], *arguments: object) -> Any:
             # The shield lets the subscription close, even after a second cancellation.
             result = await asyncio.shield(asyncio.wrap_future(thread.submit(method, *arguments)))
-            if task and task.cancelling():  # The handler or a driver has replaced the CancelledError.
+            # Raise CancelledError again if the handler or a driver has replaced it with another exception.
+            if task and task.cancelling():
                 raise asyncio.CancelledError
             return result
 

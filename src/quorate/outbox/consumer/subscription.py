@@ -19,7 +19,8 @@ _DEFAULTS: Final = {
     "statistics.interval.ms": 2000,
     # By default, librdkafka finds a new topic or partition only after five minutes.
     "topic.metadata.refresh.interval.ms": 5000,
-    "metadata.max.age.ms": 900_000,  # librdkafka's default, which would otherwise shrink with the interval.
+    # Keep the usual maximum age. librdkafka would otherwise derive a shorter one from the refresh interval above.
+    "metadata.max.age.ms": 900_000,
 }
 _FIXED: Final = {
     # Otherwise a restart before the first commit would skip events.
@@ -82,7 +83,7 @@ class Subscription:
         return None
 
     def pause(self, message: Any) -> None:
-        """Hold back the later messages of this one's partition."""
+        """Pause the partition of ``message``, so that its later messages are held back."""
         if (partition := partition_of(message)) not in self.paused:
             self._consumer.pause([self._partition(*partition)])
             self.paused.add(partition)

@@ -57,7 +57,7 @@ class Dispatcher:
         self._acknowledged: list[Row] = []
         self._new_errors: dict[str, list[Row]] = {}
         self._round: deque[Lane] = deque()
-        """The lanes that were due after the last wait. Each reads once before the next wait."""
+        """The lanes that were due for a read when the last wait ended. Each is read once before the next wait."""
         self._lease_due, self._survey_due = True, False
         self._read_began = 0
         self._long_poll: LongPoll | None = None

@@ -17,7 +17,7 @@ class Horizon:
     It advances through *surveys*, which are queries that list the transactions that are writing to the outbox.
 
     Args:
-        insert_time: The longest time for which a transaction can have a number before a survey lists it.
+        insert_time: The longest time for which a transaction stays invisible to surveys after it gets a number.
     """
 
     def __init__(self, insert_time: int) -> None:

@@ -86,7 +86,10 @@ class Lane:
         return len(self.path) == 2
 
     def child(self, name: str) -> "Lane":
-        """Return the child lane for a topic or key. A new lane takes over its keys from the batch in flight."""
+        """Return the child lane for a topic or key, and create it if necessary.
+
+        If this lane has keys in flight that belong to the new child, they move to the child.
+        """
         if name not in self.children:
             lane = self.children[name] = Lane((*self.path, name), self.floor, self.limit)
             lane.in_flight = {key for key in self.in_flight if key[len(self.path)] == name}
@@ -204,8 +207,8 @@ class Lanes:
     def replace_pause(self, duration: int, now: int) -> LongPoll | None:
         """Return a long poll that replaces the pause after an empty page, or None if the pause remains.
 
-        A long poll blocks the relay and ends at any event, so the main lane must be the only lane. The long poll
-        repeats the query that has taken ``duration``, so that query must be cheap.
+        A long poll is used only if the main lane is the only lane, because it blocks the relay and any event ends it.
+        The last query must also have been fast, because the long poll repeats it. ``duration`` is the time it took.
         """
         lane = self._main
         is_idle = now >= lane.sent_at + timings.IDLE_AFTER

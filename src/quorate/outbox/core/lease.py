@@ -25,7 +25,8 @@ class Lease:
 
         ``stuck_since`` is the earliest time at which a currently stuck key became slow or began to fail, or None.
         """
-        if not self.may_publish or now - self.renew_at > timings.LEASE:  # Another relay may have had a turn.
+        # Start a new turn if another relay may have held the lease in the meantime.
+        if not self.may_publish or now - self.renew_at > timings.LEASE:
             self._turn_began = self._progress_at = now
         if stuck_since is None:
             return TakeLease(timings.LEASE)

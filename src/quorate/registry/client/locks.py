@@ -26,7 +26,10 @@ _SAFE_FRACTION: Final = 0.99
 """The fraction of the TTL that the client relies on. The rest allows for clock drift."""
 _RENEWALS_PER_TTL: Final = 3
 _PAUSE: Final = 1 * SECOND
-"""The delay between attempts during a lock delay, which follows when a holder's session ends without a release."""
+"""The pause between attempts during Consul's *lock delay*.
+
+The lock delay keeps a lock unavailable for a while if its holder's session ends without releasing it.
+"""
 
 
 class Lock:

@@ -2,16 +2,18 @@
 
 Curator's znodes are::
 
-    <base>/<service>/<id>     one instance, in Curator's JSON; if published, <id> is its ``unique_id``
+    <base>/<service>/<id>     one instance, in Curator's JSON
 
 An instance that a Curator client registers is imported into the catalog, for as long as its znode exists. It is placed
-on the node that stands for its address. A catalog instance that is not critical is published as a znode. That znode is
+on a catalog node that is named after its address (see ``state.hosts``).
+
+A catalog instance that is not critical is published as a znode, with its ``unique_id`` as the ``<id>``. That znode is
 persistent, so a member's failure does not affect it. It has the field ``registry``, which keeps it from being imported
 again. If both sides register the same instance (see ``_is_twin``), the Curator client keeps the znode and the catalog
 shows its own record. Every member follows the znodes, and the leader writes in both directions.
 
 Other frameworks, such as Dubbo, keep their own payloads under the same base, and their clients cannot read our
-payloads. So each service is published in the format of the znodes that others keep under its name. A format that the
+payloads. So if other programs have znodes for a service, the registry publishes in their format. A format that the
 registry cannot write is *foreign*. A service with foreign znodes is *withheld*: the registry publishes nothing there
 and deletes its own znodes.
 

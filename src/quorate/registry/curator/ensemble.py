@@ -62,7 +62,7 @@ class Ensemble:
     def prepare_parent(self, path: str) -> None:
         """Create the parent of ``path`` as a container, unless that was done before. Raises UnsentError.
 
-        Otherwise the first batch of a new service would fail. The caller must still handle a missing parent.
+        Without the parent, the first batch of a new service would fail. The caller must still handle a missing parent.
         """
         parent = path.rpartition("/")[0]
         if parent not in self._parents:

@@ -151,8 +151,9 @@ class TreeCache:
 
         The znode is still read if another change may have followed the write.
 
-        ``request`` must leave the data of ``written`` at its paths, cause ``events`` events at each, and return their
-        Stats. In a multi, the Stats must be the last values, in the same order.
+        ``written`` maps each path to the data that it has after ``request``. ``events`` is the number of watch events
+        that the request causes for each path. The request must return the Stat of each path. In a multi, the Stats
+        must be the last values, in the order of ``written``.
         """
         writes = {path: _Write() for path in written}
         self._writes.update(writes)

@@ -47,7 +47,7 @@ class _Timeout(NamedTuple):
     key: Key
     check: str
     removal: bool = False
-    """True for the time that the check may stay critical, and False for its TTL."""
+    """True if this timeout limits how long the check may stay critical. False if it is the check's TTL."""
 
 
 class HealthMonitor:

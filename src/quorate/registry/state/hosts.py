@@ -1,5 +1,7 @@
 """The nodes that stand for the addresses of Eureka's and Curator's instances.
 
+Every instance in the catalog belongs to a node, but Eureka and Curator have no nodes. So each address gets a node.
+
 Such a node is named after its address, so all members derive the same node without a write. It is in the catalog while
 it has an instance or a check, and it has a record only for its checks.
 """

@@ -138,7 +138,7 @@ class CatalogReplica:
         changed = [(name, row) for name, row in rows.items() if name not in before or before[name][:-1] != row[:-1]]
         changed.sort(key=lambda item: (table_of(item[0]) != CHECKS.encode(), item[1].modified))
         decoded = {name: self._decode(name, row) for name, row in changed}
-        # Removals come first. Otherwise a node's change would count for a service that has left it.
+        # Removals come first. Otherwise a change to a node would advance the index of a service that has left the node.
         for name in before:
             if name not in rows:
                 self._apply(name, self._decode(name, None), 0)

@@ -11,7 +11,7 @@
     checks <id>@<node>              a check; its parent is its node or instance
     leases <number>                 a session; its parents are "on <node>" and "healthy <check>@<node>"
     <table> <key>                   a document, such as a member, a token or a prepared query
-    <table>.unique <value>          the key of the document that has this name or secret; that is its parent
+    <table>.unique <value>          the key of the document that has this name or secret; its parent is that document
 
 A row's name is the unique key that its API defines, so one ID cannot have two rows. As in Consul's state store, node
 names and Consul's service and check IDs are in lower case in a row's name. The row's data has their original spelling.

@@ -59,8 +59,10 @@ class Transaction:
     """The reads and writes of one attempt. Reads of nodes and instances see its earlier writes.
 
     Attributes:
-        command: The kind and body of a SEQUENCE or GRANT_LEASE that must succeed with the rest, if the kind is not 0.
-        result: The store's result once the transaction has been through the log; that of ``command`` if there is one.
+        command: The kind and body of a SEQUENCE or GRANT_LEASE command that must succeed together with the writes.
+            The kind is 0 if there is no such command.
+        result: The store's result once the transaction has been through the log. If there is a ``command``, this is
+            the command's result.
     """
 
     def __init__(self, rows: Mapping[bytes, Row], catalog: Catalog) -> None:
@@ -72,7 +74,7 @@ class Transaction:
         self._records: dict[bytes, Record | None] = {}
         """The changed records, by the name of their row."""
         self._parents: dict[bytes, bytes] = {}
-        """The new parent of each check's or node ID's row that a changed record has taken."""
+        """Maps the row of a check or a node ID to its new parent, which is the changed record that now owns it."""
         self._deregistered: dict[str, None] = {}
         self._later: list[RowOperation] = []
         """The operations on documents, sessions and heartbeats, which follow those on records."""
@@ -140,8 +142,9 @@ class Transaction:
     def set(self, key: Key, record: Record | None) -> None:
         """Replace or remove a record. If a check fails or is removed, the sessions that depend on it end.
 
-        As in Consul, the record takes over its unique keys: it replaces the instance with its ID, takes its check IDs
-        from other records, and deregisters another node with its name or ID. The caller must have authorized that.
+        As in Consul, the record takes over its unique keys. An instance that has the same ID is replaced. Other records
+        lose the checks that have the same IDs. Another node that has the same name or ID is deregistered. The caller
+        must have authorized all of that.
         """
         before = self.record(key)
         if record is before:

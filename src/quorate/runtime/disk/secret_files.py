@@ -149,7 +149,7 @@ def restrict_umask() -> None:
 
 
 def hide_arguments(values: Iterable[str]) -> None:
-    """Overwrite these command-line arguments in the process list, also after ``--option=``.
+    """Overwrite these command-line arguments in the process list, even where they appear as ``--option=value``.
 
     Do nothing if the system forbids it.
     """

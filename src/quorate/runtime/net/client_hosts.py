@@ -1,4 +1,6 @@
-"""Host verification of clients that need not be listed yet, such as a server that joins an ensemble.
+"""Verifies the host name in a client's certificate, even if the client is not among the configured hosts.
+
+An example of such a client is a new server that joins an ensemble.
 
 Apache's ZKTrustManager also compares a certificate with the connection's address, but it uses reverse lookups.
 """

@@ -113,7 +113,7 @@ def is_confined() -> bool:
 
 
 def require_reachable(address: str, port: int) -> None:
-    """Raise OutsideError unless this process may contact a result of ``address_of``.
+    """Raise OutsideError unless this process may contact ``address``, which must come from ``address_of``.
 
     The port is checked too, because any local program that listens on all addresses can also be reached at the members'
     addresses.

@@ -34,7 +34,10 @@ from quorate.runtime.net.stream import Stream, relay_eof
 from quorate.runtime.process.sd_notify import FAULTS
 
 Destination = int | str
-"""A port of this machine, or the address of a container (``runtime.net.container``), whose ports are not unique."""
+"""A port of this machine, or the address of a container (``runtime.net.container``).
+
+A port cannot identify a container, because several containers may use the same port.
+"""
 _CLIENT: Final = 0
 """Used in place of a destination for an incoming connection."""
 _PATH_MAX: Final = 4096

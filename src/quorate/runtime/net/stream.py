@@ -210,7 +210,7 @@ class Stream(asyncio.BaseProtocol):
                 self._finish(self._transport)
 
     def write_eof(self) -> None:
-        """Shut down the sending side after the queued data. This is only for plain TCP, and without ``send_file``."""
+        """Shut down the sending side after the queued data. Do not use this with TLS or with ``send_file``."""
         if self._transport is not None and not self._transport.is_closing():
             with suppress(OSError):  # The next read reports the error.
                 self._transport.write_eof()

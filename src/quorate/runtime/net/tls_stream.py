@@ -172,7 +172,7 @@ class TlsStream(Stream):
             self._peer_closed = True
 
     def _deliver_last(self, text: bytes, error: ssl.SSLError) -> None:
-        """Deliver the valid records before ``error``, as if an earlier read had returned them.
+        """Deliver the valid records that preceded ``error``, as if an earlier read had returned them.
 
         No response is possible.
         """

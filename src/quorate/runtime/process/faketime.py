@@ -30,7 +30,7 @@ def variables(library: Path, seconds: int, speed: int = 1) -> dict[str, str]:
         "LD_PRELOAD": f"{library} {os.environ.get('LD_PRELOAD', '')}".strip(),
         "FAKETIME": f"+{seconds}" if speed == 1 else f"+{seconds} x{speed}",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1" if speed == 1 else "0",
-        "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # If this fix is on, the timed waits of a JVM return at once.
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # With "1", the timed waits of a JVM would return at once.
         "NO_FAKE_STAT": "1",
         "FAKE_UTIME": "0",  # Keep file times real, because a gunicorn worker reports its heartbeat through one.
     }

@@ -35,7 +35,10 @@ def is_supported() -> bool:
 
 @contextmanager
 def provided(addresses: Mapping[str, str]) -> Iterator[dict[str, str]]:
-    """Yield the variables with which ``preexec`` gives these names their IP addresses. Needs ``is_supported``."""
+    """Write a temporary hosts file with ``addresses``, and yield the environment variables that point to it.
+
+    ``preexec`` reads those variables. Use this function only if ``is_supported`` returns True.
+    """
     if not addresses:
         yield {}
         return

@@ -13,7 +13,10 @@ from quorate.common.time_units import MICROSECOND
 SOCKET = "NOTIFY_SOCKET"
 WATCHDOG = "WATCHDOG_USEC"
 FAULTS = "QUORATE_FAULTS"
-"""Quorate's own variable: a descriptor for injected faults, a space, and their first state (``runtime.net.faults``)."""
+"""Quorate's own variable for fault injection (``runtime.net.faults``).
+
+Its value is a socket's descriptor and the initial fault state, separated by a space.
+"""
 ELECTION = "X_QUORATE_ELECTION"
 """Quorate's own field of a report: the partitions that a broker has begun to lead. systemd ignores it."""
 _WATCHDOG_PID = "WATCHDOG_PID"

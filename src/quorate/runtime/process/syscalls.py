@@ -411,7 +411,10 @@ def read_procfs(name: str) -> str:
 
 
 def overwrite_arguments(values: Collection[bytes]) -> None:
-    """Overwrite these arguments in the process list, also after ``--option=``. Do nothing if that is impossible."""
+    """Overwrite these arguments in the process list, even where they appear as ``--option=value``.
+
+    Do nothing if that is impossible.
+    """
     with contextlib.suppress(OSError, ValueError), open("/proc/self/mem", "r+b", 0) as memory:
         at, end = _argument_addresses()
         for word in os.pread(memory.fileno(), end - at, at).split(b"\0"):
@@ -557,7 +560,9 @@ def process_ids() -> list[int]:
 
 
 def process_status(name: str) -> list[bytes]:
-    """Return the fields of proc_pid_stat(5) from the third on, for ``PID`` or ``PID/task/TID``, or none if it is gone.
+    """Return the fields of proc_pid_stat(5), without the first two.
+
+    ``name`` is ``PID`` or ``PID/task/TID``. The list is empty if that process or thread is gone.
 
     Samplers call this thousands of times per second, so it avoids the cost of a file object.
     """

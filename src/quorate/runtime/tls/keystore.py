@@ -28,7 +28,10 @@ _PEM_BLOCK = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", r
 _PEM_SEPARATOR = re.compile(rb"\\[nr]|[\s\\]")
 """The forms of a line break in a properties file or an environment variable."""
 _SUBJECT = re.compile(rb"[A-Z0-9.]+=")
-"""The start of a subject as Java writes it. The aliases of Java's trusted entries are in lower case."""
+"""Matches the start of a subject name as Java writes it, such as ``CN=``.
+
+This distinguishes a subject name from the alias of a trusted entry, which Java writes in lower case.
+"""
 
 
 class _Content(NamedTuple):

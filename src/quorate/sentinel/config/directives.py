@@ -153,10 +153,10 @@ PROGRAM_SWITCHES = {
     "lua-enable-insecure-api": "no",
     "sentinel deny-scripts-reconfig": "yes",
 }
-"""The safe value of each directive that lets clients run code or write files.
+"""The directives that can let clients run code or write files, each with its safe value.
 
-``compose`` passes on the other ``KNOWN`` directives as they are. So when you add a directive, check whether it belongs
-here, or in ``FILES``, ``OUTPUTS`` or ``PROGRAMS``.
+``quorate.compose`` passes on the other ``KNOWN`` directives unchanged. So when you add a directive, check whether it
+belongs here, or in ``FILES``, ``OUTPUTS`` or ``PROGRAMS``.
 """
 NO_EFFECT = {
     "unixsocket": "only TCP ports are served",

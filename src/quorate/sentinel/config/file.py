@@ -67,7 +67,7 @@ class ConfigFile:
             ConfigError: A file is unreadable or invalid. The error names the file and the line.
         """
         self.main = self.path = os.path.abspath(path)
-        """The file to rewrite is ``path``: either the main file or the state file."""
+        """``self.path`` is the file to rewrite: the state file if there is one, and otherwise the main file."""
         self._ignored = IgnoredSettings(strict)
         self.config = SentinelConfig(directory=os.getcwd(), warnings=self._ignored.warnings)
         self._files = 0

@@ -62,13 +62,13 @@ class ParsedInfo:
         self.from_snapshot = loaded not in (None, "0")
         """True if the server is known to have loaded its keys from an RDB file."""
         self.started_empty = loaded == "0" or not self.has_keys
-        """True if the server is known to have no key from before its start or its last full sync."""
+        """True if the server has no keys, or is known to have loaded none when it last started or did a full sync."""
         self.never_replicated = len(self.histories) == 1 and get("total_net_repl_input_bytes", "0") == "0"
         """True if nothing shows that this process has been a replica."""
         self.has_input = get("total_net_repl_input_bytes") != "0"
         """False only if the server reports that this process has received no replication data."""
         self.announced = get("replica_announced", "1") != "0"
-        """True if clients are shown this replica."""
+        """True if the sentinel may list this replica to clients (Redis's setting ``replica-announced``)."""
         self.loading = get("loading", "0") != "0"
         self.async_loading = get("async_loading", "0") != "0"
         """True if a replica loads a snapshot while it serves its old data. It then rejects SLAVEOF too."""

@@ -88,7 +88,8 @@ class Selector:
     def denied_channel(self, channels: list[bytes], literally: bool) -> bytes | None:
         """Return the first denied channel, or None.
 
-        With ``literally``, ``channels`` holds patterns. A pattern is allowed only if a rule has exactly the same text.
+        If ``literally`` is true, the items of ``channels`` are patterns. A pattern is allowed only if a rule has
+        exactly the same text.
         """
         if "*" in self.channels:
             return None

@@ -396,7 +396,7 @@ class Operator:
         return record
 
     def _check_ended(self, gtid: Gtid, branches: Sequence[BranchStatus], unreachable: Mapping[str, str]) -> None:
-        """Raise an error if a branch may still end as decided."""
+        """Raise an error if it is too early to close the record, because a branch may still apply the decision."""
         for found in branches:
             if found.prepared is not None:
                 raise UsageError(

@@ -2,7 +2,7 @@
 
 An asynchronous failover or a restore loses the database's branch together with the decision, so the log itself has no
 trace of either. Evidence remains in two other places: in the memory of the process that committed, and in the
-*witnesses* of the other participants. A witness is a row or Kafka record that a branch writes, and that shows later
+*witnesses* of the other participants. A witness is a row or Kafka record that a branch writes as later proof
 that the branch has committed. From this evidence, the decision is written again, with a heuristic outcome for the log's
 database.
 
@@ -146,7 +146,8 @@ class LossCheck:
     def witnesses(self, participants: Mapping[str, Participant], by: str) -> Flow[dict[str, str]]:
         """After the log's server has changed, restore the commits that only the participants' witnesses know.
 
-        Return the error of each participant that has prevented this. The caller must then delete no decisions.
+        Return the error of each participant that could not be queried. If there is any such error, the caller must not
+        delete decisions.
         """
         incarnation = yield from with_timeout(QUERY_TIMEOUT / SECOND, self._log.last_resource.incarnation())
         register = yield from self._log.read_register(OWNER, "server")
@@ -207,7 +208,7 @@ class LossCheck:
                     committed.setdefault(gtid, []).append(name)
         for gtid in (yield from self._missing(committed)):
             stored = yield from self._log.read(gtid)
-            # Skip an ABORT record that already reports the missing decision, or all the committed branches.
+            # Skip an ABORT record if it already reports either the missing decision or all the committed branches.
             if stored is not None and (self._name in stored.heuristic or stored.heuristic.keys() >= {*committed[gtid]}):
                 continue
             branches = [

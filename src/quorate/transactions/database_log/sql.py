@@ -87,7 +87,7 @@ class Dialect(ABC):
         Args:
             key: The values of the columns before the record.
             record: The record's literal.
-            horizon: The condition for the register whose version is the horizon.
+            horizon: The SQL condition that selects the horizon's register. That register's version is the horizon.
             until: The deadline in Unix milliseconds.
         """
 

@@ -32,7 +32,7 @@ class EnsembleError(QuorateError):
 
 
 class Rejection:
-    """A request that failed in the tree's current state.
+    """A request that ZooKeeper refused because of the current state of the znodes.
 
     Attributes:
         code: ZooKeeper's error code.

@@ -232,8 +232,9 @@ class PyMySQLRequest:
 class PyMySQLScript(PyMySQLRequest):
     """Several statements in flight.
 
-    PyMySQL forbids them by default, which protects applications from injected statements. So the same write has one
-    command that allows them before the script, and one that forbids them again after it.
+    By default, PyMySQL forbids several statements in one query, to protect applications from injected statements. So
+    three commands are sent in one write: allow several statements, run the script, and forbid them again. If the
+    connection already allows them, only the script is sent.
     """
 
     def __init__(self, connection: Any, statement: str, first: Sequence[bytes] = ()) -> None:

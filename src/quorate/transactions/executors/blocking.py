@@ -43,9 +43,9 @@ class BlockingExecutor:
 class _Task:
     """A running flow.
 
-    ``stack`` has the nested flows, innermost last. If a call started the flow, its entry also has the name of that
-    call. If the flow is the only one in an ``All`` step, its entry has the deadline to restore afterwards. ``parent``
-    waits for this task.
+    ``stack`` has one entry for each nested flow, innermost last. If a ``Call`` step started a nested flow, the entry
+    also has the name of that call. If a nested flow is the only one in an ``All`` step, the entry has the deadline to
+    restore afterwards. ``parent`` is the task that waits for this one.
     """
 
     awaited: Any

@@ -9,7 +9,7 @@ consists mostly of obsolete entries is replaced by a compacted copy.
 Bodies are text, and a register's value is in Base64. So a body has no zeros, and cannot be mistaken for the end of the
 entries or for an entry.
 
-``flushed`` is the length of the file that the entry's writer knew to be on disk. After a power failure, any subset of
+``flushed`` says how much of the file the entry's writer knew to be on disk. After a power failure, any subset of
 the unflushed pages may have been written. So everything after the first incomplete entry is overwritten with zeros;
 otherwise it could be read as entries once the gap is filled. If a later entry says that the damaged part had been
 flushed, the file is corrupt.

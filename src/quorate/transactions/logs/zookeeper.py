@@ -306,7 +306,7 @@ class ZooKeeperLog:
         unsettled = {record.gtid.text for record in (yield from self.records())}
         found: list[DecisionRecord] = []
         start = "/".join([self.root, "f", *_folders_of(after), after]).rstrip("/")
-        # The znodes that are still to be read, the next one last.
+        # A stack of the znodes that are still to be read.
         left = [self.root + "/f"]
         deepest = left[0].count("/") + len(_FOLDERS) + 1
         while left and len(found) < limit:

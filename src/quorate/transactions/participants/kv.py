@@ -251,8 +251,8 @@ class Kv(Participant):
     def outcome(self, branch: Branch) -> Flow[Outcome]:
         """Return the branch's outcome.
 
-        If this process sent a one-phase commit, the branch is aborted first unless it has committed, so the outcome is
-        final.
+        If this process sent a one-phase commit, this method first tries to abort the branch, so that the outcome is
+        final. The abort has no effect if the branch has already committed.
         """
         state = self._branches.get(branch.gtid.text)
         if state is not None and state.at_once:

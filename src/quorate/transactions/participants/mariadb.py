@@ -81,7 +81,7 @@ class MariaDBParticipant(XaParticipant):
     """The XA protocol for MariaDB."""
 
     # Skip the read-only check on a branch's own connection, because it would add a sixth to the server's CPU time for a
-    # small transaction. A read-only server itself refuses a branch's steps to users without READ_ONLY ADMIN.
+    # small transaction. A read-only server itself rejects a branch's steps, unless the user has READ_ONLY ADMIN.
     _guards_own_steps = False
     _after_prepare = (f"IF {_SEMI_SYNC} AND @@rpl_semi_sync_master_wait_point = 'AFTER_COMMIT' THEN SELECT 1; END IF",)
     _setup_class = MariaDBSetup
@@ -221,7 +221,7 @@ class MariaDBParticipant(XaParticipant):
         return (yield from self._blocking(f"b.trx_mysql_thread_id = {owner}", waits, "l.lock_table"))
 
     def measure(self) -> Flow[Mapping[str, float]]:
-        """Return the number of prepared branches, and of those that the server keeps locked but does not list.
+        """Return two counts: the prepared branches that the server lists, and the unlisted ones that hold locks.
 
         The unlisted branches are listed again only after the server restarts. The result is empty if the user lacks the
         PROCESS privilege.

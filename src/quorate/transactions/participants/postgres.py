@@ -224,7 +224,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     def __init__(self, name: str, pool: Pool, database: str) -> None:
         super().__init__(name, pool, database)
         self._reserved: dict[str, Slots] = {}
-        """The slots in which a branch has a reservation, by transaction id."""
+        """The ``Slots`` object from which each branch has reserved its slot, by transaction id."""
         self._setup = PostgresSetup(self.name, self._execute, self._execute_pooled)
         self._history = History(self._execute_pooled)
         self._witnesses: PostgresWitnesses | None = None
@@ -575,7 +575,10 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             result = yield from self._execute_pooled(f"select pid {holders}", "fence, again")
 
     def outcome(self, branch: Branch) -> Flow[Outcome]:
-        """Return the outcome by the branch's xid. Without an xid, only PREPARED or a witness row can be found."""
+        """Look up the branch's outcome by its xid.
+
+        Without an xid, the outcome is known only if the branch is still prepared or has committed a witness row.
+        """
         if not branch.token and self._witnesses is not None and (yield from self._witnesses.has(branch.gtid)):
             return Outcome.COMMITTED
         number, position, wrote, incarnation = [*branch.token.split(" ", 3), "", "", ""][:4]

@@ -1,4 +1,4 @@
-"""Checks that a connection to PostgreSQL and its server can take part.
+"""Checks that a PostgreSQL server and a connection to it can take part in transactions.
 
 Each connection is checked once, before any work.
 
@@ -146,7 +146,7 @@ class PostgresSetup:
     def check_server(self, server: str = "") -> Flow[ServerInfo]:
         """Check the server through recovery's connection. Raises ConfigurationError.
 
-        The result is cached, unless ``server`` (a ``ServerInfo.server``) differs from it.
+        The result is cached. The check runs again if ``server`` (a ``ServerInfo.server``) names a different server.
         """
         known = self._recovery
         if known is not None and server in ("", known.server):

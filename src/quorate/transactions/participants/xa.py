@@ -164,7 +164,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         """Return the format id, gtrid and branch qualifier of each prepared branch."""
 
     def _replicated(self, *statements: str) -> Sequence[str]:
-        """Return statements for ``_script`` that break the connection if their wait for a replica is cancelled."""
+        """Wrap statements for ``_script``, so that the connection breaks if the wait for a replica is cancelled."""
         return statements
 
     def _ending(self, branch: Branch, verb: str) -> str:
@@ -270,7 +270,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         begun.voted = True
         if result.rows:
             yield from self._on_source("replicate", *self._empty_commit(branch.gtid.text, branch.participant))
-            # After a failover, that commit may have succeeded on a source that has never had the branch.
+            # Check that the server still lists the branch. After a failover, the empty commit above may have run on a
+            # new source that never received the branch.
             if (FORMAT, branch.gtid.text.encode(), branch.participant.encode()) not in (yield from self._xids()):
                 raise ConnectionBrokenError("the server was replaced before its replica had the branch")
         return Vote.READ_ONLY if begun.read_only else Vote.YES
@@ -570,8 +571,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     def _on_source(self, what: str, *statements: str, ignore: Sequence[str] = ()) -> Flow[StatementResult]:
         """Execute statements on a pooled session, unless its server is read only.
 
-        The error codes in ``ignore`` give an empty result. After another error in one of several statements the session
-        is closed, because it may be left with a transaction in which the next user would read stale data.
+        The error codes in ``ignore`` give an empty result. If there are several statements, any other error closes the
+        session. Otherwise the session might keep an open transaction, in which the next user would read stale data.
         """
 
         def work(session: Session) -> Flow[StatementResult]:

@@ -47,7 +47,7 @@ def _get(ensemble: Ensemble, write_set: ZnodeWriteSet, path: str) -> Flow[Any]:
             continue
         parent = stats[missing - 1] if missing else None
         if parent is not None and parent.ephemeral_owner:
-            # An ephemeral znode has no children for as long as it exists.
+            # Validate the parent instead, because an ephemeral znode has no children for as long as it exists.
             write_set.saw(above[missing - 1], parent.version)
         else:
             write_set.saw_none([*above, path][missing])

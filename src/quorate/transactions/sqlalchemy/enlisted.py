@@ -111,7 +111,7 @@ class EnlistedResources:
         if (root := session.get_transaction()) is not None:
             watch_connects(root, self._scope)
         if close:
-            # A closed Session could not load expired attributes again.
+            # Do not expire attributes at the commit, because the Session is then closed and cannot reload them.
             session.expire_on_commit = False
         for connection in connections:
             join(self._scope, connection, None, resource)

@@ -3,8 +3,9 @@
 A scope is either *joined* to a transaction that the application began with the coordinator, or represents a two-phase
 transaction of SQLAlchemy: that of a Session with all its connections, or that of a single Connection.
 
-An enlistment is looked up by its Connection while a two-phase transaction lasts, and by the pool's proxy (the "fairy",
-one per checkout). So what the pool later does with the connection is not mistaken for a part of the transaction.
+An enlistment can be looked up by the pool's proxy for its connection (the "fairy"). During a two-phase transaction, it
+can also be looked up by its Connection. Each checkout has a new proxy, so a later use of the same pooled connection is
+not mistaken for a part of the transaction.
 
 The first connection to end the transaction ends it for all. The first commit decides the transaction and commits all
 branches, and the first rollback rolls back all branches. The other connections find that the transaction has ended, so
@@ -42,7 +43,7 @@ KEY = ENLISTED
 """The key of an enlistment in a pool entry's ``info``, and of a joined scope in a Session's ``info``."""
 _NO_CONNECTION = (exc.OperationalError, exc.InterfaceError, exc.TimeoutError, OSError)
 _UNAVAILABLE = ("08", "53", "57")
-"""The classes of SQLSTATEs with which PostgreSQL refuses a connection for now."""
+"""The classes of SQLSTATEs with which PostgreSQL temporarily refuses a connection."""
 
 _by_connection: "weakref.WeakKeyDictionary[Connection, Enlistment]" = weakref.WeakKeyDictionary()
 

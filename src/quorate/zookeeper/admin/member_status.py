@@ -181,7 +181,7 @@ class MemberStatus:
     def last_zxid(self) -> int:
         """Return the last applied zxid.
 
-        If the current epoch has no transaction yet, return its zxid with counter 0, as an Apache leader does.
+        If the current epoch has no transaction yet, return that epoch's zxid with counter 0, as an Apache leader does.
         """
         member = self.member
         applied = member.server.tree.last_zxid

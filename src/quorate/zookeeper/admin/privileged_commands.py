@@ -108,7 +108,7 @@ class PrivilegedCommands:
         if not self._member.config.admin_privileged:
             raise _CommandError(HTTPStatus.SERVICE_UNAVAILABLE, "this command needs admin.enableServer=true")
         if not server.serving:
-            # Apache responds with 200, and a backup script would then save the error as its snapshot.
+            # Respond with 503 instead of Apache's 200, so that a backup script does not save the error as its snapshot.
             raise _CommandError(HTTPStatus.SERVICE_UNAVAILABLE, NOT_SERVING)
         if "authorization" not in request.headers:
             raise _CommandError(HTTPStatus.UNAUTHORIZED, "Auth info is missing for the command")

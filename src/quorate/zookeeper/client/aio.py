@@ -96,7 +96,7 @@ class AsyncClient:
 
     @property
     def last_failure(self) -> str | None:
-        """The address and the reason of the latest connection that ended, or None."""
+        """The server's address and the reason for the most recent connection failure, or None."""
         return self._client.failures[-1] if self._client is not None and self._client.failures else None
 
     async def connect(self) -> None:

@@ -25,7 +25,7 @@ from quorate.zookeeper.config.member_config import MemberConfig
 
 NEXT_SUFFIX: Final = ".dynamic.next"
 FALLBACK: Final = "quorate"
-"""The name in ``dataDir`` that takes the place of ``zoo.cfg``. Only its two dynamic files exist."""
+"""The name prefix of the two dynamic files in ``dataDir``, which are used if ``zoo.cfg`` cannot be rewritten."""
 FALLBACK_ACTIVE: Final = f"{FALLBACK}.dynamic"
 FALLBACK_GIVEN: Final = f"{FALLBACK}.given"
 """The file with the member list that was configured at the last start.
@@ -49,7 +49,7 @@ class DynamicFiles:
         """Create the writer.
 
         Args:
-            disk: The directory of ``path``, or ``dataDir`` if that is None.
+            disk: The directory of ``path``, or ``dataDir`` if ``path`` is None.
             config: The configuration that the member started with.
             path: The absolute path of ``zoo.cfg``, or None if it cannot be rewritten.
         """

@@ -317,7 +317,7 @@ def _mounted_file(
 
 
 def load(file: str | None, strict: bool = False) -> MemberConfig:
-    """Return the configuration from the zoo.cfg ``file`` or, without one, the variables. Raises ConfigError."""
+    """Load the zoo.cfg at ``file``. If ``file`` is None, use the environment variables. Raises ConfigError."""
     if file is None:
         return parse(os.environ, parser.read_file, os.path.exists, strict)
     return parse_file(file, os.environ, parser.read_file, os.path.exists, strict)

@@ -25,7 +25,7 @@ class MemberConfig(RequestSettings):
     create_folders: bool = True
     """datadir.autocreate: whether a start creates a missing ``version-2``."""
     create_database: bool = True
-    """db.autocreate: whether a member votes with an empty database although it has no file ``initialize``."""
+    """db.autocreate: whether a member with an empty database may vote even if the file ``initialize`` is missing."""
     my_id: int = 1
     """The id in ``dataDir/myid``. A standalone server without that file uses the only listed server's id, or 1."""
 
@@ -82,7 +82,7 @@ class MemberConfig(RequestSettings):
     With None, the limit depends on the size of the tree.
     """
     trust_empty_snapshot: bool = False
-    """Whether a log without a snapshot is replayed, which upgrades from 3.4 need."""
+    """Whether a log without a snapshot is replayed. An upgrade from 3.4 needs this."""
     snapshot_compression: str = PLAIN
     """The compression of new snapshots, as a constant of ``zookeeper.persistence.compression``."""
     preallocate: int = 65_536 * 1024

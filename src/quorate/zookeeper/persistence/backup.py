@@ -1,8 +1,8 @@
 """Reads a member's state from its files, even while it runs, for backup and restore.
 
-Snapshots are fuzzy: they contain some of the writes made while they were written, and replaying the log makes them
-exact. So a backup is a snapshot with the log applied, written as a snapshot that needs no log. Apache's servers and
-tools can read it.
+A snapshot is fuzzy: it contains some of the changes that were made while it was being written. Replaying the log makes
+it exact. So a backup applies the log to the snapshot, and saves the result as a new snapshot that needs no log.
+Apache's servers and tools can read it.
 """
 
 from quorate.common.disk import Disk

@@ -1,4 +1,4 @@
-"""The file that records the member list that a member last served with (decision 43).
+"""Records in a file which member list was in use when this member last served (decision 43).
 
     "QUORLIST", u32 CRC-32 of the rest, u64 current epoch, the text of the configuration (none for a standalone server)
 

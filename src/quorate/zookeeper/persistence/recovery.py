@@ -31,7 +31,10 @@ _log = logging.getLogger(__name__)
 ACCEPTED_EPOCH: Final = "acceptedEpoch"
 CURRENT_EPOCH: Final = "currentEpoch"
 INITIALIZE: Final = "initialize"
-"""The file beside ``version-2`` that lets one start create an empty database although db.autocreate is false."""
+"""A file beside ``version-2``.
+
+If it exists, the member may create an empty database once, despite db.autocreate=false.
+"""
 TEMPORARY_PREFIX: Final = "tmp."
 """The prefix of snapshots that are being written. A suffix would not work: Apache loads ``snapshot.5.tmp``."""
 

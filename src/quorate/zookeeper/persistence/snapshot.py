@@ -70,7 +70,8 @@ def snapshot_stream(tree: DataTree, chunk_bytes: int = CHUNK_BYTES) -> Iterator[
 
     The snapshot is as of ``tree.last_zxid`` at this call, not at the first piece. The ACLs precede the nodes, so an ACL
     that comes into use later has no number. Nodes that are created later are therefore omitted, and replay creates them
-    again. A node that gets such an ACL is written with one that denies everything, and replay sets the real one.
+    again. If an existing node gets an ACL that has no number, the node is written with a deny-all ACL. Replay then sets
+    its real ACL.
     """
     keys: dict[Acl, int] = {acl: number for number, acl in enumerate(tree.acls, 1)}
     sealed = keys.setdefault(_DENY_ALL_ACL, len(keys) + 1)
@@ -311,7 +312,10 @@ class SnapshotParser:
             self._state = _ACL_HEAD if self._left else _NODES
 
     def _acl_entry(self, buffer: bytes, position: int) -> int:
-        """Read one ACL entry. Return its end, or the negated number of bytes from ``position`` needed to continue."""
+        """Read one ACL entry, and return its end offset.
+
+        If the entry is incomplete, return ``-n``, where ``n`` is the number of bytes needed, counted from ``position``.
+        """
         fields: list[str] = []
         at = position + 4
         for _ in range(2):

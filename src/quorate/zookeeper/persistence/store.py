@@ -71,7 +71,7 @@ class StoreSettings:
         snap_size: The same, for bytes of log; 0 or less disables it. With None, it depends on the size of the tree.
         snapshot_turn: The bytes of a snapshot that are written in one slice.
         log_size: The size at which a new log file starts. With 0, only a snapshot starts one.
-        trust_empty_snapshot: Whether a log without a snapshot is replayed, which upgrades from ZooKeeper 3.4 need.
+        trust_empty_snapshot: Whether a log without a snapshot is replayed. An upgrade from ZooKeeper 3.4 needs this.
         autocreate: db.autocreate: whether an empty directory is trusted without the file ``initialize``.
         separate: Whether the log has a directory of its own.
         compression: The compression of new snapshots, as a constant of ``compression.py``.
@@ -377,7 +377,11 @@ class Store:
         self._steps([(self._log_disk, group) for group in groups], finished)
 
     def _keep_unless_contained(self, zxid: int, entries: list[ZabEntry] | None, finished: Done) -> None:
-        """Set the history aside if a truncation after ``zxid``, or a snapshot with ``entries``, may lose a write."""
+        """Set the history aside if the next operation may lose a write.
+
+        If ``entries`` is None, that operation truncates the log after ``zxid``. Otherwise it installs a snapshot at
+        ``zxid``, followed by ``entries``.
+        """
         if self._superblock is None:
             finished(None)
             return

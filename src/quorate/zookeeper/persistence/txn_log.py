@@ -533,10 +533,9 @@ def cut_after(disk: Disk, zxid: int, snapshot_zxid: int) -> tuple[list[list[Oper
 
 
 def _kept_prefix(disk: Disk, path: str, zxid: int) -> tuple[int, int, bool]:
-    """Read a file up to its first transaction after ``zxid``.
+    """Read the part of a file that a truncation after ``zxid`` would keep.
 
-    Return the highest zxid before it (or -1), the offset at which that part ends, and whether there is such a
-    transaction.
+    Return the highest zxid in that part (or -1), the part's end offset, and whether more transactions follow it.
     """
     reader = LogReader(disk, path)
     last, end = -1, 0

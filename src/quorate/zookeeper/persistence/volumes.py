@@ -1,4 +1,4 @@
-"""The file that shows that a separate ``dataLogDir`` belongs to its ``dataDir``.
+"""Uses a marker file to check that a separate ``dataLogDir`` belongs to its ``dataDir``.
 
 Both directories have the file in ``version-2``, with the same two random ids. The first identifies the pair of
 directories. The second identifies the log, and is generated again for each empty ``dataLogDir``. Apache ignores the

@@ -69,7 +69,7 @@ def fix_acl(acl: Acl, identities: tuple[Id, ...], schemes: frozenset[str] = BUIL
 
 
 def expansion(acls: list[Acl], identities: tuple[Id, ...], schemes: frozenset[str]) -> int:
-    """Return a lower bound of the encoded bytes with which ``fix_acl`` would replace ``auth`` in these ACLs."""
+    """Return a lower bound on the encoded size of these ACLs' ``auth`` entries after ``fix_acl`` expands them."""
     count = sum([len({entry for entry in acl if entry.scheme == "auth"}) for acl in acls])
     return count and count * sum([12 + len(scheme) + len(id_) for scheme, id_ in _authenticated(identities, schemes)])
 

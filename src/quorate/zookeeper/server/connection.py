@@ -63,7 +63,7 @@ _pack_reply: Final = Struct(">iiqi").pack
 """Packs the frame length and the ReplyHeader: xid, zxid, error."""
 
 FLUSH_BYTES: Final = 256 * 1024
-"""The queued bytes at which replies are written. Reading continues only if the client keeps up."""
+"""Replies are written once this many bytes are queued. Reading continues only if the client keeps up."""
 UNREAD_MAX = 64 << 20
 """A client that does not read is disconnected when more than this many bytes are queued for it.
 

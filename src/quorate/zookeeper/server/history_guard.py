@@ -103,7 +103,8 @@ class HistoryGuard:
             end = max(end, snapshot)
         if end <= last or (epoch_of(end) == epoch_of(last) and last & LAST_COUNTER):
             self._end = min(end, last)
-        # Either zxid proves the epoch. If ``version-2`` is an old copy, ``last`` is a lost zxid from a later epoch.
+        # The last term's epoch is established if ``last`` or ``_end`` belongs to it. Check both, because ``last`` is a
+        # lost zxid from a later epoch if ``version-2`` is an old copy.
         self._established = terms[-1].epoch in (epoch_of(last), epoch_of(self._end))
 
     def stop(self) -> None:
@@ -149,8 +150,8 @@ class HistoryGuard:
     def check_leader(self, sid: int) -> str | None:
         """Return the reason to stop instead of accepting DIFF, TRUNC or SNAP, or None.
 
-        The check waits for these packets because only then has a quorum confirmed that the leader must have every
-        committed transaction.
+        The check waits for these packets because they show that a quorum has accepted the leader. Only from then on is
+        the leader required to have every committed transaction.
         """
         theirs = self._offered or TermHistory()
         fork = fork_of(self.history, theirs._replace(end=self._end))

@@ -28,7 +28,11 @@ def _is_accepted(config: MemberConfig, recovered: Recovered) -> bool:
 
 
 def awaited(config: MemberConfig, recovered: Recovered) -> int:
-    """Return the zxid that another voter must have to get the vote of a member that has lost history, or 0."""
+    """Return the lost zxid that this member waits for, or 0.
+
+    If the abstaining members form a quorum, they may have had the only copies. This member then keeps abstaining until
+    a candidate has reached this zxid.
+    """
     return 0 if _is_accepted(config, recovered) or config.ensemble.voters == (config.my_id,) else recovered.lost
 
 

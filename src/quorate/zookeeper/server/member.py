@@ -93,7 +93,7 @@ from quorate.zookeeper.tree.data_tree import DataTree
 log = getLogger(__name__)
 
 _APPLY_BYTES = 256 << 10
-"""The bytes of its transaction backlog that a learner applies in one drain while it is not serving yet.
+"""A learner that is not serving yet applies this many bytes of its transaction backlog in one drain.
 
 Working in slices lets the learner keep answering pings. See ``_next_slice``.
 """
@@ -371,8 +371,8 @@ class ZooKeeperMember(Driver):
         so that the member's role is up to date after each drain.
         """
         deferred = self._deferred
-        # Handle at least as many events as have just arrived, because the backlog must shrink however fast new entries
-        # are committed.
+        # Handle at least as many events as have just arrived, because the backlog must shrink no matter how fast new
+        # entries are committed.
         minimum = len(new) if deferred else 0
         deferred += new
         following = self.peer is not None and self.peer.learner is not None

@@ -123,7 +123,7 @@ def check_not_smaller(config: MemberConfig, served: ServedList | None, found: Re
 
 
 def larger_list(config: MemberConfig, lists: Sequence[Configuration], current: bool) -> Configuration | None:
-    """Return the entry of ``lists`` against which the configured list violates rule 4, or None.
+    """Check the configured list against ``lists`` by rule 4. Return the entry that shows a violation, or None.
 
     ``lists`` comes from ``used_lists``. ``current`` is true if the member has used no other list since the last entry.
     """
@@ -139,7 +139,8 @@ def larger_list(config: MemberConfig, lists: Sequence[Configuration], current: b
             return used
     myself, active = [config.my_id], config.ensemble
     if _is_later_reconfig(own.version, last.version):
-        # A member can miss a reconfig, but not one that makes it a quorum alone: the commit needs its acknowledgement.
+        # A member can miss a reconfig. But if the member alone is a quorum of the new list, it must have logged that
+        # reconfig, because the commit needed its acknowledgement.
         logged = any(used.version >= active.version and used.is_quorum(myself) for used in lists)
         return last if active.is_quorum(myself) and not logged and not last.is_quorum(myself) else None
     alone = own.is_quorum(myself) and not last.is_quorum(myself)
@@ -158,7 +159,7 @@ class MembershipGuard:
         self._announced: dict[int, Configuration] = {}
         """The list in the last vote of each connected member."""
         self._verified = config.ensemble.version
-        """The latest version that is known to have our voters."""
+        """The latest version of the member list that is known to have the same voters as our list."""
 
     def check_data_folder(self, folder: str, config_node: bytes, tail: Sequence[ZabEntry]) -> None:
         """Check the recovered state: the data of /zookeeper/config in the snapshot, and the log after the snapshot."""

@@ -437,7 +437,8 @@ class Server(ConnectionServer):
             write_i32_be(out, request.op)
             out.write(request.body)
             self._core.send_to_leader(Service(REQUEST, out.getvalue(), request.identities))
-        # Otherwise the leader was just lost, and the next drain disconnects this client without a reply.
+        # If this member neither leads nor follows, it has just lost its leader. The next drain then disconnects this
+        # client without a reply.
         self._schedule()
 
     def received(self, link: int, message: Service) -> None:

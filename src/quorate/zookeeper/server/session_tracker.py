@@ -184,7 +184,7 @@ class SessionTracker:
         return {session: entry.timeout for session, entry in self._sessions.items()}
 
     def expiries(self) -> dict[int, list[int]]:
-        """Return the sessions by expiry time, with both sorted."""
+        """Return the sessions by expiry time. The times and the session ids are sorted."""
         return {bucket * self._tick: sorted(self._buckets[bucket]) for bucket in sorted(self._buckets)}
 
     def _put(self, entry: Session, expires: int) -> None:

@@ -406,10 +406,10 @@ class DataTree:
         return 0
 
     def _drop_newer_children(self, path: str, node: DataNode, names: set[str], zxid: int) -> None:
-        """Delete the children of a node that had none when its deletion was prepared.
+        """Delete the children that replay finds under a deleted node.
 
-        They belong to a later node with the same path, which the fuzzy snapshot already had, and replay creates them
-        again. (Apache keeps them as orphans.)
+        The node had no children when its deletion was prepared. So these children belong to a later node with the same
+        path, which the fuzzy snapshot already contained. Replay creates them again. (Apache keeps them as orphans.)
         """
         self.nodes[path] = node
         for name in sorted(names):

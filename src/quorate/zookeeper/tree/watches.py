@@ -257,13 +257,13 @@ class WatchManager:
         return len(self._data.paths), len(self.data_watchers), self._data.count()
 
     def by_session(self) -> dict[int, list[str]]:
-        """Return the paths with data watches by session, with both sorted."""
+        """Return the paths with data watches by session. Sessions and paths are sorted."""
         sessions: dict[int, list[str]] = {}
         for watcher, paths in self._data.paths.items():
             sessions.setdefault(watcher.session, []).extend(paths)
         return {session: sorted(sessions[session]) for session in sorted(sessions)}
 
     def by_path(self) -> dict[str, list[int]]:
-        """Return the sessions with data watches by path, with both sorted."""
+        """Return the sessions with data watches by path. Paths and sessions are sorted."""
         data = self.data_watchers
         return {path: sorted([watcher.session for watcher in data[path]]) for path in sorted(data)}

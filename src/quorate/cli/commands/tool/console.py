@@ -45,7 +45,7 @@ def _is_on(arguments: argparse.Namespace, name: str) -> bool:
 
 
 async def _await_topic(client: KafkaClient, name: str) -> None:
-    """Wait for a topic. As for Java's clients, the broker creates it if ``auto.create.topics.enable`` is true."""
+    """Wait for a topic. As with Java's clients, the broker creates it if ``auto.create.topics.enable`` is true."""
 
     async def attempt() -> None:
         message = {"topics": [{"name": name}], "allow_auto_topic_creation": True}

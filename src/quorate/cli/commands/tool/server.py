@@ -26,7 +26,7 @@ _VOTER = re.compile(r"([0-9]{1,9})@(?:\[([^\]]+)\]|([^:]+)):([0-9]{1,5}):(.*)")
 
 
 def _is_replaced(file: str) -> bool:
-    """Return whether ``file`` is missing here, and is one that only the original container images contain.
+    """Return whether ``file`` is one of the original container images' configuration files, and is missing here.
 
     The environment variables then take the place of the file.
     """

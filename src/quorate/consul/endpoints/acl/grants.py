@@ -99,7 +99,7 @@ def grants_json(holder: JsonObject, policies: Mapping[str, JsonObject], roles: M
 
 
 def identity_services(holder: JsonObject) -> list[str]:
-    """Return the services for which a stored token or role has an identity, or the templated policy of one."""
+    """Return the services in a token's or role's service identities and ``builtin/service`` templated policies."""
     templated = [one for one in holder.get("TemplatedPolicies", ()) if one["TemplateName"] == "builtin/service"]
     names = [one["TemplateVariables"]["Name"] for one in templated]
     return names + [one["ServiceName"] for one in holder.get("ServiceIdentities", ())]

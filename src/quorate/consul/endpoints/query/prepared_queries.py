@@ -177,7 +177,8 @@ class QueryEndpoints:
     def find(self, name: str, authorizer: Authorizer, agent: str) -> tuple[list[Instance], int | None]:
         """Execute a query for DNS. ``agent`` is the node that ``_agent`` stands for, or empty. Raises HttpError.
 
-        Return its instances, shuffled but with those of its ``Near`` node first, and its TTL in seconds, if any.
+        Return the instances, and the query's TTL in seconds or None. The instances are shuffled, except that those on
+        the query's ``Near`` node come first.
         """
         _, query = self._resolved(name)
         if query["Token"]:

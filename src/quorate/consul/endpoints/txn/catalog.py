@@ -218,7 +218,7 @@ class CatalogTxn:
         return [instance for key, instance in found.items() if instance is not None and key.node == node.name]
 
     def _service(self, node: Node | None, id_: str) -> Instance | None:
-        # Prefer an instance that was registered through Consul's API. Only such an instance's ID ignores case.
+        # Prefer an instance that was registered through Consul's API. IDs from other APIs are case-sensitive.
         matches = (one for one in self._on_node(node) if one.id == id_ or (one.source == SOURCE and _same(one.id, id_)))
         found = min(matches, key=lambda one: one.source != SOURCE, default=None)
         return None if found is None else self.instances.setdefault(found.key, found)

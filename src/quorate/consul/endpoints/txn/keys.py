@@ -2,8 +2,8 @@
 
 The store receives a SEQUENCE with one commit per operation. The response lists each failed operation with its index.
 
-A transaction without writes is a linearizable read. It is not logged, because clients without any permissions may send
-one.
+A transaction without writes is a linearizable read. It is not written to the replicated log, because even clients
+without any permissions may send one.
 """
 
 import json

@@ -144,7 +144,8 @@ class LogDirApis:
 class _DeleteRecordsRequest:
     """A DeleteRecords request in progress.
 
-    ``left`` counts the partitions without a result. It is one higher until the deletion has started in every partition.
+    ``left`` counts the partitions without a result. The count includes an extra 1 until the deletion has started in
+    every partition, so that the response is not sent too early.
     """
 
     def __init__(self, request: Request) -> None:

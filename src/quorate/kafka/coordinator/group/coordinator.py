@@ -77,8 +77,8 @@ class GroupCoordinator:
         self.topics.metadata_changed(delta)
         self.shards.metadata_changed(delta)
         if delta.is_snapshot or delta.deleted:
-            # Delete only the offsets of topics that are gone. A tombstone would also remove newer offsets that are not
-            # committed yet, but these topic names cannot have any.
+            # Delete only the offsets of topics that are gone. A tombstone also removes any newer offset whose write is
+            # still in flight. That is safe here, because no newer offset can exist for these topics.
             deleted = {topic.name for topic in delta.deleted.values()}
             known = set(image.topics) if delta.is_snapshot else image.topics
             for shard in self.shards.by_partition.values():

@@ -42,8 +42,9 @@ class TransactionOperation:
     Args:
         needs_id: Whether the action needs a new producer id when the transactional id is new or its epochs are
             exhausted.
-        ends: True for EndTxn, which waits only for the end of a transaction. With ``transaction.version`` 1, a late
-            duplicate that waited for the start of the next transaction would wrongly end that transaction.
+        ends: True for EndTxn, which waits only for a transition that ends a transaction. It must not wait while the
+            next transaction starts. Otherwise, with ``transaction.version`` 1, a late duplicate of EndTxn would end
+            the new transaction.
     """
 
     def __init__(

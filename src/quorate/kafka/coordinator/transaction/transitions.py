@@ -75,7 +75,10 @@ def check_owner(state: TransactionMetadata, producer_id: int, epoch: int) -> Non
 
 
 def _check_next_id(state: TransactionMetadata, producer_id: int) -> None:
-    """Raise CONCURRENT_TRANSACTIONS for a new producer id that EndTxn has returned, until its markers are written."""
+    """Raise CONCURRENT_TRANSACTIONS if the producer uses its next producer id too early.
+
+    EndTxn may return a new producer id, which becomes valid only once the transaction's markers are written.
+    """
     if producer_id == state.next_producer_id != NONE:
         raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
 
@@ -130,8 +133,8 @@ def end(
         raise KafkaError(ErrorCode.PRODUCER_FENCED)
     status = state.status
     if status in ENDING:
-        # With its new epoch, the producer refers to its next transaction, which it may abort before this one is
-        # complete.
+        # A request with the bumped epoch refers to the producer's next transaction. So it may ask for an abort even
+        # while the current transaction is still being committed.
         if commit != (status == PREPARE_COMMIT) and (is_retry or not bumps_epoch):
             raise KafkaError(ErrorCode.INVALID_TXN_STATE)
         raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
@@ -141,8 +144,8 @@ def end(
         if status != (COMPLETE_COMMIT if commit else COMPLETE_ABORT):
             raise KafkaError(ErrorCode.INVALID_TXN_STATE)
         if state.epoch == EPOCH_MAX:
-            # ``fence`` has left no epoch for the response (KAFKA-20090). To replace the producer id, end a transaction
-            # without partitions.
+            # ``fence`` has used the last epoch, so the response needs a new producer id (KAFKA-20090). Switch to that
+            # id by ending a transaction that has no partitions.
             status = PREPARE_COMMIT if commit else PREPARE_ABORT
             return state._replace(status=status, updated=now, last_epoch=epoch, next_producer_id=fresh_id)
         return None

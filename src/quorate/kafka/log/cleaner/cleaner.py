@@ -183,8 +183,8 @@ class _CleaningPass:
         self._check()
         keys, end = yield from self._build_offset_map(dirty, end, dirty_transactions)
         starts = {start for _, start in partition.epochs.entries()}
-        # Start new delete horizons from this host's clock if it is later than the cluster's time, which may be unknown
-        # or held back by one node.
+        # Compute new delete horizons from this host's time or the cluster's time, whichever is later. The cluster's
+        # time alone is not enough, because it may be unknown, or one node may hold it back.
         retention_ms = partition.settings.delete_retention_ms + max(partition.volume.env.wall_ms() - now_ms, 0)
         record_filter = RecordFilter(keys, end, transactions, partition.producers.states, now_ms, retention_ms, starts)
         before = partition.segments.size

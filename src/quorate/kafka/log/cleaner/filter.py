@@ -68,8 +68,8 @@ class CleanedTransactionMetadata:
     def end(self, data: bytes, at: int, batch: BatchHeader) -> tuple[bool, AbortedTxn | None]:
         """Process a control batch.
 
-        Return whether no batch of its transaction remains, and the aborted transaction that must stay in the
-        transaction index, if any.
+        Return a pair. The first item is True if no batch of the transaction remains. The second is the aborted
+        transaction that must stay in the transaction index, or None.
         """
         self._begin(batch.last_offset)
         marker = read_marker(data, at, batch)

@@ -49,7 +49,7 @@ class LogEvidence:
         self.written_from = manifest.written_from
         """Quorate wrote the log from this offset on. Before it, Kafka's cleaner may have left gaps between segments."""
         self.epochs_from = manifest.epochs_from
-        """The leader epochs of batches before this offset are not verified, and later batches may have lower ones."""
+        """Leader epochs are not verified before this offset. Up to it, they may decrease from one batch to the next."""
         self.cleaned_offset = manifest.cleaned_offset
         """The log is compacted up to this offset, or -1 if it was never compacted."""
         self.rewriting = manifest.rewriting

@@ -99,7 +99,7 @@ class LogSegments:
     def remove(self, segments: Sequence[LogSegment], ending: str = REPLACED) -> list[Operation]:
         """Remove segments in the given order. Other classes must not remove the active one.
 
-        Their files get the suffix ``ending``, so that reads in progress can continue.
+        The removed segments' files get the suffix ``ending``, so that reads in progress can continue.
         """
         operations: list[Operation] = []
         snapshots = set(self.snapshots)

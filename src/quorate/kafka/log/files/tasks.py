@@ -16,7 +16,7 @@ class LogTasks:
     Invariants:
         - A callback is never called from within a call to the log.
         - ``stop`` ends all tasks and drops the callbacks, because a new log may get the same directory name.
-        - No task starts after ``stop``. A read that outlives the log may still try to start a task.
+        - No task starts after ``stop``, even if a read that outlives the log tries to start one.
     """
 
     __slots__ = ("_running", "_stopped", "_volume", "on_change", "on_damage", "truncation")
@@ -53,7 +53,10 @@ class LogTasks:
         return started
 
     def run_as_step(self, steps: Generator[Step, Any, Result]) -> Step:
-        """Return a step that runs ``steps``. Its result is theirs, or None if they fail or the log is deleted first."""
+        """Return a step that runs ``steps`` and passes on their result.
+
+        The result is None if ``steps`` fail, or if the log is deleted before they finish.
+        """
 
         def report_result(resume: Callable[[Any], None]) -> Steps:
             result: Result | None = None

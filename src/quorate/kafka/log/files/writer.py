@@ -79,8 +79,8 @@ class LogWriter:
         self._empty = not segments.size
         """Whether the log has no records yet.
 
-        Its directory and files are not synced before the first append. Otherwise thousands of idle partitions would
-        keep the disk busy.
+        The log's directory and files are not synced before the first append, because syncing thousands of idle
+        partitions would keep the disk busy.
         """
 
     def write(self, segment: LogSegment, size: int, end: int, content: tuple[Data, ...]) -> None:
@@ -135,8 +135,8 @@ class LogWriter:
             operations.append(Write(path, position, (chunk,)))
             self._volume.tails.add(self.tail, position, chunk)
         else:
-            # Use one write for each piece. The disk would copy the pieces of a single write into one buffer, whereas it
-            # passes adjacent writes to one system call.
+            # Use one write for each piece, because the disk would copy the pieces of a single write into one buffer.
+            # Adjacent writes still share one system call.
             for piece in pieces:
                 operations.append(Write(path, position, (memoryview(piece),)))
                 position += len(piece)

@@ -31,8 +31,8 @@ _NUMBER = re.compile(r"\s*(?:any|first)?\s*(\d+)\s*\(", re.IGNORECASE)
 def examine(checkup: Checkup, database: PostgresParticipant, own: Pool, timeout: float, prepares: bool) -> Flow[None]:
     """Check the server.
 
-    ``own`` opens connections in the same way as transactions do. Their settings may differ from those of recovery's
-    connections.
+    The pool ``own`` opens connections in the same way as transactions do. It is needed because the connections of
+    recovery may have different settings.
 
     ``prepares`` is false for the database that holds the decision log.
     """

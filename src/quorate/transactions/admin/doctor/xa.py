@@ -25,8 +25,8 @@ _THREADS_RUNNING = slice(10, 12)
 def examine(checkup: Checkup, database: XaParticipant, own: Pool, timeout: float) -> Flow[None]:
     """Check the server.
 
-    ``own`` opens connections in the same way as transactions do. Their settings may differ from those of recovery's
-    connections.
+    The pool ``own`` opens connections in the same way as transactions do. It is needed because the connections of
+    recovery may have different settings.
     """
     settings, proxied = yield from own.use(_settings)
     if settings["read_only"] != "OFF":

@@ -37,7 +37,7 @@ REQUEST_BYTES = 4 << 20
 METADATA_AGE_MAX = 1 * MINUTE
 """The time for which a topic's partitions are cached. Keys are spread over added partitions after this time."""
 _NEW_TOPIC_TIMEOUT = 500 * MILLISECOND
-"""The time for which an unknown topic is looked up again, because a broker may not have heard of it yet."""
+"""How long to retry the lookup of an unknown topic, because a broker may not have heard of it yet."""
 _ANY_BROKER_TIMEOUT = 2 * SECOND
 """How long to wait for one broker before trying the next, if any broker can serve the request."""
 _PRODUCE_TIMEOUT = 30 * SECOND
@@ -290,7 +290,7 @@ class Client:
         return (yield from _retrying(initialize, until))
 
     def end(self, producer: Producer, commit: bool, until: float) -> Flow[Producer | None]:
-        """End the transaction, or confirm that it has ended in this way. Return the id's next transaction.
+        """Commit or abort the transaction, or confirm that this was already done. Return the id's next transaction.
 
         None means that Kafka refused because of the id's state, which proves nothing about the outcome. Aborting a
         transaction that has not begun prevents it from beginning.

@@ -92,7 +92,7 @@ class _ActiveBranch:
 
     Attributes:
         claimed: True if an entry may name the branch.
-        entry: The entry as this process wrote it, until the first attempt to end the branch takes it.
+        entry: The entry as this process wrote it. It becomes None at the first attempt to end the branch.
         in_order: False from the vote until the branch has committed at the first attempt.
         partitions: The ``Offset.key`` of its offsets, once it is being prepared.
         reserved: True if the branch holds one of the ``max_open`` slots for prepared branches.
@@ -318,7 +318,8 @@ class KafkaParticipant(LogBackedParticipant):
             except _ChangedError:
                 continue
             except Exception:
-                # Keep the id for the next branch. If this write is applied after all, that branch's write fails.
+                # Keep the id for the next branch. If the failed write is applied after all, it changes the entry's
+                # version, so the next branch's compare-and-set fails.
                 self._idle.appendleft(previous._replace(producer=producer))
                 raise
 
@@ -524,8 +525,8 @@ class KafkaParticipant(LogBackedParticipant):
         """
         version, unused = self._unwritten.pop(entry.name, (None, None))
         if unused is not None and version == entry.version:
-            # Reuse the transaction from the failed write. That write may still be applied, but it replaces the same
-            # version as the write below, so at most one of them succeeds.
+            # An earlier attempt failed to write the entry, so reuse its unused Kafka transaction. The earlier write may
+            # still be applied, but it replaces the same version as the write below, so at most one of them succeeds.
             producer = unused
         elif entry.status is Status.REPUBLISHING:
             producer = yield from self._start_over(_producer(entry), until)
@@ -627,7 +628,7 @@ class KafkaParticipant(LogBackedParticipant):
         try:
             entry = yield from self._find(branch)
         except _LostEntryError:
-            # Without its entry, no process ends the branch, and Kafka aborts it unless it has committed.
+            # The entry is lost, so no process will end the branch. If the branch is still open, Kafka will abort it.
             decided = yield from self._decision(branch.gtid)
             return Outcome.ABORTED if decided and decided.decision is Decision.ABORT else Outcome.UNKNOWN
         if entry is not None and entry.is_unfinished:

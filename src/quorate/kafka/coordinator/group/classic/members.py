@@ -134,7 +134,7 @@ class ClassicMembers:
         return any(supported.get(name, 0) == members for name, _ in protocols)
 
     def choose_protocol(self) -> str:
-        """Return the protocol that all members support and most of them prefer. Raises ValueError without members."""
+        """Return the most popular of the protocols that all members support. Raises ValueError without members."""
         supported, members = self._supported, len(self.by_id)
         votes: dict[str, int] = {}
         for member in self.by_id.values():

@@ -114,7 +114,7 @@ def reconcile(
         target: The member's target assignment. It can shrink within an epoch, when the member unsubscribes.
         owned: The partitions that the member reports as owned, or None if it reports nothing.
         taken: Tells whether another member owns a partition.
-        safeguards: False if a member that must revoke again keeps its epoch, as in Kafka.
+        safeguards: Whether to bump the epoch between two consecutive revocations. Kafka does not bump it.
     """
     if member.state == STABLE and member.epoch == epoch and member.assigned <= target:
         return member
