@@ -674,6 +674,13 @@ class SimMariaDB(SimDatabase):
         self.end(txn, statement.startswith("XA COMMIT"))
         return StatementResult("")
 
+    def _lock_owner(self, lock: str) -> int | None:
+        owners = [txn.owner for txn in self.txns.values() if txn.lock == lock and txn.owner]
+        checking = self._checks.get(lock)
+        if checking in self.sessions:
+            owners.append(checking)
+        return owners[0] if owners else None
+
     def _query(self, statement: str) -> StatementResult:
         if _TIDIED.search(statement) is not None:
             for name in self._expired(statement):
@@ -690,12 +697,7 @@ class SimMariaDB(SimDatabase):
                     rows.append((0x51524154, len(gtid), len(branch), (gtid + branch).encode()))
             return StatementResult("", rows)
         if statement.startswith("SELECT IS_USED_LOCK"):
-            lock = statement.partition("('")[2].partition("')")[0]
-            owners = [txn.owner for txn in self.txns.values() if txn.lock == lock and txn.owner]
-            checking = self._checks.get(lock)
-            if checking in self.sessions:
-                owners.append(checking)
-            return StatementResult("", [(owners[0] if owners else None,)])
+            return StatementResult("", [tuple(map(self._lock_owner, re.findall(r"\('(.*?)'\)", statement)))])
         if statement.startswith("KILL"):
             target = self.sessions.get(int(statement.split()[1]))
             if target is None:

@@ -189,6 +189,30 @@ def test_recovery_waits_for_the_owner(bank: Bank) -> None:
         participant.pool.close()
 
 
+def test_recovery_looks_up_many_owners_in_one_query(bank: Bank, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.transactions.participants.xa.OWNERS_PER_QUERY", 3)
+    (_, stock) = bank.participants()
+    branches = [Branch(new("facts", time.time(), TRANSACTION_TIMEOUT, number), "stock") for number in range(1, 6)]
+    for branch in branches:
+        BlockingExecutor().run(stock.begin_on(branch, stock.connect(), TRANSACTION_TIMEOUT))
+        with stock.session_of(branch).connection.cursor() as cursor:
+            cursor.execute("update accounts set balance = 0 where id = %s", [branches.index(branch) + 1])
+        run(stock, "prepare", branch)
+    (_, elsewhere) = bank.participants()
+    for branch in branches[:2]:
+        run(elsewhere, "fence", branch)
+
+    steps: list[tuple[str, str]] = []
+    listed = BlockingExecutor(lambda when, point: steps.append((when, point))).run(elsewhere.recover())
+    for branch in branches:
+        run(elsewhere, "rollback", branch)
+        stock.let_go(branch)
+    for participant in (stock, elsewhere):
+        participant.pool.close()
+    assert {one.branch.gtid: one.live for one in listed} == {one.gtid: one in branches[2:] for one in branches}
+    assert steps.count(("after", "stock: owner")) == 2
+
+
 # ---- 4: one lost response breaks atomicity
 
 

@@ -67,6 +67,7 @@ ALONE_RETENTION = 3 * CLOCK_SKEW_MAX
 The transaction's coordinator stops querying the row before then.
 """
 TIDY_ROWS = 10_000
+OWNERS_PER_QUERY = 100
 NO_WAIT = "SET SESSION innodb_lock_wait_timeout = 0"
 """Keeps a recovery session from waiting for row locks.
 
@@ -389,17 +390,27 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             gtrid, participant = (part.decode("ascii", "replace") for part in parts)
             gtid = parse(gtrid) if format_ == FORMAT else None
             branch = None if gtid is None or participant != self.name else Branch(gtid, self.name)
-            live = False
-            if branch is not None:
-                live = (yield from self._owner(branch)) is not None
-            found.append(Prepared(f"{gtrid}/{participant}", branch, None, "", live))
+            found.append(Prepared(f"{gtrid}/{participant}", branch))
+        own = {prepared: prepared.branch for prepared in found if prepared.branch is not None}
+        owners = yield from self._owners(list(own.values()))
+        for prepared, owner in zip(own, owners, strict=True):
+            prepared.live = owner is not None
         return found
+
+    def _owners(self, branches: Sequence[Branch]) -> Flow[list[int | None]]:
+        """Return the id of the connection that owns each branch, or None for a branch without an owner."""
+        lookups = [f"IS_USED_LOCK({lock_name(branch)})" for branch in branches]
+        owners: list[int | None] = []
+        for first in range(0, len(lookups), OWNERS_PER_QUERY):
+            columns = ", ".join(lookups[first : first + OWNERS_PER_QUERY])
+            result = yield from self._execute_pooled(f"SELECT {columns}", "owner")
+            owners += [None if owner is None else int(owner) for owner in result.rows[0]]
+        return owners
 
     def _owner(self, branch: Branch) -> Flow[int | None]:
         """Return the id of the connection that owns the branch, or None."""
-        result = yield from self._execute_pooled(f"SELECT IS_USED_LOCK({lock_name(branch)})", "owner")
-        found = result.rows[0][0]
-        return None if found is None else int(found)
+        (owner,) = yield from self._owners([branch])
+        return owner
 
     def _owner_gone(self, branch: Branch) -> Flow[None]:
         """Kill the branch's connection, and wait until the server has freed its user lock."""
