@@ -4,9 +4,10 @@ They are forked from one parent that has imported everything, because the import
 
     python -m tests.faults.chaos.transactions.crash_runner MODULE 6 < tasks.json
 
-``MODULE`` defines ``die(task)``, which must not return.
+``MODULE`` defines ``die(task)``, which must not return. It may also define ``preload()``, which the parent calls.
 """
 
+import gc
 import importlib
 import json
 import os
@@ -41,13 +42,16 @@ def _child(die: Any, task: dict[str, Any]) -> int:
 
 
 def main() -> int:
-    die = importlib.import_module(sys.argv[1]).die
+    worker = importlib.import_module(sys.argv[1])
+    if hasattr(worker, "preload"):
+        worker.preload()
+    gc.freeze()  # A collection in a child would copy all of the parent's memory.
     tasks, at_once = json.load(sys.stdin), int(sys.argv[2])
     running: dict[int, int] = {}
     survived = []
     for number in range(len(tasks) + at_once):
         if number < len(tasks):
-            running[_child(die, tasks[number])] = number
+            running[_child(worker.die, tasks[number])] = number
         if running and (len(running) == at_once or number >= len(tasks)):
             process, status = os.wait()
             task = tasks[running.pop(process)]

@@ -3,6 +3,7 @@
 A ``Task`` describes one coordinator, which has a space, an account and a consumer group of its own.
 """
 
+import importlib
 import os
 import signal
 import time
@@ -21,6 +22,7 @@ from tests.support.limits import TIMEOUT_S
 
 from quorate import transactions
 from quorate.errors import QuorateError
+from quorate.kafka.protocol.messages import compile_ahead
 from quorate.transactions.errors import AbortedError, InDoubtError, NotYetAppliedError, ParticipantError
 from quorate.transactions.sync import Coordinator, Transaction
 
@@ -31,6 +33,16 @@ Point = tuple[str, str, int]
 """The time ("before" or "after"), the name of a step, and the number of that step among those with its name, from 1."""
 _INCIDENTAL = ("connect", "wait for a connection", ": begin", "log: amend", "enrollment's register")
 _LOOKUPS = ("FindCoordinator", "Metadata")
+_KAFKA_VERSIONS = {
+    "ApiVersions": 0,
+    "DescribeTransactions": 0,
+    "EndTxn": 5,
+    "FindCoordinator": 4,
+    "InitProducerId": 4,
+    "Metadata": 12,
+    "Produce": 12,
+    "TxnOffsetCommit": 5,
+}
 
 
 class Task(TypedDict):
@@ -260,6 +272,15 @@ def run(task: Task, reach: Callable[[Point], None]) -> dict[str, str]:
             return outcomes | ACTIONS[task["action"]](coordinator, task)
         finally:
             steps.armed = False
+
+
+def preload() -> None:
+    """Do what each forked process would otherwise repeat: import the drivers, and compile a transfer's codecs."""
+    for module in ("kafka", "databases", "drivers.psycopg", "drivers.pymysql", "logs.local"):
+        importlib.import_module(f"quorate.transactions.{module}")
+    for api, version in _KAFKA_VERSIONS.items():
+        compile_ahead(f"{api}Request", version, ())
+        compile_ahead(f"{api}Response", version, None)
 
 
 def die(task: Task) -> None:

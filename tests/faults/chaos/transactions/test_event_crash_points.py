@@ -40,6 +40,8 @@ AT_ONCE = 4
 BATCH = 40
 """The number of processes for one call of ``crash_each``, which has a time limit."""
 ACCOUNTS = 2000
+CONNECTIONS = "1000"
+"""The limit of each database. About 160 coordinators can be paused at once, each with up to five connections."""
 ROUNDS = 8
 """The number of attempts to reach a point. On a busy machine, a transaction may time out before it."""
 SHORT, LONG, NEVER = 2.0, 60.0, 900.0
@@ -267,8 +269,8 @@ def bank(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bank]:
     if reason := why_no_postgres() or why_no_mysql():
         pytest.skip(reason)
     folder = tmp_path_factory.mktemp("databases")
-    postgres = Postgres(folder / "postgres", {"max_connections": "400", "max_prepared_transactions": "400"})
-    mysql = MySQL(folder / "mysql", {"max-connections": "400"})
+    postgres = Postgres(folder / "postgres", {"max_connections": CONNECTIONS, "max_prepared_transactions": "400"})
+    mysql = MySQL(folder / "mysql", {"max-connections": CONNECTIONS})
     with postgres, mysql:
         yield Bank(postgres, mysql, ACCOUNTS)
 
