@@ -5,13 +5,16 @@ Fix: repeat the commit until its outcome is known, and the transaction only if i
 as Kafka is down, and a process that dies meanwhile never learns the outcome.
 """
 
+import sys
 from threading import Lock
 from uuid import uuid4
 
 from _shared import FIXED, new_producer, serve
 from confluent_kafka import KafkaException
 
-SETTINGS = {"transactional.id": "transfers", "retry.backoff.ms": 1500, "retry.backoff.max.ms": 1500}
+PORT = sys.argv[1]
+# Each copy of the app has its own transactional id, because producers with the same id fence each other.
+SETTINGS = {"transactional.id": f"transfers-{PORT}", "retry.backoff.ms": 1500, "retry.backoff.max.ms": 1500}
 one_at_a_time = Lock()
 
 
