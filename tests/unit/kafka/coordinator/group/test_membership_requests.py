@@ -291,6 +291,17 @@ def test_group_is_downgraded_when_its_last_new_member_leaves() -> None:
     assert owned == {first: [0, 1], member: []}
 
 
+def test_member_of_an_earlier_epoch_that_waits_during_a_downgrade_is_asked_to_rejoin() -> None:
+    bench = GroupBench(OFFSETS_TOPIC)
+    bench.ask(beat("a", subscribed_topic_names=[]))
+    first, _ = (bench.ask(join()) for _ in range(2))
+    member, generation = first["member_id"], first["generation_id"]
+    with bench.stalled():
+        calls = (beat("a", -1), heartbeat(member, generation), sync(member, generation))
+        replies = [bench.begin(call) for call in calls]
+    assert [error(reply()) for reply in replies] == [0] + [ErrorCode.REBALANCE_IN_PROGRESS] * 2
+
+
 def test_join_and_leave_that_wait_during_a_downgrade_apply_to_the_classic_group() -> None:
     bench = GroupBench(OFFSETS_TOPIC)
     bench.ask(beat("a", subscribed_topic_names=[]))

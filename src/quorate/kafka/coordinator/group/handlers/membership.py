@@ -67,13 +67,16 @@ class MembershipApis:
     def _when_not_busy(
         self, request: Request, shard: GroupShard, group: ConsumerGroup, action: Callable[[ErrorCode], None]
     ) -> None:
-        """Like ``GroupShard.when_not_busy``. If the group is downgraded first, the classic group gets the request."""
+        """Like ``GroupShard.when_not_busy``, but also handle a downgrade of the group while the request waits."""
 
         def resume(code: ErrorCode) -> None:
-            if code == DOWNGRADED:
+            if code != DOWNGRADED:
+                action(code)
+            elif request.header.api in (Api.JOIN_GROUP, Api.LEAVE_GROUP):
                 self.handlers()[request.header.api](request)
             else:
-                action(code)
+                # Ask the member to rejoin. The classic group could reject its generation or its protocol.
+                action(ErrorCode.REBALANCE_IN_PROGRESS)
 
         shard.when_not_busy(group, resume)
 
