@@ -183,7 +183,7 @@ def build_of(definition: Definition, project: Project) -> Build:
     options = definition.keys.get("build")
     if not options:
         return Build(definition.keys.get("image") or "", [])
-    context, origin = options.get("context") or Mount(definition.folder, definition.name.origin)
+    context, origin = options["context"]
     path = context / (options.get("dockerfile") or "Dockerfile")
     inline = options.get("dockerfile_inline")
     start = inline.origin if inline else Origin(str(path), 0)

@@ -9,7 +9,7 @@ Source: the Compose Specification ("Services", "Merge", "Include", "Profiles").
 import os
 import re
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -37,15 +37,13 @@ class Definition:
     """The definition of one service. ``Interpolation`` explains ``unset`` and ``errors``."""
 
     name: Text
-    folder: Path
-    """The folder of the project that first defines the service. It is the default build context."""
     keys: dict[str, Any] = field(default_factory=dict)
     unset: list[str] = field(default_factory=list)
     errors: list[ConfigError] = field(default_factory=list)
 
     def merged(self, later: "Definition") -> "Definition":
         keys = _merge(self.keys, later.keys)
-        return Definition(later.name, self.folder, keys, self.unset + later.unset, self.errors + later.errors)
+        return Definition(later.name, keys, self.unset + later.unset, self.errors + later.errors)
 
 
 class _Scope(NamedTuple):
@@ -79,6 +77,14 @@ class Document:
         scope = scope._replace(variables={**scope.variables, "COMPOSE_PROJECT_NAME": self.name})
         for path, content in zip(paths, contents, strict=True):
             self._add(content, path, scope)
+        self._set_default_contexts(self.services, scope.folder)
+
+    def _set_default_contexts(self, names: Iterable[str], folder: Path) -> None:
+        """Use a project's folder for each ``build`` that has no context once the project's files are merged."""
+        for name in names:
+            service = self.services[name]
+            if (build := service.keys.get("build")) and not build.get("context"):
+                build["context"] = Mount(folder, service.name.origin)
 
     def _scope(self, folder: Path, env_files: list[Path], outer: _Scope, origin: Origin) -> _Scope:
         if not env_files and (folder / ".env").is_file():
@@ -111,7 +117,7 @@ class Document:
             except MALFORMED:
                 raise _malformed(section) from None
         for name in content.get("services", {}):
-            earlier = self.services.get(name, Definition(name, scope.folder))
+            earlier = self.services.get(name, Definition(name))
             self.services[name] = earlier.merged(self._service(name, content, path, scope))
 
     def _include(self, entry: dict[str, Any], scope: _Scope) -> None:
@@ -119,9 +125,11 @@ class Document:
         folder = scope.path(entry.get("project_directory") or os.path.dirname(names[0]))
         env_files = [scope.path(each) for each in _as_list(entry.get("env_file"))]
         inner = self._scope(folder, env_files, scope, names[0].origin)
+        earlier = set(self.services)
         for name in names:
             path = scope.path(name)
             self._add(self._read(path, inner, name.origin), path, inner)
+        self._set_default_contexts(self.services.keys() - earlier, folder)
 
     def _service(self, name: Text, content: dict[str, Any], path: Path, scope: _Scope) -> Definition:
         """Return a service of one file, merged over the service that it ``extends``."""
@@ -131,7 +139,7 @@ class Document:
         written = interpolation.apply(content["services"][name] or {})
         if not isinstance(written, dict):
             raise _malformed(name)
-        own = Definition(name, scope.folder, {}, interpolation.unset, interpolation.errors)
+        own = Definition(name, {}, interpolation.unset, interpolation.errors)
         for key, value in written.items():
             try:
                 own.keys[key] = _normalized(key, value, scope)
@@ -152,7 +160,7 @@ def _project_name(contents: Sequence[dict[str, Any]], scope: _Scope) -> str:
     interpolation = Interpolation(scope.variables)
     name = scope.folder.resolve().name
     for content in contents:
-        name = str(interpolation.apply(content.get("name")) or name)
+        name = str(_merge(name, interpolation.apply(content.get("name"))) or name)
     if interpolation.errors:
         raise interpolation.errors[0]
     return re.sub(r"[^a-z0-9_-]", "", name.lower()).lstrip("_-")
@@ -223,7 +231,7 @@ def _build_options(written: dict[str, Any], origin: Origin, scope: _Scope) -> di
             return _assignments(value or {}, scope)
         return Mount(scope.path(value), origin) if option == "context" and value else value
 
-    return {option: normalized(option, value) for option, value in {"args": {}, **written}.items()}
+    return {"args": {}} | {option: normalized(option, value) for option, value in written.items() if value is not None}
 
 
 def _assignments(value: Any, scope: _Scope) -> dict[str, Any]:

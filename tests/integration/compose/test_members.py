@@ -156,9 +156,30 @@ def test_the_default_build_context_is_the_folder_of_the_project_that_has_the_ser
     assert services == {"extending": "redis", "reset": "redis", "included": "zookeeper"}
 
 
+@pytest.mark.parametrize(
+    ("included", "build", "service"),
+    [
+        ("image: zookeeper", "{dockerfile: Dockerfile}", "redis"),
+        ("build: .", "!override {dockerfile: Dockerfile}", "redis"),
+        ("build: .", "{context: !reset null}", "redis"),
+        ("build: .", "{context: null}", "zookeeper"),
+    ],
+)
+def test_the_build_of_an_included_service_is_overridden(load: Load, included: str, build: str, service: str) -> None:
+    files = {
+        "Dockerfile": "FROM redis",
+        "other/Dockerfile": "FROM zookeeper",
+        "other/base.yml": f"services:\n  a:\n    {included}",
+        "compose2.yml": "include: [other/base.yml]",
+        "compose3.yml": f"services:\n  a:\n    build: {build}",
+    }
+    assert load(MASTER, files)["a"].service == service
+
+
 def test_the_project_name_is_a_variable_in_all_files(load: Load) -> None:
     replica = "a: {image: redis, command: '--replicaof ${COMPOSE_PROJECT_NAME}-master-1 6379'}"
-    found = load(MASTER + replica, {"compose2.yml": "name: shop"})
+    replica += "\nb: {image: redis, command: --replicaof shop-master-1 6379}"
+    found = load(MASTER + replica, {"compose2.yml": "name: !override shop"})
     assert f"replicaof {address(found['master'])} 6379" in lines(found["a"], "redis.conf")
 
 
