@@ -181,6 +181,22 @@ def old_on_two_without_a_write(original: Original) -> None:
     original.start(3)
 
 
+def old_and_behind_then_the_third(original: Original, *, misses_a_write: bool = True) -> None:
+    original.start(1, 3)
+    original.driver.must(lambda: bool(original.driver.read(3, original.acknowledged)), "members 1 and 3 serve")
+    if misses_a_write:
+        original.driver.must(lambda: original.write(3), "a write")
+    original.kill(1, 3)
+    original.mount(OLD, 1)
+    original.start(1, 2)
+    original.await_quorum()
+    original.start(3)
+
+
+def old_and_behind_by_an_election(original: Original) -> None:
+    old_and_behind_then_the_third(original, misses_a_write=False)
+
+
 def swapped(original: Original) -> None:
     original.mount(CURRENT, 1, of=2)
     original.mount(CURRENT, 2, of=1)
@@ -277,6 +293,8 @@ SERVES_EVERYTHING: dict[Row, dict[str, bool | None]] = {
     empty_on_all_then_one_mounted: {"zookeeper": False, "consul": False},
     old_on_two_then_the_third: {"kafka": False, "zookeeper": False, "consul": False},
     old_on_two_without_a_write: {"zookeeper": False, "consul": None},
+    old_and_behind_then_the_third: {"zookeeper": False, "consul": None},
+    old_and_behind_by_an_election: {"zookeeper": True, "consul": True},
     empty_log_directories: {"zookeeper": False},
     standalone_joins_new_nodes: {"zookeeper": False},
     only_one_voter_is_listed: {"kafka": None},
