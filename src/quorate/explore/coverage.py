@@ -85,7 +85,7 @@ def _limits(runner: Runner, workloads: Sequence[Workload], apps: Mapping[str, Ap
 def _timer_limits(runner: Runner, profile: Profile, oracles: Collection[Oracle]) -> Iterator[str]:
     """Yield a description of the delayed work that starts too late for the search to see it."""
     scenario = runner.scenario
-    # The search may advance the clock after the scenario's actions, but not after the recorded requests.
+    # Check actions and recorded requests separately. The latter are probed only if an app has background work.
     kinds_of_cases = {oracle.case.is_recorded for oracle in oracles}
     probed_kinds = {oracle.case.is_recorded for oracle in oracles if oracle.has_timer_run}
     if probed_kinds and probed_kinds == kinds_of_cases:

@@ -46,9 +46,10 @@ _ADMITTED = "quorate.admitted"
 def transactional(coordinator: aio.Coordinator | sync.Coordinator, timeout: float | None = None) -> Any:
     """Return a dependency that gives a request its ``Transaction``.
 
-    The transaction commits when the path operation has returned, and is rolled back if that raises an exception. If the
-    transaction is aborted, or a participant is unavailable, the client gets 503 and may repeat the request. If its
-    outcome is unknown, the client gets 500. The reason is only logged, because it names servers.
+    The transaction commits if the path operation returns, and is rolled back if the path operation raises an exception.
+    If the transaction is aborted, or a participant is unavailable, the client gets 503 and may repeat the request. If
+    its outcome is unknown, the client gets 500. The reason is logged but not sent to the client, because it contains
+    server names.
 
     Args:
         coordinator: The asyncio coordinator for ``async def`` path operations, or the blocking one for ``def``. If the

@@ -491,4 +491,4 @@ def test_status_gives_redis_its_own_password(service: str, tmp_path: Path) -> No
         cluster.process.terminate()
         cluster.process.communicate()
     assert done.returncode == 0, done
-    assert "not all tried" not in done.stderr
+    assert "test requests were skipped" not in done.stderr

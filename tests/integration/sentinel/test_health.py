@@ -116,7 +116,7 @@ def test_master_that_refuses_writes_is_not_healthy(tmp_path: Path) -> None:
         assert status(sentinel, "--wait", str(TIMEOUT_S)).returncode == 0
         assert master.execute("DBSIZE") == 0
         master.execute("CONFIG", "SET", "min-replicas-to-write", 2)
-        until_shown(lambda: status(sentinel).stdout, "a new client fails", "NOREPLICAS")
+        until_shown(lambda: status(sentinel).stdout, "a test request failed", "NOREPLICAS")
         assert [status(sentinel, *options).returncode for options in ([], ["--members-only"])] == [1, 0]
 
 

@@ -36,7 +36,7 @@ def test_disks_that_hang(cluster: str, tmp_path: Path, monkeypatch: pytest.Monke
         began = time.monotonic()
         assert not driver.green()
         assert time.monotonic() - began < 3  # The clock is virtual, and --timeout is 1.
-        assert "a new client fails" in driver.messages(1)
+        assert "a test request failed" in driver.messages(1)
 
 
 @pytest.mark.parametrize(

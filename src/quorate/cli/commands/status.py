@@ -65,7 +65,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--members-only",
         action="store_true",
-        help="try no client, and succeed despite problems of partitions or Redis servers, as a readiness probe should",
+        help="for readiness probes: send no test requests, and ignore unhealthy Kafka partitions and Redis servers",
     )
     output.add_argument(parser)
     tls.add_arguments(parser)
@@ -108,7 +108,7 @@ def run(arguments: argparse.Namespace) -> int:
     else:
         sys.stdout.write("\n".join(_table(members, SERVICES[name], verdict) for name, verdict in verdicts.items()))
     for denial in dict.fromkeys(member.denial for member in members if member.denial):
-        sys.stderr.write(f"quorate: warning: a client's requests were not all tried: {printable(denial)}\n")
+        sys.stderr.write(f"quorate: warning: some test requests were skipped: {printable(denial)}\n")
     return 1 if red else 0
 
 
@@ -135,7 +135,7 @@ def _try_clients(
             member.denial = str(error)
         elif error is not None:
             name = member.service.name
-            verdicts[name] = verdicts[name].with_problem(member.shown, f"a new client fails: {error}")
+            verdicts[name] = verdicts[name].with_problem(member.shown, f"a test request failed: {error}")
 
 
 def _verdicts(members: "list[_Member]", members_only: bool, *, discovered: bool) -> dict[str, Verdict]:

@@ -111,7 +111,7 @@ class KafkaRewriter(Rewriter):
 
 
 def _brokers(message: Message) -> list[Message]:
-    """Return the structures that have an address. Those that report an error have none."""
+    """Return the parts of a response that contain a broker's address. Entries that report an error are skipped."""
     listed = [one for field in ("brokers", "coordinators", "node_endpoints") for one in message.get(field) or ()]
     return [one for one in (message, *listed) if one.get("host") and one["port"] > 0]
 
@@ -122,7 +122,7 @@ def _frames(buffer: bytearray, data: bytes) -> Iterator[bytes]:
     while len(buffer) >= 4:
         size = 4 + int.from_bytes(buffer[:4])
         if size > _FRAME_MAX:
-            raise RemoteProtocolError(f"a frame has {size} bytes, expected at most {_FRAME_MAX}, and no TLS")
+            raise RemoteProtocolError(f"a frame has {size} bytes, expected at most {_FRAME_MAX}; TLS is not supported")
         if len(buffer) < size:
             return
         yield bytes(buffer[:size])

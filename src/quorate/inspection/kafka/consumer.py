@@ -49,7 +49,7 @@ class _Cursor:
         self.fetched: Iterator[Record] = iter(())
         """The records of the last Fetch that were not returned yet. They are decoded on demand."""
         self.shares = 1
-        """The size that this partition requests in a Fetch. One share is the response size divided among partitions.
+        """The number of shares that this partition requests. A share is ``_FETCH_BYTES`` divided among the partitions.
 
         While reading up to ``end``, the number doubles until a batch fits. If it stayed too small, each Fetch would
         return the records of only one partition.
@@ -72,7 +72,7 @@ class Consumer:
         self._committed = committed
         self._cursors: list[_Cursor] = []
         self.passed: dict[int, int] = {}
-        """The progress of ``existing``, for some partitions. It has yielded all records below these offsets."""
+        """The offset below which ``existing()`` has yielded all records, for partitions that need another Fetch."""
 
     async def _offsets(self, timestamp: int) -> dict[int, int]:
         keys = [(self._topic.name, partition) for partition in self._partitions]
@@ -288,7 +288,7 @@ class Consumer:
 
 
 def _newest(batches: Iterable[Iterable[Record]], count: int, max_bytes: int | None) -> tuple[deque[Record], bool]:
-    """Return the last records of the batches that fit the limits (at least one), and whether any was dropped."""
+    """Return as many of the last records as the limits allow, but at least one, and whether any was dropped."""
     kept: deque[Record] = deque()
     size, dropped = 0, False
     for batch in batches:

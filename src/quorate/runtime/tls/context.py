@@ -1,7 +1,7 @@
 """SSL contexts whose certificates are reloaded without a restart.
 
-An environment returned by ``secured`` listens and connects with TLS, and is otherwise the same. So no protocol needs to
-know about TLS.
+``AsyncioEnvironment.secured`` takes these contexts, and returns an environment that listens and connects with TLS. So
+no protocol needs to know about TLS.
 """
 
 import logging

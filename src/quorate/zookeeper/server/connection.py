@@ -1,8 +1,8 @@
 """One client connection (ServerCnxn). It reads requests, and writes replies and watch events in ZooKeeper's order.
 
-Replies follow the order of the requests. A read waits for earlier writes of the same session; other reads are served
-from this member's tree at once. A write's watch events precede its reply, because both are queued in the order in which
-the tree changed. Each connection's queue is written once per batch.
+Replies follow the order of the requests. If the session has pending writes, a read waits for them. Otherwise the read
+is served from this member's tree at once. A write's watch events precede its reply, because both are queued in the
+order in which the tree changed. Each connection's queue is written once per batch.
 
 Flow control: a connection stops reading while its client does not read, while the server has too many outstanding
 requests, and until its session is established. All its queues are bounded.
@@ -74,7 +74,7 @@ PENDING_MAX: Final = 2000
 _LARGE_IDENTITY_BYTES: Final = 256
 """The size of a client's identities, in bytes, above which overload is checked after each request.
 
-Every forwarded request carries the identities, so a check after the whole read would be too late.
+Every forwarded request carries the identities, so a check after a whole chunk of requests would be too late.
 """
 HANDSHAKE_TIMEOUT = 10 * SECOND  # Apache's zookeeper.nio.sessionlessCnxnTimeout.
 
@@ -258,8 +258,8 @@ class ClientConnection:
         """True while the client does not read."""
         self._throttled = False
         self._reattach_deferred = False
-        """True if the client is resuming a session but has not logged in yet. Until then, the session is not
-        touched.
+        """True if the client is resuming a session but has not logged in yet. Until then, its requests do not renew the
+        session's timeout.
         """
         self._responded = 0
         """The number of replies to pending requests since the last flush."""
@@ -470,7 +470,10 @@ class ClientConnection:
             server.reopen_session(self)
 
     def _may_read_only(self, request: ConnectRequest) -> bool:
-        """Return whether a read-only member may reply. It can neither create nor renew a global session."""
+        """Return whether this member may accept the session while it is read-only.
+
+        Such a member can neither create nor renew a global session.
+        """
         server = self.server
         return (
             bool(request.read_only) and server.settings.local_sessions and request.session not in server.tree.sessions
@@ -765,7 +768,8 @@ class ClientConnection:
             self._reply(xid, self._read_failed(op), b"")
         else:
             self._reply(xid, _NO_NODE if found is None else 0, found or b"")
-        # Many reads may be due at once. Flush early, to notice a client that does not read before building all replies.
+        # Many reads may be due at once. Flush early. If the client is not reading, we find out before building all the
+        # replies.
         if self._out_bytes >= FLUSH_BYTES:
             self.flush()
 

@@ -70,7 +70,7 @@ class LogWriter:
         """The appended bytes that the volume has not taken yet."""
         self._path = ""
         self._position = self._size = self._end = 0
-        """Their position in the file ``_path``, their length, and the offset after them."""
+        """The position of the queued bytes in the file ``_path``, their length, and the log end offset after them."""
         self._pending_ends: deque[int] = deque()
         """The log end offset after each submission that the disk has not confirmed yet."""
         self.tail = Tail()
@@ -148,7 +148,7 @@ class LogWriter:
         self._flusher.written(self._pending_ends.popleft())
 
     def end_segment(self) -> None:
-        """Submit the queued batches and drop the cached ones, because the next write does not follow them."""
+        """Submit the queued batches and drop the cached ones, because the next write goes elsewhere on disk."""
         self._volume.submit_appends()
         self.tail.clear()
 
