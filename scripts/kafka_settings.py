@@ -22,40 +22,47 @@ NOTES = {
         "With the default value, a silent broker that is also a controller is fenced after 3 s. "
         "See [broker failures](kafka.md#when-a-broker-dies)."
     ),
-    "connections.max.reauth.ms": "Also per listener and mechanism. See [SASL](kafka.md#tls-sasl-and-acls).",
+    "connections.max.reauth.ms": (
+        "It can also be set per listener and mechanism. See [SASL](kafka.md#tls-sasl-and-acls)."
+    ),
     "ssl.cipher.suites": "TLS 1.3 is offered if `TLS_AES_256_GCM_SHA384` is listed.",
     "ssl.client.auth": "As in Kafka, `SASL_SSL` listeners use only their own `listener.name.NAME.ssl.client.auth`.",
     "compression.type": "See [Compression](kafka.md#compression).",
     "compression.zstd.level": "Levels above 19 act as 19, which bounds the compressor's memory.",
     "controller.quorum.bootstrap.servers": (
-        "It is enough for a single controller, for brokers, and for directories that Kafka formatted with "
-        "`--standalone` or `--initial-controllers`. Otherwise, list the controllers in `controller.quorum.voters`."
+        "You can use this setting alone on a broker, in a cluster with one controller, or if Kafka formatted the "
+        "directories with `--standalone` or `--initial-controllers`. Otherwise, list the controllers in "
+        "`controller.quorum.voters`."
     ),
     "controller.quorum.election.timeout.ms": (
-        "500 if it is not set. It rarely matters; see [broker failures](kafka.md#when-a-broker-dies)."
+        "Quorate's default is 500. The value rarely matters; see [broker failures](kafka.md#when-a-broker-dies)."
     ),
     "flush.ms": "Each partition has its own timer. Kafka checks only every `log.flush.scheduler.interval.ms`.",
     "group.consumer.assignment.interval.ms": "A new coordinator does not wait for the rest of the interval.",
-    "log.flush.scheduler.interval.ms": "It is only the default of `log.flush.interval.ms`.",
-    "max.connections": "A connection above the limit is closed. Kafka leaves it in the accept queue.",
+    "log.flush.scheduler.interval.ms": "It has no other effect.",
+    "max.connections": "Quorate closes a connection above the limit, whereas Kafka leaves it in the accept queue.",
     "metadata.log.max.record.bytes.between.snapshots": (
-        "8 MiB if it is not set. A snapshot is also taken after 50,000 entries, and above three segments."
+        "Quorate's default is 8 MiB. A snapshot is also taken after 50,000 entries, or when the log has more than "
+        "three segments."
     ),
-    "metadata.log.segment.bytes": "8 MiB if it is not set.",
-    "min.insync.replicas": "The controller's file sets the [cluster's default](kafka.md#durability) once.",
+    "metadata.log.segment.bytes": "Quorate's default is 8 MiB.",
+    "min.insync.replicas": (
+        "The [cluster's default](kafka.md#durability) is read only once, from the first active controller's "
+        "`server.properties`."
+    ),
     "node.id": "At most 65534 on a controller.",
     "offsets.topic.compression.codec": "Batches above 8 MiB are not compressed.",
     "queued.max.request.bytes": (
-        "It limits partially received requests, and is at least `socket.request.max.bytes`. -1 means 512 MiB. Above "
-        "the limit, Quorate closes a connection, whereas Kafka stops reading."
+        "The limit is at least `socket.request.max.bytes`. -1 means 512 MiB. Above the limit, Quorate closes a "
+        "connection, whereas Kafka stops reading."
     ),
-    "segment.index.bytes": "It is checked once in 256 batches, so an index may exceed it by that many entries.",
-    "socket.listen.backlog.size": "With the default value, the backlog is 4096.",
+    "segment.index.bytes": "The size is checked every 256 batches, so an index may exceed the limit by 256 entries.",
+    "socket.listen.backlog.size": "Quorate treats Kafka's default of 50 as 4096.",
     **dict.fromkeys(
         ("replica.socket.receive.buffer.bytes", "socket.receive.buffer.bytes", "socket.send.buffer.bytes"),
         "With the default value, the kernel sizes the buffer.",
     ),
-    "unclean.leader.election.enable": "As in Kafka, the default that counts is the controller's.",
+    "unclean.leader.election.enable": "As in Kafka, topics take their default from the controller's setting.",
 }
 """Differences from Kafka and other remarks on supported settings, in Markdown."""
 
@@ -68,17 +75,26 @@ This page lists every broker, topic and group setting of Apache Kafka 4.4. Each 
 refused. [Kafka](kafka.md#settings) explains how to set them, and lists the settings that only Quorate has.
 
 The defaults in the tables are Kafka's. A *dynamic* setting can be changed with `kafka-configs` while the broker runs.
-DescribeConfigs returns these descriptions with `include_documentation`, so its texts differ from Apache Kafka's.
+A DescribeConfigs request with `include_documentation` returns the descriptions below, not Apache Kafka's.
 """
 _UNLIMITED = ("2147483647", "9223372036854775807")
 _LITERAL = re.compile(r"'\w+'|__\w+|\w+(?:[.=@:]/*\w+)+")
 _REFUSED = {
-    **{name: ("another Java class", f"without it, {result}") for name, result in unsafe.PLUGINS.items()},
+    **{
+        name: ("any class that is not the setting's default", f"if ignored, {result}")
+        for name, result in unsafe.PLUGINS.items()
+    },
     **{name: ("`true`", why) for name, why in unsafe.FEATURES.items()},
-    "authorizer.class.name": ("any but `StandardAuthorizer`", "without it, every client would have full access"),
-    "sasl.oauthbearer.jwt.validator.class": ("another Java class", "without it, other tokens would be accepted"),
-    "sasl.server.callback.handler.class": ("any but Kafka's own", "without it, other credentials would be accepted"),
-    "ssl.trustmanager.algorithm": ("any but `PKIX` and `SunX509`", "without it, other certificates would be accepted"),
+    "authorizer.class.name": ("any but `StandardAuthorizer`", "if ignored, every client would have full access"),
+    "sasl.oauthbearer.jwt.validator.class": (
+        "any but Kafka's own",
+        "if ignored, tokens would skip that class's checks",
+    ),
+    "sasl.server.callback.handler.class": ("any but Kafka's own", "if ignored, logins would skip that class's checks"),
+    "ssl.trustmanager.algorithm": (
+        "any but `PKIX` and `SunX509`",
+        "if ignored, certificates would skip that algorithm's checks",
+    ),
 }
 
 
@@ -150,7 +166,11 @@ def _lines() -> Iterator[str]:
     found = without_effect()
     for why in NO_EFFECT:
         yield _row(why, _code(*found[why]))
-    text = "A node does not start with these settings, because ignoring them would be unsafe."
+    text = (
+        "A node does not start with these settings, because ignoring them would be unsafe. The two policy settings\n"
+        "and `ssl.engine.factory.class` have no default, so every class is refused, even Kafka's\n"
+        "`DefaultSslEngineFactory`. Only controllers check the policy settings."
+    )
     yield from _header("Refused settings", text, "Setting", "Refused value", "Reason")
     for name, cells in sorted(_REFUSED.items()):
         yield _row(_code(name), *cells)

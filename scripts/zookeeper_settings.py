@@ -20,15 +20,17 @@ This page lists the keys of Apache ZooKeeper 3.10 that Quorate does not implemen
 
 ## Refused settings
 
-These keys enable a safeguard that Quorate lacks, so a member refuses to start unless their value disables it.
+Each of these keys controls a safeguard that Quorate lacks. A member refuses to start if the safeguard is turned on.
 
 | Keys | Reason |
 | --- | --- |
 {refused}
 ## Ignored settings
 
-These keys have no effect. They cause a warning, unless the value matches what Quorate does anyway. `ssl.…` also causes
-one without a TLS port for clients, and `ssl.quorum.…` without `sslQuorum` or `admin.forceHttps`.
+These keys have no effect. They cause a warning, unless the value matches what Quorate does anyway.
+
+Unused TLS keys also cause a warning. The `ssl.…` keys are unused if clients have no TLS port. The `ssl.quorum.…` keys
+are unused if neither the connections between members nor the admin server use TLS.
 
 | Keys | What happens instead |
 | --- | --- |

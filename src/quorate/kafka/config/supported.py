@@ -186,7 +186,7 @@ NO_EFFECT = {
         "max.connection.creation.rate",
         "connection.failed.authentication.delay.ms",
     ),
-    "the cleaner is not throttled, and each log directory has one, with an I/O buffer of fixed size": (
+    "each log directory has one cleaner, which is not throttled and has an I/O buffer of fixed size": (
         "log.cleaner.*",
     ),
     "segment files grow as they are written": ("preallocate", "log.preallocate"),

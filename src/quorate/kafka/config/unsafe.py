@@ -58,7 +58,7 @@ PLUGINS = {
 _TIERED_STORAGE, _MIGRATION = "remote.log.storage.system.enable", "zookeeper.metadata.migration.enable"
 FEATURES = {
     _TIERED_STORAGE: "tiered storage is not supported, and records in remote storage would be missing",
-    _MIGRATION: "finish the migration from ZooKeeper with Apache Kafka 3.9, and then remove this",
+    _MIGRATION: "finish the migration from ZooKeeper with Apache Kafka 3.9, and then remove this setting",
 }
 """The settings that must not be ``true``, each with its error message."""
 

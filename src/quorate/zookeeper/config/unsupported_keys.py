@@ -119,14 +119,16 @@ UNSUPPORTED: dict[str, Unsupported] = {
         WARN, "there is no chain of request processors", OFF
     ),
     "forceSnapshotSync": Unsupported(WARN, "a learner gets a DIFF whenever that is possible", OFF),
-    "snapshotSizeFactor": Unsupported(WARN, "learners outside commitLogCount get a snapshot"),
+    "snapshotSizeFactor": Unsupported(
+        WARN, "a learner gets a snapshot if it is more than commitLogCount transactions behind"
+    ),
     # requests and connections
     "maxCnxns": Unsupported(WARN, "connections are bounded per address by maxClientCnxns", ("0",)),
     "enableEagerACLCheck": Unsupported(WARN, "the ACLs of writes are checked by the leader", OFF),
     "flushDelay": Unsupported(WARN, "all writes that queue up during an fsync go into the next one", ("0",)),
     "maxWriteQueuePollTime": Unsupported(WARN, "all writes that queue up during an fsync go into the next one"),
     "maxBatchSize": Unsupported(WARN, "all writes that queue up during an fsync go into the next one"),
-    "jute.maxbuffer.extrasize": Unsupported(WARN, "a transaction may be longer than any request"),
+    "jute.maxbuffer.extrasize": Unsupported(WARN, "a transaction may exceed jute.maxbuffer by at most 1024 bytes"),
     "largeRequestMaxBytes": Unsupported(WARN, NO_THROTTLE),
     "largeRequestThreshold": Unsupported(WARN, NO_THROTTLE, ("-1",)),
     "request_throttle_max_requests": Unsupported(WARN, NO_THROTTLE, ("0",)),
@@ -175,11 +177,15 @@ UNSUPPORTED: dict[str, Unsupported] = {
     "maxInProcessingDeadWatchers": Unsupported(WARN, WATCHES),
     "bitHashCacheSize": Unsupported(WARN, WATCHES),
     # tree and storage
-    "closeSessionTxn.enabled": Unsupported(WARN, "closing a session always names its ephemerals", ON),
+    "closeSessionTxn.enabled": Unsupported(
+        WARN, "a closeSession transaction always lists the session's ephemeral nodes", ON
+    ),
     "emulate353TTLNodes": Unsupported(WARN, "TTL nodes of 3.5.3 are read as ephemerals", OFF),
     "znode.container.maxPerMinute": Unsupported(WARN, "empty containers are removed as they are found"),
     "serializeLastProcessedZxid.enabled": Unsupported(WARN, "snapshots always record their last zxid", ON),
-    "txnLogSizeLimitInKb": Unsupported(WARN, "a log file ends with a snapshot (snapCount, snapSizeLimitInKb)", ("-1",)),
+    "txnLogSizeLimitInKb": Unsupported(
+        WARN, "each snapshot starts a new log file (snapCount, snapSizeLimitInKb)", ("-1",)
+    ),
     # monitoring
     "admin.httpVersion": Unsupported(WARN, "the admin server speaks HTTP/1.1", ("11",)),
     "jvm.pause.monitor": Unsupported(WARN, PAUSES, ON),
@@ -205,7 +211,7 @@ UNSUPPORTED: dict[str, Unsupported] = {
 
 _TLS_UNSUPPORTED = {
     "context.supplier.class": Unsupported(
-        REFUSE, "there is no Java to load the class, so different certificates would be trusted"
+        REFUSE, "Quorate cannot load the Java class that decides which certificates to trust"
     ),
     "crl": Unsupported(REFUSE, "revoked certificates would be accepted", OFF),
     "ocsp": Unsupported(REFUSE, "revoked certificates would be accepted", OFF),
