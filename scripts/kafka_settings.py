@@ -168,8 +168,7 @@ def _lines() -> Iterator[str]:
         yield _row(why, _code(*found[why]))
     text = (
         "A node does not start with these settings, because ignoring them would be unsafe. The two policy settings\n"
-        "and `ssl.engine.factory.class` have no default, so every class is refused, even Kafka's\n"
-        "`DefaultSslEngineFactory`. Only controllers check the policy settings."
+        "have no default, so a controller refuses every class for them."
     )
     yield from _header("Refused settings", text, "Setting", "Refused value", "Reason")
     for name, cells in sorted(_REFUSED.items()):

@@ -54,6 +54,8 @@ PLUGINS = {
     "ssl.engine.factory.class": "TLS would not use the keys and the checks of that class",
 }
 """The settings that name a Java class, each with the result of ignoring it."""
+_IMPLICIT_CLASSES = {"ssl.engine.factory.class": "org.apache.kafka.common.security.ssl.DefaultSslEngineFactory"}
+"""The classes that Kafka uses for the settings whose default is null."""
 
 _TIERED_STORAGE, _MIGRATION = "remote.log.storage.system.enable", "zookeeper.metadata.migration.enable"
 FEATURES = {
@@ -110,7 +112,7 @@ def check_value(settings: StaticSettings, key: str, name: str, roles: Collection
     shown = settings.shown(key, value)
     # As in Kafka, only controllers apply the policies.
     applies = "controller" in roles or ".policy." not in name
-    if name in PLUGINS and applies and value != definitions.broker()[name].default:
+    if name in PLUGINS and applies and value != _IMPLICIT_CLASSES.get(name, definitions.broker()[name].default):
         raise settings.error(key, f"Quorate cannot load the Java class {shown}, and without it {PLUGINS[name]}")
     if key == "authorizer.class.name" and value not in ("", security.AUTHORIZER):
         raise settings.error(key, f"{shown} is not supported, expected {security.AUTHORIZER}")

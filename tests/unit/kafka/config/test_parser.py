@@ -198,6 +198,7 @@ def test_harmless_setting_is_a_warning_or_with_strict_config_an_error(lines: str
         ("listener.name.controler.ssl.client.auth=required", "did you mean listener.name.controller.ssl.client.auth?"),
         ("create.topic.policy.class.name=a.B", "cannot load the Java class 'a.B'"),
         ("listener.name.controller.principal.builder.class=a.B", "cannot load the Java class 'a.B'"),
+        ("ssl.engine.factory.class=a.B", "cannot load the Java class 'a.B'"),
         ("remote.log.storage.system.enable=true", "tiered storage is not supported"),
         ("listeners=PLAINTEXT://:1,SASL_SSL://:2,CONTROLLER://:3", "CONTROLLER is not listed in listener.security"),
     ],
@@ -206,6 +207,10 @@ def test_setting_that_is_unsafe_to_ignore_is_refused(line: str, text: str) -> No
     message = error_message(SMALL + line)
     assert message.startswith(f"server.properties:6: {line.partition('=')[0]}: ")
     assert text in message
+
+
+def test_kafkas_own_ssl_engine_factory_is_accepted() -> None:
+    read(SMALL + "ssl.engine.factory.class=org.apache.kafka.common.security.ssl.DefaultSslEngineFactory")
 
 
 @pytest.mark.parametrize(

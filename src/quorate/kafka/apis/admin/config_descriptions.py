@@ -164,7 +164,7 @@ DESCRIPTIONS = {
     "ssl.client.auth": "Whether a client certificate is required, optional or not requested.",
     "ssl.enabled.protocols": "The TLS versions that connections may use.",
     "ssl.endpoint.identification.algorithm": "With 'https', a node checks the host name in a server's certificate.",
-    "ssl.engine.factory.class": "A node does not start if this names any class, even Kafka's DefaultSslEngineFactory.",
+    "ssl.engine.factory.class": "A node does not start if this names any class but Kafka's DefaultSslEngineFactory.",
     "ssl.key.password": "The password of the node's private key.",
     "ssl.keystore.certificate.chain": "The node's certificates as PEM text.",
     "ssl.keystore.key": "The node's private key as PEM text.",
