@@ -1,4 +1,7 @@
-"""The services that a console shows. The clients are imported only for typing, because a Consul server needs none."""
+"""The services that a console shows.
+
+A Consul server also serves a console, but needs none of the clients. They are therefore imported only for typing.
+"""
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
@@ -52,7 +55,7 @@ class Sources:
         faults: Whether the user may inject faults into that cluster.
         on_node: Whether a Consul server serves the console.
         writers: The clients of the forms, or None if the console is read-only. The forms have their own clients because
-            they wait until a leader election ends, whereas a view should report the election at once.
+            a form waits until a leader election ends, whereas a view should report the election at once.
         connect: Returns new clients of the same services.
         jobs: The latest run of each demo, and the latest ``writer.Writer`` of each service. A writer's key is the name
             of the attribute that holds the service's client.

@@ -1,8 +1,8 @@
 """The address of the outbox's database, as a relay or an operator gives it.
 
-The application may use any driver, but these connections use psycopg or PyMySQL. Options are translated for these
-drivers, and those known to affect only the application's driver are dropped. Any other option is refused, because
-ignoring it could turn TLS off, or select other tables.
+The application may use any driver, but this module connects with psycopg or PyMySQL, so it translates the address's
+options for them. It drops the options that are known to affect only the application's driver. It refuses unknown
+options, because ignoring one could turn TLS off, or select other tables.
 """
 
 import re

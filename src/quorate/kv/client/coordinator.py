@@ -19,7 +19,7 @@ Arguments = ParamSpec("Arguments")
 
 
 class AsyncCoordinatorClient:
-    """The coordinator's requests of an ``aio.Client``.
+    """Sends a coordinator's requests through an ``aio.Client``.
 
     Args:
         requests: The client's internals.
@@ -133,7 +133,7 @@ def _blocking(
 
 
 class CoordinatorClient:
-    """The coordinator's requests of a ``sync.Client``, which run on its thread. See ``AsyncCoordinatorClient``."""
+    """Sends a coordinator's requests on the thread of a ``sync.Client``. See ``AsyncCoordinatorClient``."""
 
     def __init__(self, inner: AsyncCoordinatorClient, thread: LoopThread) -> None:
         self._inner = inner

@@ -49,7 +49,7 @@ def run(settings: ZooKeeperSettings, config: ServerConfig, users: Sequence[Scram
         users: The users that a new cluster begins with.
 
     Raises:
-        UsageError: ZooKeeper has another broker or cluster, or the directories belong to one.
+        UsageError: Another broker or cluster is registered in ZooKeeper, or owns the directories.
         StorageError: The directories cannot be used.
     """
     errors: list[Exception] = []
@@ -139,7 +139,7 @@ class _ClosedPort:
 
 
 def _mark(config: ServerConfig) -> None:
-    """Create the ``MARKER``. It is synced with the directory when that is formatted. Raises StorageError."""
+    """Create the ``MARKER`` file. It becomes durable when the directory is formatted. Raises StorageError."""
     path = Path(config.metadata_dir, f"{MARKER}{config.node_id}")
     try:
         path.touch()

@@ -83,7 +83,7 @@ class Interception:
         """The fault state that the supervisor has announced last."""
         self.changed: Callable[[dict[str, Any]], None] = lambda _: None
         self.wrappers: dict[int, Callable[[Handler], Handler]] = {}
-        """By port, a function that wraps the handler of each new connection."""
+        """Maps a port to a function that wraps the handler of each new connection."""
 
 
 class AsyncioEnvironment:
@@ -112,7 +112,10 @@ class AsyncioEnvironment:
         self.cache_resets: list[Callable[[], None]] = []
         """Called when a test has reset the service, to drop the responses that are cached."""
         self.ending: set[object] = set()
-        """One token for each expiry that completes asynchronously. The test's call returns when the set is empty."""
+        """One token for each asynchronous expiry that is still in progress.
+
+        When a test advances time, ``runtime.net.faults`` waits, up to a timeout, for this set to become empty.
+        """
         self.interception: Interception | None = None
         """The hook for faults per request, if the process was started with faults enabled."""
         self._accepting: ssl.SSLContext | None = None

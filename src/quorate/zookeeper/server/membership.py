@@ -1,10 +1,10 @@
-"""Checks that this member's configuration agrees with its data directory and, without reconfigEnabled, with its peers.
+"""Checks that a member's configuration agrees with its data directory, and with its peers if reconfigEnabled is off.
 
 Without reconfigEnabled, a member takes its member list from zoo.cfg and cannot change it while it runs. A leader with
 reconfigEnabled can still change the ensemble's list. A member that kept voting with the old list could form a second
 quorum, so it stops instead. The rules:
 
-1. A member never logs or acknowledges a reconfig transaction, unless the version of its own list already includes it.
+1. A member never logs or acknowledges a reconfig transaction whose zxid is above the version of the member's own list.
    So a reconfig commits only on a quorum of members that carry it out, and every later quorum of the old list includes
    one of them.
 2. A member stops when a peer or its own data directory shows a later reconfig with other voters.
@@ -20,7 +20,7 @@ meeting the omitted members. The last rule prevents that:
 Only ids, roles and weights are compared, because addresses are spelled differently from host to host (0.0.0.0, names,
 forwarded ports).
 
-Sources: Leader.lead and FastLeaderElection for when Apache sends which version.
+Sources: Leader.lead and FastLeaderElection, which show the version of the list that Apache sends at each step.
 """
 
 import logging
@@ -41,7 +41,7 @@ from quorate.zookeeper.tree.data_tree import DataTree
 log = logging.getLogger(__name__)
 
 _COMPARED_MAX = 12
-"""If a list has groups, ``quorums_overlap`` compares the quorums only up to this number of shared voters."""
+"""For lists with groups, ``quorums_overlap`` skips its exhaustive check if they share more voters than this."""
 
 
 class MembershipError(UsageError):
@@ -123,9 +123,9 @@ def check_not_smaller(config: MemberConfig, served: ServedList | None, found: Re
 
 
 def larger_list(config: MemberConfig, lists: Sequence[Configuration], current: bool) -> Configuration | None:
-    """Check the configured list against ``lists`` by rule 4. Return the entry that shows a violation, or None.
+    """Check the configured list against ``lists`` by rule 4. Return the list that shows a violation, or None.
 
-    ``lists`` comes from ``used_lists``. ``current`` is true if the member has used no other list since the last entry.
+    ``lists`` comes from ``used_lists``. ``current`` is true if the member has used no other list since ``lists[-1]``.
     """
     if not lists or not lists[-1].servers:
         return None
@@ -210,9 +210,10 @@ class MembershipGuard:
         )
 
     def admit_learner(self, sid: int, version: int) -> None:
-        """Raise RemoteProtocolError if a learner has a later reconfig that is not known to have our voters.
+        """Raise RemoteProtocolError if a learner's list comes from a reconfig that may have changed the voters.
 
-        ``check_vote`` learns the voters of a reconfig from the votes of other members.
+        That is any reconfig after ``_verified``. ``check_vote`` advances ``_verified`` when another member's vote shows
+        that a later list has the same voters as ours.
         """
         if _is_later_reconfig(version, self._verified):
             raise RemoteProtocolError(
