@@ -120,9 +120,9 @@ def test_mysql_in_place_of_mariadb(seeds: range) -> None:
         assert not SIMULATION.run(seed, {"mysql": True, "kafka": False}).failure, seed
 
 
-@few_or_many("seeds", (7, 9, 10, 72), range(25, 42))
+@few_or_many("seeds", (7, 9, 10, 28, 72), range(25, 42))
 def test_recovery_with_an_empty_or_old_log(seeds: Sequence[int]) -> None:
-    """With seed 72, a Kafka entry outlives its decision, and must not count as an orphan."""
+    """With seed 28, a Kafka entry outlives its decision, and must not count as an orphan."""
     orphaned = 0
     for seed in seeds:
         result = SIMULATION.run(seed, {"enabled": [*SIMULATION.options(seed)["enabled"], *LOG_FAULTS], "faults": 10})
