@@ -122,7 +122,7 @@ def test_mysql_in_place_of_mariadb(seeds: range) -> None:
 
 @few_or_many("seeds", (7, 9, 10, 28, 72), range(25, 42))
 def test_recovery_with_an_empty_or_old_log(seeds: Sequence[int]) -> None:
-    """With seed 28, a Kafka entry outlives its decision, and must not count as an orphan."""
+    """With seed 28, recovery finds orphans, and a Kafka entry that has outlived its decision."""
     orphaned = 0
     for seed in seeds:
         result = SIMULATION.run(seed, {"enabled": [*SIMULATION.options(seed)["enabled"], *LOG_FAULTS], "faults": 10})

@@ -41,7 +41,7 @@ BATCH = 40
 """The number of processes for one call of ``crash_each``, which has a time limit."""
 ACCOUNTS = 2000
 CONNECTIONS = "1000"
-"""The limit of each database. About 160 coordinators can be paused at once, each with up to five connections."""
+"""The limit of each database. About 240 coordinators can be paused at once, each with several connections."""
 ROUNDS = 8
 """The number of attempts to reach a point. On a busy machine, a transaction may time out before it."""
 SHORT, LONG, NEVER = 2.0, 60.0, 900.0
