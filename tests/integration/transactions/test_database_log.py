@@ -307,12 +307,14 @@ def test_emptied_log_is_an_error_and_is_then_set_up_again(bank: Bank) -> None:
 @pytest.mark.slow
 def test_invalid_record_is_reported_and_does_not_hide_the_others(bank: Bank) -> None:
     with coordinator_in(bank, "orders") as coordinator:
-        for _ in range(2):
-            with coordinator.transaction() as tx:
-                move(tx)
-        bank.pg_run(f"update quorate.quorate_decisions set record = '{{}}' where gtid = '{tx.gtid}'")
-        assert len(stored_records(coordinator)) == 1
-        assert [line.partition(":")[0] for line in coordinator.engine.log.unreadable] == [tx.gtid]
+        # Store the decisions directly. After a real commit, a background thread would settle them at any moment.
+        log = coordinator.engine.log
+        valid, invalid = coordinator.engine.new_gtid(None), coordinator.engine.new_gtid(None)
+        for gtid in (valid, invalid):
+            coordinator.executor.run(log.decide(DecisionRecord(gtid, Decision.COMMIT, [], gtid.began, "test")))
+        bank.pg_run(f"update quorate.quorate_decisions set record = '{{}}' where gtid = '{invalid.text}'")
+        assert [record.gtid for record in stored_records(coordinator)] == [valid]
+        assert [line.partition(":")[0] for line in log.unreadable] == [invalid.text]
 
 
 @pytest.mark.slow
