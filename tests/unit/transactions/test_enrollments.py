@@ -15,7 +15,7 @@ from quorate.transactions.gtid import Gtid, new
 from quorate.transactions.protocol import enrollments
 from quorate.transactions.protocol.commit import EnlistedBranch, prepare
 from quorate.transactions.protocol.enrollments import EnrollmentLostError, Enrollments
-from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.participant import Branch, LogBackedParticipant
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
 from quorate.transactions.protocol.timings import ENROLLMENT_EXTENSION, RETIRED_AFTER
@@ -80,6 +80,28 @@ def test_orphan_stays_prepared_until_it_is_forced(scene: Scene, old: bool, horiz
     assert scene.state(gtid) == "committed prepared"
     scene.world.run(operator.force(gtid, Decision.COMMIT, "x"))
     assert scene.state(gtid) == "committed committed"
+
+
+class LogBacked(Memory, LogBackedParticipant):
+    """Stands for Kafka, whose branches are listed from the decision log's own registers."""
+
+    def use_log(self, log: object, space: str) -> None:
+        pass
+
+    def check_server(self) -> None:
+        pass
+
+    def release(self) -> None:
+        pass
+
+
+def test_branch_that_the_log_itself_lists_is_no_orphan_below_the_horizon(scene: Scene) -> None:
+    scene.participants = {"a": LogBacked(Store("a", False))}
+    gtid = scene.prepared()
+    without_enrollment = MemoryLog()
+    without_enrollment.horizon = gtid.deadline + 1
+    assert scene.sweep(without_enrollment).orphaned == {}
+    assert scene.state(gtid) == "rolled back"
 
 
 def test_commit_prepared_of_sqlalchemy_refuses_a_transaction_of_another_log(scene: Scene) -> None:
