@@ -46,7 +46,7 @@ def describe(
         f"{reason}: {', '.join(sorted(set(names)))}" for reason, names in locations.items() if names
     ]
     result.not_compared.append(
-        "Files, the order of effects, and all responses of an action but that to its last write."
+        "Files, the order of effects, and all but one of the responses to an action."
     )
 
 
@@ -82,13 +82,23 @@ def _limits(runner: Runner, workloads: Sequence[Workload], apps: Mapping[str, Ap
         yield "Races, because the scenario has races = false."
 
 
+def _without_timer_run(oracles: Collection[Oracle]) -> list[str]:
+    """Return the actions and the recorded requests after which the search has not advanced the clock."""
+    names: set[str] = set()
+    for oracle in oracles:
+        # A pair exists only for its races. Each of its requests also has a case of its own.
+        is_pair = oracle.case.is_recorded and len(oracle.case.actions) > 1
+        if not oracle.has_timer_run and not is_pair:
+            names.update(oracle.case.actions)
+    return sorted(names)
+
+
 def _timer_limits(runner: Runner, profile: Profile, oracles: Collection[Oracle]) -> Iterator[str]:
     """Yield a description of the delayed work that starts too late for the search to see it."""
     scenario = runner.scenario
-    # Check actions and recorded requests separately. The latter are probed only if an app has background work.
-    kinds_of_cases = {oracle.case.is_recorded for oracle in oracles}
-    probed_kinds = {oracle.case.is_recorded for oracle in oracles if oracle.has_timer_run}
-    if probed_kinds and probed_kinds == kinds_of_cases:
+    if any(oracle.has_timer_run for oracle in oracles):
+        if unprobed := _without_timer_run(oracles):
+            yield f"Work that starts more than {runner.timer_wait:g} s after any of these: {', '.join(unprobed)}."
         sleep = waits.SLOW_TIMER if runner.uses_fast_clock else runner.timer_wait
         yield f"Work that is due more than {Later(scenario.later)}, or for which a process sleeps over {sleep:g} s."
         yield "Work that becomes due by the clock of a Go program or a static program, which libfaketime cannot move."

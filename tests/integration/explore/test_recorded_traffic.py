@@ -45,8 +45,19 @@ def test_timers_are_not_reported_as_tested_if_the_clock_never_moved_for_traffic(
     text = scenario.read_text().replace("later = false", "later = true")
     scenario.write_text(re.sub(r"web = '(.*) serve", r"web = '\1 migrate && \1 serve", text))
     output = explore(scenario, 0, "--jobs=1", SECRET="fixed")
-    assert "Work that starts more than" in output
-    assert "libfaketime" not in output
+    untested = "any of these: POST /users." if actions else "its action."
+    assert re.findall(r"Work that starts more than \S+ s after (.*)", output) == [untested]
+    assert ("libfaketime" in output) == bool(actions), "the clock moves only after the action"
+
+
+@pytest.mark.soak
+@pytest.mark.skipif(not faketime.find_library(), reason=faketime.MISSING)
+def test_report_names_the_requests_after_which_the_clock_never_moved(tmp_path: Path) -> None:
+    scenario = with_traffic(tmp_path, "traffic = '@ test /users /visits'\nraces = false", "worker = '@ work'")
+    scenario.write_text(scenario.read_text().replace("later = false", "later = true"))
+    output = explore(scenario, 1, "--jobs=1", SECRET="fixed")
+    assert re.search(r"Work that starts more than \S+ s after any of these: POST /users\.$", output, re.MULTILINE)
+    assert "Work that is due more than" in output
 
 
 @pytest.mark.soak
