@@ -302,6 +302,18 @@ def test_member_of_an_earlier_epoch_that_waits_during_a_downgrade_is_asked_to_re
     assert [error(reply()) for reply in replies] == [0] + [ErrorCode.REBALANCE_IN_PROGRESS] * 2
 
 
+def test_member_that_syncs_with_its_own_protocol_after_a_downgrade_is_asked_to_rejoin() -> None:
+    bench = GroupBench(OFFSETS_TOPIC)
+    bench.ask(beat("a", subscribed_topic_names=[]))
+    bench.ask(join())
+    joined = bench.ask(join(protocols=[protocol("own"), protocol("range")]))
+    member, generation = joined["member_id"], joined["generation_id"]
+    assert joined["protocol_name"] == "own"
+    bench.ask(beat("a", -1))
+    assert bench.error(sync(member, generation, protocol_name="own")) == ErrorCode.REBALANCE_IN_PROGRESS
+    assert bench.error(sync(member, generation, protocol_name="other")) == ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+
+
 def test_join_and_leave_that_wait_during_a_downgrade_apply_to_the_classic_group() -> None:
     bench = GroupBench(OFFSETS_TOPIC)
     bench.ask(beat("a", subscribed_topic_names=[]))

@@ -198,7 +198,11 @@ class ClassicGroup(RebalanceStateMachine):
             KafkaError: The error code for the response.
         """
         member = self._check(member_id, instance_id, generation)
-        if protocol_type not in (None, self.protocol_type) or protocol not in (None, self.protocol):
+        valid_protocols = [None, self.protocol]
+        if self.state == PREPARING_REBALANCE:
+            # The member may have joined just before a downgrade. A consumer group gives each member its first protocol.
+            valid_protocols.append(member.protocols[0][0])
+        if protocol_type not in (None, self.protocol_type) or protocol not in valid_protocols:
             raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
         if self.state == PREPARING_REBALANCE:
             raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
