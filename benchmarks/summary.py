@@ -175,7 +175,7 @@ SERVICES: dict[tuple[str, str], dict[str, Source]] = {
         "a join to a group of 500, CPU ms": (
             figure,
             "kafka metadata",
-            "a join to 500 members with different subscriptions (CPU ms)",
+            "joining a group of 500 with another subscription (CPU ms)",
         ),
         "memory per broker after load, MiB": (figure, "kafka large", "memory after the loads (MiB, largest node)"),
         "startup of three brokers, s": _KAFKA_START,

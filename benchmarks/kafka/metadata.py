@@ -50,7 +50,7 @@ def metadata(bench: Bench) -> Iterator[Sample]:
 
         bench.warm_up(join, 0.02)
         for kind in comparison.schedule():
-            yield Sample(kind, {f"a join to {members} members with different subscriptions (CPU ms)": join(kind)})
+            yield Sample(kind, {f"joining a group of {members} with another subscription (CPU ms)": join(kind)})
 
 
 def _describe(target: ClusterUnderTest, topic: str, partitions: int, seconds: float) -> float:

@@ -49,7 +49,7 @@ def recovery(bench: Bench) -> Iterator[Sample]:
         time.sleep(_RUN_SECONDS)
         for kind, target in targets.items():
             target.first.kill()
-            yield Sample(kind, {f"{name}, after running with them (CPU s)": _start(target, topics[kind], count)})
+            yield Sample(kind, {f"{name}, from a checkpoint (CPU s)": _start(target, topics[kind], count)})
 
 
 def _exist(paths: list[Path]) -> bool:

@@ -41,7 +41,7 @@ def headers(index: int, leaderless_ms: int = 0) -> tuple[tuple[str, str], ...]:
 
 
 def learns_of_hidden(request: Request) -> bool:
-    """Return whether a header tells this client that ACLs have hidden entries.
+    """Return whether to tell this client, in a header, that some entries were filtered out by ACLs.
 
     As in Consul, a client without a token does not learn that. The header is also omitted with ``?filter=``, because it
     would reveal the fields of the hidden entries.

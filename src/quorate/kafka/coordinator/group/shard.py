@@ -74,7 +74,7 @@ class GroupShard:
         self._turns = turns
         self._closed = False
         self._deletions: list[Callable[[str], bool]] = []
-        """The arguments of ``topics_deleted`` whose tombstones are not written yet."""
+        """The predicates that ``topics_deleted`` has queued. They match topics whose offsets must still be deleted."""
         self._settings = settings
         self._topics = topics
         self._ready = ready
@@ -504,7 +504,10 @@ class GroupShard:
         return emptied_ms if emptied_ms and not isinstance(group, ConsumerGroup) else offset.commit_time
 
     def topics_deleted(self, deleted: Callable[[str], bool]) -> None:
-        """Delete the offsets of the topic names that ``deleted`` selects, before any later commit for these names."""
+        """Delete the offsets of each topic for which ``deleted(name)`` is true.
+
+        The deletion is queued, but it runs before the next commit for these topics.
+        """
         if not self._deletions:
             self._turns.add(self._delete_offsets_of_deleted_topics)
         self._deletions.append(deleted)
