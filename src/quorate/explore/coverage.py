@@ -45,9 +45,7 @@ def describe(
     result.not_compared += [
         f"{reason}: {', '.join(sorted(set(names)))}" for reason, names in locations.items() if names
     ]
-    result.not_compared.append(
-        "Files, the order of effects, and all but one of the responses to an action."
-    )
+    result.not_compared.append("Files, the order of effects, and all but one of the responses to an action.")
 
 
 def _gaps(runner: Runner, workloads: Sequence[Workload]) -> Iterator[str]:
@@ -82,29 +80,22 @@ def _limits(runner: Runner, workloads: Sequence[Workload], apps: Mapping[str, Ap
         yield "Races, because the scenario has races = false."
 
 
-def _without_timer_run(oracles: Collection[Oracle]) -> list[str]:
-    """Return the actions and the recorded requests after which the search has not advanced the clock."""
-    names: set[str] = set()
-    for oracle in oracles:
-        # A pair exists only for its races. Each of its requests also has a case of its own.
-        is_pair = oracle.case.is_recorded and len(oracle.case.actions) > 1
-        if not oracle.has_timer_run and not is_pair:
-            names.update(oracle.case.actions)
-    return sorted(names)
-
-
 def _timer_limits(runner: Runner, profile: Profile, oracles: Collection[Oracle]) -> Iterator[str]:
     """Yield a description of the delayed work that starts too late for the search to see it."""
     scenario = runner.scenario
-    if any(oracle.has_timer_run for oracle in oracles):
-        if unprobed := _without_timer_run(oracles):
-            yield f"Work that starts more than {runner.timer_wait:g} s after any of these: {', '.join(unprobed)}."
-        sleep = waits.SLOW_TIMER if runner.uses_fast_clock else runner.timer_wait
-        yield f"Work that is due more than {Later(scenario.later)}, or for which a process sleeps over {sleep:g} s."
+    late_work = f"Work that starts more than {runner.timer_wait:g} s after its action"
+    # Name what was tested instead of what was not, so that a probe that was skipped or has failed is never claimed.
+    actions = sorted({action for oracle in oracles for action in oracle.probed_actions})
+    if actions:
+        apps = sorted(profile.recovering_apps)
+        yield f"{late_work}, except for the work of {' and '.join(apps)} after these: {', '.join(actions)}."
+        for app in apps:
+            sleep = waits.SLOW_TIMER if runner.can_speed_up(app) else runner.timer_wait
+            yield f"Work of {app} that is due more than {Later(scenario.later)}, or follows a sleep over {sleep:g} s."
         yield "Work that becomes due by the clock of a Go program or a static program, which libfaketime cannot move."
     else:
         lacks_library = scenario.later and profile.recovering_apps and not runner.can_pass_time
         reason = f", because {MISSING}" if lacks_library else ""
-        yield f"Work that starts more than {runner.timer_wait:g} s after its action{reason}."
+        yield f"{late_work}{reason}."
     yield "Errors of reads, and a lease that runs out while its holder is paused."
     yield "Several faults in one run, races of three requests, and races for the memory of one process."
