@@ -20,6 +20,8 @@ NEW, PAID = row("orders", id=1, paid=0), row("orders", id=1, paid=1)
         pytest.param(B, C, D, A, id="id of the seed"),
         pytest.param("2027-01-01T10:00:00Z", "2027-01-01T10:00:01Z", "2027-01-01 10:02:00.25Z", "null", id="time"),
         pytest.param("1798790000.5", "1798790001.5", "1798790200123", "1798797200.5", id="Unix time"),
+        pytest.param("1798790000.5", "1798790001.5", "1.7987902001867951e+9", "1.7987972005e+9", id="Redis score"),
+        pytest.param("1.7987900005E12", "1.7987900015E12", "1.7987902E12", "1.7987972005E12", id="Java double"),
         pytest.param(f"{B} 1700000000", f"{C} 1700000000", f"{D} 1700000000", f"{D} 1700000100", id="id and amount"),
         pytest.param("paid 5 xQz", "paid 5 pLm", "paid 5 abc", "paid 10 abc", id="random suffix"),
         pytest.param("host:71:0a1b", "host:802:ffee", "host:9:1234", "null", id="process"),

@@ -69,9 +69,16 @@ def _times(values: Sequence[HiddenValue]) -> defaultdict[_Field, list[tuple[floa
     for entry, name, text, placeholder in values:
         if placeholder == TIME:
             with suppress(ValueError):
-                seconds = float(text[:10]) if text[:10].isdigit() else datetime.fromisoformat(text).timestamp()
-                times[entry.kind, entry.resource, name].append((seconds, text))
+                times[entry.kind, entry.resource, name].append((_unix_seconds(text), text))
     return times
+
+
+def _unix_seconds(text: str) -> float:
+    """Parse an ISO 8601 time, or a Unix time in any unit from seconds to nanoseconds. Raises ValueError."""
+    if ":" in text:
+        return datetime.fromisoformat(text).timestamp()
+    digits = str(int(float(text)))
+    return float(digits[:10])
 
 
 def _change(field: _Field, value: str, expected: str) -> Change:
