@@ -34,7 +34,7 @@ from quorate.errors import StorageError, TooManyOpenFilesError, UsageError
 from quorate.runtime.disk.aio_fsync import KernelSync
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.open_files import OpenFile
-from quorate.runtime.process import file_limits
+from quorate.runtime.process import file_limits, syscalls
 
 
 class Harness:
@@ -445,6 +445,25 @@ def test_kernel_sync_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     assert all(isinstance(error, StorageError) for error in harness.run([Sync("f")], written("f", 9, b"z")))
     assert (tmp_path / "f").read_bytes() == b"y"
     harness.close()
+
+
+INTERRUPTED_WAIT = """
+import os, signal, sys
+from quorate.runtime.disk.aio_fsync import open_kernel_sync
+
+kernel, file, tags = open_kernel_sync(), os.open(sys.argv[1], os.O_CREAT | os.O_WRONLY), [1, 2]
+signal.signal(signal.SIGALRM, lambda *_: tags and kernel.submit(file, tags.pop(), True))
+signal.setitimer(signal.ITIMER_REAL, 0.05, 0.05)
+print(sorted(kernel.ended(2)))
+signal.setitimer(signal.ITIMER_REAL, 0)
+"""
+"""Each signal starts one sync, so the wait is interrupted both before and between the completions."""
+
+
+@pytest.mark.skipif(syscalls.aio_numbers() is None, reason="the system has no Linux AIO")
+def test_signals_do_not_end_the_wait_for_kernel_syncs(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", INTERRUPTED_WAIT, str(tmp_path / "f")]
+    assert subprocess.check_output(command, text=True, timeout=TIMEOUT_S) == "[(1, 0), (2, 0)]\n"
 
 
 def test_unsupported_kernel_sync_falls_back_to_thread(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -6,6 +6,7 @@ quarter of the CPU time of a Python thread, which would have to take the GIL fro
 """
 
 import ctypes
+import errno
 import os
 from struct import Struct
 from typing import Final
@@ -59,15 +60,18 @@ class KernelSync:
 
     def ended(self, at_least: int = 0) -> list[tuple[int, int]]:
         """Return (tag, errno or 0) for each completed sync, waiting until there are ``at_least`` that many."""
-        least = ctypes.c_long(at_least) if at_least else _C_ZERO
-        count = self._syscall(self._getevents, self._context, least, _C_MAX_IN_FLIGHT, self._events, None)
-        if count < 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
         found: list[tuple[int, int]] = []
-        for index in range(count):
-            tag, _, result, _ = _EVENT.unpack_from(self._events, index * _EVENT.size)
-            found.append((tag, -result))
-        return found
+        while True:
+            # A signal ends the wait early, with EINTR or with too few events. The kernel never restarts this call.
+            least = ctypes.c_long(at_least - len(found)) if at_least else _C_ZERO
+            count = self._syscall(self._getevents, self._context, least, _C_MAX_IN_FLIGHT, self._events, None)
+            if count < 0 and ctypes.get_errno() != errno.EINTR:
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+            for index in range(count):
+                tag, _, result, _ = _EVENT.unpack_from(self._events, index * _EVENT.size)
+                found.append((tag, -result))
+            if len(found) >= at_least:
+                return found
 
     def close(self) -> None:
         """Wait for the syncs in flight, then close the context and its eventfd."""
