@@ -679,8 +679,9 @@ def test_cluster_key_is_rotated_online(tmp_path: Path) -> None:
 def test_data_and_key_files_are_private_to_owner(tmp_path: Path) -> None:
     with KvCluster(tmp_path, 1):
         data = tmp_path / "kv" / "1" / "data"
-        for path in (data, *data.rglob("*")):
-            assert not path.stat().st_mode & 0o077, path
+    # List the files after the server has stopped, because it renames temporary files while it runs.
+    for path in (data, *data.rglob("*")):
+        assert not path.stat().st_mode & 0o077, path
     (tmp_path / "1.key").chmod(0o644)
     command = [sys.executable, "-m", "quorate", "serve", str(tmp_path / "1.toml")]
     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
