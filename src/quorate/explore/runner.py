@@ -248,12 +248,12 @@ class Runner:
 
     @property
     def uses_fast_clock(self) -> bool:
-        """Whether to speed up the apps' clocks to find slow timers."""
-        return any(map(self.can_speed_up, self.profile.recovering_apps))
-
-    def can_speed_up(self, app: str) -> bool:
-        """Return whether an app's clock can run faster. A scenario that sets ``quiet`` turns this off."""
-        return self.can_pass_time and not self.scenario.quiet and app not in self._librdkafka_apps
+        """Whether to speed up the apps' clocks to find slow timers. A scenario that sets ``quiet`` turns this off."""
+        return (
+            self.can_pass_time
+            and not self.scenario.quiet
+            and bool(self.profile.recovering_apps - self._librdkafka_apps)
+        )
 
     @property
     def clock_shift(self) -> int:

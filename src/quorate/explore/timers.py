@@ -39,17 +39,15 @@ class TimerProbe:
     async def probe(self, runner: Runner, actions: Schedule) -> Workload | None:
         """Return the work that becomes due after the actions, or None if they add nothing to the seed's own work."""
         try:
-            workload = await self._probe(runner, actions)
+            return await self._probe(runner, actions)
         finally:
             if not actions:
                 self._has_probed_seed.set()
-        self._oracle.probed_actions.update(map(str, actions))
-        return workload
 
     async def probe_without_seed(self, runner: Runner, actions: Schedule) -> Workload | None:
         """Like ``probe``, but also include the work that becomes due because of the seed."""
         self._has_probed_seed.set()
-        return await self.probe(runner, actions)
+        return await self._probe(runner, actions)
 
     async def _probe(self, runner: Runner, actions: Schedule) -> Workload | None:
         await self._oracle.load(runner)
@@ -57,6 +55,7 @@ class TimerProbe:
         later = Later(runner.scenario.later, wait=waits.SLEEP_MARGIN * polling)
         fast = (Later(speed=waits.FAST_CLOCK),) if runner.uses_fast_clock else ()
         recordings = await runner.record((*actions, later, *fast))
+        self._oracle.has_timer_run = True
         if actions:
             await self._has_probed_seed.wait()
         before = recordings[len(actions) - 1].observation.data if actions else runner.seed

@@ -123,7 +123,10 @@ def stop(process: int) -> None:
     os.kill(process, signal.SIGSTOP)
 
     def has_stopped() -> bool:
-        states = [(thread / "stat").read_text().rpartition(")")[2].split()[0] for thread in threads.iterdir()]
+        try:
+            states = [(thread / "stat").read_text().rpartition(")")[2].split()[0] for thread in threads.iterdir()]
+        except (FileNotFoundError, ProcessLookupError):
+            return False  # A thread has ended since the listing.
         return all(state in "Tt" for state in states)
 
     threads = Path(f"/proc/{process}/task")
