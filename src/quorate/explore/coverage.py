@@ -22,7 +22,7 @@ def describe(
     """Add the gaps, the limits, and the data that was not compared to a result."""
     result.gaps += _gaps(runner, workloads)
     result.limits += _limits(runner, workloads, apps)
-    result.limits += _timer_limits(runner, profile, oracles)
+    result.limits += _timer_limits(runner, profile, workloads)
     locations: dict[str, list[str]] = defaultdict(list)
     written = {step.point.service for workload in workloads for step in workload.steps if step.is_effect}
     for server in runner.servers.upstream_databases:
@@ -80,22 +80,21 @@ def _limits(runner: Runner, workloads: Sequence[Workload], apps: Mapping[str, Ap
         yield "Races, because the scenario has races = false."
 
 
-def _timer_limits(runner: Runner, profile: Profile, oracles: Collection[Oracle]) -> Iterator[str]:
-    """Yield a description of the delayed work that starts too late for the search to see it."""
+def _timer_limits(runner: Runner, profile: Profile, workloads: Sequence[Workload]) -> Iterator[str]:
+    """Yield a description of the delayed work that starts too late for the search to see it.
+
+    Only the work that the search has found counts as tested. A probe that finds nothing does not prove that there is no
+    timer, because some clocks cannot be advanced, and some work is taken for housekeeping.
+    """
     scenario = runner.scenario
-    late_work = f"Work that starts more than {runner.timer_wait:g} s after its action"
-    # Name what was tested instead of what was not, so that a probe that was skipped or has failed is never claimed.
-    actions = sorted({action for oracle in oracles for action in oracle.probed_actions})
-    if actions:
-        apps = sorted(profile.recovering_apps)
-        yield f"{late_work}, except for the work of {' and '.join(apps)} after these: {', '.join(actions)}."
-        for app in apps:
-            sleep = waits.SLOW_TIMER if runner.can_speed_up(app) else runner.timer_wait
-            yield f"Work of {app} that is due more than {Later(scenario.later)}, or follows a sleep over {sleep:g} s."
-        yield "Work that becomes due by the clock of a Go program or a static program, which libfaketime cannot move."
+    late_work = f"Work that starts more than {scenario.quiet or waits.TIMER_WAIT:g} s after its action"
+    timers = [workload for workload in workloads if isinstance(workload.schedule[-1], Later)]
+    writes = sorted({str(step.point) for timer in timers for step in timer.steps if step.is_effect})
+    if writes:
+        yield f"{late_work}, except for these writes of timers: {', '.join(writes)}."
+    elif scenario.later and profile.recovering_apps and not runner.can_pass_time:
+        yield f"{late_work}, because {MISSING}."
     else:
-        lacks_library = scenario.later and profile.recovering_apps and not runner.can_pass_time
-        reason = f", because {MISSING}" if lacks_library else ""
-        yield f"{late_work}{reason}."
+        yield f"{late_work}."
     yield "Errors of reads, and a lease that runs out while its holder is paused."
     yield "Several faults in one run, races of three requests, and races for the memory of one process."

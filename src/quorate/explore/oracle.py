@@ -23,8 +23,6 @@ class Oracle:
     def __init__(self, case: Case, noise: Noise) -> None:
         self.case = case
         self.noise = noise
-        self.has_timer_run = False
-        """Whether the search has advanced the clock for this case, to look for work that a timer starts."""
         self._seeds: dict[Runner, Sequence[DataEntry]] = {}
         self.malfunctions: Counter[Runner] = Counter()
         """For each runner, how many times its processes were replaced because a fault-free run failed."""

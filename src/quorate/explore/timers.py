@@ -55,7 +55,6 @@ class TimerProbe:
         later = Later(runner.scenario.later, wait=waits.SLEEP_MARGIN * polling)
         fast = (Later(speed=waits.FAST_CLOCK),) if runner.uses_fast_clock else ()
         recordings = await runner.record((*actions, later, *fast))
-        self._oracle.has_timer_run = True
         if actions:
             await self._has_probed_seed.wait()
         before = recordings[len(actions) - 1].observation.data if actions else runner.seed

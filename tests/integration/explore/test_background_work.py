@@ -1,5 +1,6 @@
 """The search injects faults into the work outside requests: after a response, at a shutdown, and on a timer."""
 
+import re
 import shutil
 from pathlib import Path
 
@@ -62,3 +63,4 @@ def test_two_schedulers_run_a_due_job_twice(job_table: Path) -> None:
     pause = replay(ExperimentKind.PAUSE, "redis INCR count", schedule=("go", Later(3600)))
     output = explore(job_table, 1, pause, CLAIM="SELECT 1 FROM jobs WHERE added < now() - interval '30 minutes'")
     assert "is 2, expected 1" in output
+    assert re.search(r"except for these writes of timers: [^.]*redis INCR count", " ".join(output.split()))

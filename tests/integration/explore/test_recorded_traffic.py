@@ -50,6 +50,15 @@ def test_timers_are_not_reported_as_tested_if_the_clock_never_moved_for_traffic(
 
 
 @pytest.mark.soak
+@pytest.mark.skipif(not faketime.find_library(), reason=faketime.MISSING)
+def test_a_probe_that_finds_no_timer_claims_no_late_work(tmp_path: Path) -> None:
+    scenario = with_traffic(tmp_path, "traffic = '@ test /users /visits'\nraces = false", "worker = '@ work'")
+    scenario.write_text(scenario.read_text().replace("later = false", "later = true"))
+    output = explore(scenario, 1, "--jobs=1", SECRET="fixed")
+    assert re.findall(r"Work that .*", output) == ["Work that starts more than 0.2 s after its action."]
+
+
+@pytest.mark.soak
 def test_the_job_of_a_recorded_request_gets_faults(tmp_path: Path) -> None:
     scenario = with_traffic(tmp_path, "traffic = '@ test /visits /visits'", "worker = '@ work'")
     assert "accepted work is not done (visits)" in explore(scenario, 1, "--jobs=2")

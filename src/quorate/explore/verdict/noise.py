@@ -33,7 +33,7 @@ _TIME: Final = r"""
     \d{4}-\d\d-\d\d[T\ ]\d\d:\d\d (?::\d\d(?:[.,]\d+)?)? (?:Z|[+-]\d\d(?::?\d\d)?)?     # ISO 8601
     | [A-Z][a-z]{2},\ \d\d?\ [A-Z][a-z]{2}\ \d{4}\ \d\d:\d\d:\d\d                       # HTTP and email
     | (?<!\d) (?:1[6-9]|2[01])\d{8} (?:\d{3}){0,3} (?:\.\d+)? (?!\d)    # Unix time from 2020 to 2039, in s to ns
-    | (?<!\d) (?:1\.[6-9]|2\.[01])\d* [eE]\+? (?:0?9|12|15|18) (?!\d)   # the same with an exponent, as in a Redis score
+    | (?<!\d) (?:1\.[6-9]|2\.[01])\d* [eE]\+? (?:0?9|12|15|18) (?!\w)   # the same with an exponent, as in a Redis score
 """
 _ID_OR_TIME: Final = re.compile(f"(?P<id>{_ID})|(?P<time>{_TIME})", re.VERBOSE)
 """Matches an id or a time. A single pattern ensures that digits inside an id are never taken for a time."""
