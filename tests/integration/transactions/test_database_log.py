@@ -395,6 +395,26 @@ def test_asyncio_drivers(bank: Bank, home: str) -> None:
 
 
 @pytest.mark.slow
+def test_own_commit_in_the_logs_database_is_noticed_before_the_others_vote(bank: Bank) -> None:
+    """Only the connection shows such a commit, and it may be lost during the votes."""
+
+    async def main() -> None:
+        own: Any = await asyncpg.connect(host="127.0.0.1", port=bank.postgres.port, user="postgres")
+        watch = once_at(("before", "stock: prepare"), own.terminate)
+        async with coordinator_in(bank, "orders", transactions.Coordinator, watch=watch) as coordinator:
+            tx = coordinator.transaction()
+            await (await tx.enlist(own)).execute(OUT)
+            await asyncpg.Connection.execute(own, "commit")
+            async with (await tx.enlist("stock")).cursor() as cursor:
+                await cursor.execute(IN)
+            with pytest.raises(HeuristicOutcomeError, match="orders committed on its own connection"):
+                await tx.commit()
+        await own.close()
+
+    asyncio.run(main())
+
+
+@pytest.mark.slow
 def test_prepared_transaction_cannot_be_committed_by_hand(bank: Bank) -> None:
     """The branch in the log's database would be missing."""
     import sqlalchemy

@@ -421,6 +421,10 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         self._expect("COMMIT", result)
         self._release(branch)
 
+    def check_active(self, branch: Branch) -> None:
+        if self.holds(branch):
+            self._still_open(self._begun[branch.gtid.text])
+
     def _still_open(self, begun: PostgresBranch) -> None:
         state = begun.session.state()
         if state == sessions.FAILED:

@@ -323,6 +323,16 @@ def prepare(
 
     If any branch does not agree, roll back all of them and raise AbortedError.
     """
+    last, voting = _split_last(parts, log)
+    for part in last:
+        # This branch does not vote. Check it now, because only its connection can show that the application has
+        # committed it, and that connection may be lost while the others vote.
+        try:
+            part.participant.check_active(part.branch)
+        except VotedNoError as error:
+            message = f"{part.name}: {describe([error])}"
+            yield from abort_transaction(gtid, parts, log, by, message, parts)
+            raise AbortedError(gtid.text, message) from error
     failure = None
     if enrollments is not None and not enrollments.covers(gtid) and not all(part.reads for part in parts):
         failure = yield from _extend_enrollment(gtid, enrollments)
@@ -330,7 +340,6 @@ def prepare(
         message = failure or "the time was up before it was prepared"
         yield from abort_transaction(gtid, parts, log, by, message, parts)
         raise AbortedError(gtid.text, message)
-    last, voting = _split_last(parts, log)
     yield from _reserve(gtid, parts, log, by)
     left = gtid.deadline - (yield from now())
     votes = yield from gather(

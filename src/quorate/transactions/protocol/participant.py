@@ -233,6 +233,12 @@ class Participant(ABC):
     def begin(self, branch: Branch) -> Any:
         """Start the branch (xa_start), and return the object that ``enlist`` gives the application."""
 
+    def check_active(self, branch: Branch) -> None:
+        """Raise VotedNoError if the branch is known to have ended or failed. This method must not send a request.
+
+        It takes the place of ``prepare`` for the branch in the database that holds the decision log.
+        """
+
     def can_decide(self, branch: Branch) -> Any:
         """Return True if the branch can commit in one phase when it is the only one.
 
