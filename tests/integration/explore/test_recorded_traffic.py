@@ -45,7 +45,7 @@ def test_timers_are_not_reported_as_tested_if_the_clock_never_moved_for_traffic(
     text = scenario.read_text().replace("later = false", "later = true")
     scenario.write_text(re.sub(r"web = '(.*) serve", r"web = '\1 migrate && \1 serve", text))
     output = explore(scenario, 0, "--jobs=1", SECRET="fixed")
-    assert "Work that starts more than" in output
+    assert re.findall(r"Work that .*", output) == ["Work that starts more than 0.2 s after its action."]
     assert "libfaketime" not in output
 
 

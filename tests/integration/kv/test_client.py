@@ -8,6 +8,7 @@ import sys
 import threading
 import urllib.request
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -679,7 +680,10 @@ def test_cluster_key_is_rotated_online(tmp_path: Path) -> None:
 def test_data_and_key_files_are_private_to_owner(tmp_path: Path) -> None:
     with KvCluster(tmp_path, 1):
         data = tmp_path / "kv" / "1" / "data"
-    # List the files after the server has stopped, because it renames temporary files while it runs.
+        for path in (data, *data.rglob("*")):
+            # The server may rename a temporary file after the listing. The second loop checks it under its new name.
+            with suppress(FileNotFoundError):
+                assert not path.stat().st_mode & 0o077, path
     for path in (data, *data.rglob("*")):
         assert not path.stat().st_mode & 0o077, path
     (tmp_path / "1.key").chmod(0o644)
