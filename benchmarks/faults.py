@@ -25,7 +25,7 @@ from kazoo.client import KazooClient
 from redis import Redis
 
 from benchmarks import report, usage
-from quorate.kv.client.sync import Client
+from quorate.clients.kv.sync import Client
 
 _TURN_SECONDS = 0.1
 """Turns are short, so that a change in the machine's load affects both servers."""

@@ -27,7 +27,7 @@ from tests.support.redis import DataServer
 
 from benchmarks import report
 from quorate import optimistic
-from quorate.kv.client.sync import Client
+from quorate.clients.kv.sync import Client
 from quorate.testing import Cluster
 
 WRITERS = (1, 8, 32)

@@ -31,10 +31,10 @@ from tests.support.zookeeper_wire import create_body, path_watch_body, set_body
 from benchmarks import report
 from benchmarks.usage import cpu_seconds
 from quorate.common.jute import pack_buffer
-from quorate.kafka.protocol import Api, encode_request
-from quorate.kv.protocol import commands, wire
-from quorate.sentinel.protocol.resp import command
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.kafka.protocol import Api, encode_request
+from quorate.servers.kv.protocol import commands, wire
+from quorate.servers.sentinel.protocol.resp import command
+from quorate.servers.zookeeper.protocol.constants import Op
 
 TIMEOUT = 60.0
 HOST = "127.0.0.1"

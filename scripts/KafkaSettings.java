@@ -1,7 +1,7 @@
-// Generates the tables of settings in src/quorate/kafka/config from Kafka's own ConfigDefs.
+// Generates the tables of settings in src/quorate/servers/kafka/config from Kafka's own ConfigDefs.
 // For a new Kafka version, run scripts/deps/kafka and then:
 //   for part in broker topic group; do
-//       java -cp '.deps/kafka/lib/*' scripts/KafkaSettings.java $part > src/quorate/kafka/config/${part}_table.py
+//       java -cp '.deps/kafka/lib/*' scripts/KafkaSettings.java $part > src/quorate/servers/kafka/config/${part}_table.py
 //   done
 
 import java.util.List;

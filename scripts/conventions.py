@@ -25,19 +25,10 @@ COMMANDS = PACKAGE / "cli/commands"
 
 POSSESSIVE_GROUP = re.compile(r"\)[*+?]\+")
 """Python before 3.11.5, such as Debian 12's, matches these wrongly (gh-106052). Atomic groups work."""
-CORES = (
-    "common",
-    "security",
-    "net",
-    "consensus",
-    "zookeeper",
-    "sentinel",
-    "kv",
-    "kafka",
-    "registry",
-    "consul",
-    "eureka",
-)
+COMPONENT = re.compile(r"(servers|clients)/\w+|cluster/(compose|inspection|uniform)|\w+")
+"""Matches the start of a path in the package or in the laboratory. Class names are unique within a component."""
+CORE = re.compile(r"common|servers/(?!node)\w+|clients/(zookeeper|sentinel)")
+"""Matches the components that do no I/O."""
 TRANSACTION_FRONT_ENDS = ("aio.py", "sync.py", "coordinator.py", "engine.py", "local.py")
 TWIN_MODULES = ("aio.py", "blocking.py", "sync.py")
 """The asyncio or blocking variant of a sibling module has the same class names."""
@@ -254,13 +245,19 @@ def check_public_parameters(sources: Sources) -> Iterator[Problem]:
             yield sources.paths[definition.module], node.lineno, f"{node.name} is public; expected Args: for {missing}"
 
 
+def component(path: Path) -> str:
+    found = COMPONENT.match(path.relative_to(LAB if path.is_relative_to(LAB) else PACKAGE).as_posix())
+    assert found
+    return found[0]
+
+
 def is_core(path: Path) -> bool:
     if not path.is_relative_to(PACKAGE):
         return False
     package, *rest = path.relative_to(PACKAGE).parts
     if package == "transactions":
         return rest[0] not in ("drivers", "executors") and path.name not in TRANSACTION_FRONT_ENDS
-    return package in CORES and not (package in ("kv", "registry") and rest[0] == "client")
+    return CORE.fullmatch(component(path)) is not None
 
 
 def check_package() -> Iterator[Problem]:
@@ -280,7 +277,7 @@ def check_package() -> Iterator[Problem]:
         if is_core(path):
             yield from check_determinism(path, tree)
         modules[path.parent] += path.name != "__init__.py"
-        package = path.relative_to(LAB if path.is_relative_to(LAB) else PACKAGE).parts[0]
+        package = component(path)
         for node in tree.body if path.name not in TWIN_MODULES else ():
             if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
                 classes["quorate" if node.name in AMBIGUOUS_CLASSES else package, node.name].append((path, node.lineno))

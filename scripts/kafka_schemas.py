@@ -1,4 +1,4 @@
-"""Generate the message tables in src/quorate/kafka/protocol/schemas from the JSON schemas in Kafka's jars.
+"""Generate the message tables in src/quorate/servers/kafka/protocol/schemas from the JSON schemas in Kafka's jars.
 
 For a new Kafka version, download the jars with scripts/deps/kafka and run ``python scripts/kafka_schemas.py``. Add each
 new message to ``AREAS``; messages that are not listed there are skipped.
@@ -12,7 +12,7 @@ from zipfile import ZipFile
 
 ROOT = Path(__file__).parent.parent
 LIBRARY = ROOT / ".deps" / "kafka" / "lib"
-SCHEMAS = ROOT / "src" / "quorate" / "kafka" / "protocol" / "schemas"
+SCHEMAS = ROOT / "src" / "quorate" / "servers" / "kafka" / "protocol" / "schemas"
 
 AREAS = {
     "data": (

@@ -88,7 +88,11 @@ def controllers(request: pytest.FixtureRequest) -> int:
     return int(request.param)
 
 
-GUARDED = ("quorate.kafka.network.request", "quorate.sentinel.server.connection", "quorate.zookeeper.server.connection")
+GUARDED = (
+    "quorate.servers.kafka.network.request",
+    "quorate.servers.sentinel.server.connection",
+    "quorate.servers.zookeeper.server.connection",
+)
 """Loggers of the code that turns an exception into an error response."""
 
 

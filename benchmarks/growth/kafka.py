@@ -16,9 +16,9 @@ from tests.support.processes import wait_until
 from benchmarks.growth.measurement import TIMEOUT_S
 from benchmarks.growth.service import Data, Service
 from benchmarks.kafka import raw
-from quorate.kafka.coordinator.internal_topics import partition_of
-from quorate.kafka.protocol import Api, ErrorCode, decode_response
-from quorate.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.coordinator.internal_topics import partition_of
+from quorate.servers.kafka.protocol import Api, ErrorCode, decode_response
+from quorate.servers.kafka.protocol.batches import Record, build
 
 _TOPICS = [f"topic-{number}" for number in range(10)]
 _SHARDS = 50

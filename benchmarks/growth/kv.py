@@ -10,8 +10,8 @@ from tests.support.processes import ServerProcess, wait_until
 
 from benchmarks.growth.measurement import TIMEOUT_S
 from benchmarks.growth.service import STRIDE, Data, Service
-from quorate.kv.client.aio import Client
-from quorate.kv.protocol.commands import DELETE, DELETE_RANGE, PUT, Write
+from quorate.clients.kv.aio import Client
+from quorate.servers.kv.protocol.commands import DELETE, DELETE_RANGE, PUT, Write
 
 _COMMIT = 100
 _IN_FLIGHT = 4

@@ -13,7 +13,7 @@ from tests.support.zookeeper_wire import RawClient, create_body, path_watch_body
 from benchmarks.growth.measurement import TIMEOUT_S
 from benchmarks.growth.service import Data, Service
 from quorate.common.jute import pack_string
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 _DIRECTORY = 1000
 _MULTI = 100

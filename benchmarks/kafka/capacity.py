@@ -8,7 +8,7 @@ from benchmarks import usage
 from benchmarks.comparison import Sample
 from benchmarks.kafka import large, raw, small
 from benchmarks.kafka.cluster import Bench, ClusterUnderTest
-from quorate.kafka.protocol import Api
+from quorate.servers.kafka.protocol import Api
 
 _ROUNDS = 2
 _CONNECTIONS = 10_000

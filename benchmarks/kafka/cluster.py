@@ -21,7 +21,7 @@ from tests.support.processes import ROOT, wait_until
 from benchmarks import usage
 from benchmarks.comparison import ORIGINAL, Comparison, Figures
 from benchmarks.kafka import raw
-from quorate.kafka.protocol import Api
+from quorate.servers.kafka.protocol import Api
 
 TIMEOUT = 300
 SETTINGS = {

@@ -10,8 +10,8 @@ from tests.support.processes import wait_until
 from benchmarks.comparison import BASELINE, Sample
 from benchmarks.kafka import raw
 from benchmarks.kafka.cluster import TIMEOUT, Bench, ClusterUnderTest
-from quorate.kafka.protocol.batches import CRC_FROM, Record, build
-from quorate.kafka.protocol.checksum import crc32c
+from quorate.servers.kafka.protocol.batches import CRC_FROM, Record, build
+from quorate.servers.kafka.protocol.checksum import crc32c
 
 _BATCH = 1000
 _UPDATED = 4

@@ -12,7 +12,7 @@ from tests.support.processes import wait_until
 from benchmarks.comparison import Sample
 from benchmarks.kafka import raw
 from benchmarks.kafka.cluster import TIMEOUT, Bench, ClusterUnderTest
-from quorate.kafka.protocol import Api, decode_response
+from quorate.servers.kafka.protocol import Api, decode_response
 
 _PARTITIONS = 1000
 _EXTRA_PARTITIONS = 20

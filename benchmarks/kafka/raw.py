@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.support.kafka_wire import Wire
 
-from quorate.kafka.protocol import Api, decode_response, encode_request
+from quorate.servers.kafka.protocol import Api, decode_response, encode_request
 
 _IN_FLIGHT = 5
 _FETCH_BYTES = 1 << 20

@@ -11,8 +11,8 @@ from typing import NamedTuple
 from benchmarks.comparison import Sample
 from benchmarks.kafka import raw
 from benchmarks.kafka.cluster import Bench, ClusterUnderTest
-from quorate.kafka.protocol.batches import Record, build
-from quorate.kafka.protocol.compression import NONE, ZSTD
+from quorate.servers.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.protocol.compression import NONE, ZSTD
 
 _HEADERS = [(f"header-{number}", bytes(32)) for number in range(3)]
 _LOADS = {

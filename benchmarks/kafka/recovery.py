@@ -11,9 +11,9 @@ from tests.support.processes import wait_until
 
 from benchmarks.comparison import Sample
 from benchmarks.kafka.cluster import TIMEOUT, Bench, ClusterUnderTest
-from quorate.kafka.log.file_names import LOG, path_of
-from quorate.kafka.protocol.batches import CRC_FROM, Record, build
-from quorate.kafka.protocol.checksum import crc32c
+from quorate.servers.kafka.log.file_names import LOG, path_of
+from quorate.servers.kafka.protocol.batches import CRC_FROM, Record, build
+from quorate.servers.kafka.protocol.checksum import crc32c
 
 _PARTITIONS = 12
 _PRODUCERS = 64

@@ -14,7 +14,7 @@ from tests.support.kafka_wire import Wire
 from benchmarks.comparison import Figures, Sample
 from benchmarks.kafka.cluster import TIMEOUT, Bench, ClusterUnderTest
 from benchmarks.programs import program
-from quorate.kafka.protocol.batches import NO_PRODUCER, Record, build
+from quorate.servers.kafka.protocol.batches import NO_PRODUCER, Record, build
 
 NARROW, WIDE = 12, 1500
 """The partition counts of the two topics."""

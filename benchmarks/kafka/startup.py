@@ -13,8 +13,8 @@ from tests.support.processes import wait_until
 from benchmarks.comparison import Figures, Sample
 from benchmarks.kafka import raw
 from benchmarks.kafka.cluster import TIMEOUT, Bench, ClusterUnderTest
-from quorate.kafka.protocol import Api
-from quorate.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.protocol import Api
+from quorate.servers.kafka.protocol.batches import Record, build
 
 
 def start(bench: Bench) -> Iterator[Sample]:

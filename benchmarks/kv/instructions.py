@@ -19,13 +19,13 @@ from typing import Any
 
 from quorate.common.disk import Done, Operation
 from quorate.common.environment import Environment, Handler
-from quorate.consensus.paxos.host import Host, HostSettings
-from quorate.consensus.paxos.members import PEER, PaxosMember
-from quorate.consensus.state_machine import LogReplica
-from quorate.kv.protocol import commands, wire
-from quorate.kv.protocol.commands import PUT, Write
-from quorate.kv.server.server import KvServer
-from quorate.kv.server.service import KvService
+from quorate.servers.consensus.paxos.host import Host, HostSettings
+from quorate.servers.consensus.paxos.members import PEER, PaxosMember
+from quorate.servers.consensus.state_machine import LogReplica
+from quorate.servers.kv.protocol import commands, wire
+from quorate.servers.kv.protocol.commands import PUT, Write
+from quorate.servers.kv.server.server import KvServer
+from quorate.servers.kv.server.service import KvService
 
 ROOT = Path(__file__).resolve().parents[2]
 CONNECTIONS = 4

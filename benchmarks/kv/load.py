@@ -9,8 +9,8 @@ import time
 
 import uvloop
 
-from quorate.kv.client.aio import Client
-from quorate.kv.client.transaction import AsyncTransaction
+from quorate.clients.kv.aio import Client
+from quorate.clients.kv.transaction import AsyncTransaction
 
 
 class ClientStats:

@@ -12,8 +12,8 @@ from tests.support.processes import ServerProcess
 from benchmarks.comparison import Comparison, Sample
 from benchmarks.growth.kv import write_all
 from benchmarks.growth.measurement import TIMEOUT_S, Measurement
-from quorate.consensus.paxos.snapshots import path_of
-from quorate.kv.protocol.commands import PUT, Write
+from quorate.servers.consensus.paxos.snapshots import path_of
+from quorate.servers.kv.protocol.commands import PUT, Write
 
 _KEYS = 1_000_000
 _STRIDE = 7919

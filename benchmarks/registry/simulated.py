@@ -8,11 +8,11 @@ from functools import partial
 from typing import Self
 from uuid import uuid4
 
-from quorate.consul.agent.agent import LocalAgent
-from quorate.consul.agent.journal import Journal
-from quorate.consul.config import AgentConfig
-from quorate.net.http.message import Request
+from quorate.common.net.http.message import Request
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.servers.consul.agent.agent import LocalAgent
+from quorate.servers.consul.agent.journal import Journal
+from quorate.servers.consul.config import AgentConfig
 
 
 class SimulatedAgents:

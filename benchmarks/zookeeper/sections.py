@@ -18,7 +18,7 @@ from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_bo
 from benchmarks import usage
 from benchmarks.comparison import ORIGINAL, Comparison, Sample
 from benchmarks.zookeeper.generator import Generator, LoadError, Numbers
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 SETTINGS = {"maxClientCnxns": "0"}
 MANY = 10_000

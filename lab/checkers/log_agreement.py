@@ -14,8 +14,8 @@ All calls take constant time. A violation raises :class:`LogInvariantError`.
 
 from collections.abc import Collection
 
-from quorate.consensus.zab.history import follows
-from quorate.consensus.zab.messages import epoch_of, first_zxid
+from quorate.servers.consensus.zab.history import follows
+from quorate.servers.consensus.zab.messages import epoch_of, first_zxid
 
 
 class LogInvariantError(AssertionError):

@@ -1,7 +1,7 @@
 ------------------------------ MODULE InSyncSet ------------------------------
 (***************************************************************************)
 (* Sentinel's strict mode (decision 42): PacificA on unmodified Redis.     *)
-(* The implementation is src/quorate/sentinel/monitor/strict/leader.py.    *)
+(* The implementation is src/quorate/servers/sentinel/monitor/strict/leader.py.    *)
 (*                                                                         *)
 (* The sentinels agree on one value, which changes by compare-and-set.     *)
 (* Each epoch has one leader. A deposed leader does not notice: it keeps   *)

@@ -17,9 +17,9 @@ from typing import Any
 from lab.simulation.engine.result import Result
 from lab.simulation.zookeeper.run import Run
 from lab.spec.zab_trace import Step
-from quorate.consensus.zab.messages import NewLeader, State, ZabEntry, epoch_of
-from quorate.consensus.zab.peer import Peer, ZabOutput
-from quorate.consensus.zab.replica import (
+from quorate.servers.consensus.zab.messages import NewLeader, State, ZabEntry, epoch_of
+from quorate.servers.consensus.zab.peer import Peer, ZabOutput
+from quorate.servers.consensus.zab.replica import (
     Append,
     InstallSnapshot,
     RoleChange,
@@ -28,7 +28,7 @@ from quorate.consensus.zab.replica import (
     Truncate,
     WriteRequest,
 )
-from quorate.zookeeper.server.member import ZooKeeperMember
+from quorate.servers.zookeeper.server.member import ZooKeeperMember
 
 
 class _Disk:

@@ -228,10 +228,10 @@ def redis_sentinel(request: pytest.FixtureRequest) -> Iterator["SentinelService"
 
 @pytest.fixture
 def kv(request: pytest.FixtureRequest) -> Iterator["KvService"]:
-    """Return the key-value store. ``kv.hosts`` are the addresses for ``quorate.kv.client``.
+    """Return the key-value store. ``kv.hosts`` are the addresses for ``quorate.clients.kv``.
 
     Examples:
-        >>> from quorate.kv.client.sync import Client
+        >>> from quorate.clients.kv.sync import Client
         >>> def test_missing_key(kv):
         ...     with Client(kv.hosts) as store:
         ...         assert store.get("missing") is None
@@ -314,10 +314,10 @@ def mariadb(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
 def http_service(request: pytest.FixtureRequest) -> Iterator["RecordedHttpService"]:
     """Return an HTTP service at ``http_service.url``, which records its calls and has fault rules."""
     _require_servers(request)
+    from quorate.cluster.uniform.producer import UniformCluster
     from quorate.faults.http_recorder import HttpRecorder
     from quorate.testing import Cluster
     from quorate.testing.http import RecordedHttpService, serving
-    from quorate.uniform_cluster.producer import UniformCluster
 
     recorder = HttpRecorder()
     with serving(recorder) as address, Cluster._of(UniformCluster(upstream={"http": [address]})) as cluster:
@@ -373,7 +373,7 @@ def session_kv(request: pytest.FixtureRequest) -> Iterator["KvService"]:
     """Return a separate cluster like ``kv`` that keeps its addresses and data for the whole session.
 
     Examples:
-        >>> from quorate.kv.client.sync import Client
+        >>> from quorate.clients.kv.sync import Client
         >>> def test_setting(session_kv):
         ...     with Client(session_kv.hosts) as store:
         ...         store.put("shared", b"yes")  # Later tests see this key too.

@@ -13,14 +13,14 @@ from tests.unit.kafka import test_outages as outages
 from tests.unit.kafka.quorum import test_initial_state as imports
 from tests.unit.kafka.quorum import test_voters as voters
 
-from quorate.consensus.paxos.host import Host
-from quorate.consensus.terms import TermHistory
-from quorate.kafka.log.directory import LogDirectory
-from quorate.kafka.log.files.health import LogHealth
-from quorate.kafka.metadata.partition_state import PartitionState
-from quorate.kafka.metadata.position import MetadataPosition
-from quorate.kafka.quorum import member, voter_changes
-from quorate.kafka.quorum.host import ControllerHost
+from quorate.servers.consensus.paxos.host import Host
+from quorate.servers.consensus.terms import TermHistory
+from quorate.servers.kafka.log.directory import LogDirectory
+from quorate.servers.kafka.log.files.health import LogHealth
+from quorate.servers.kafka.metadata.partition_state import PartitionState
+from quorate.servers.kafka.metadata.position import MetadataPosition
+from quorate.servers.kafka.quorum import member, voter_changes
+from quorate.servers.kafka.quorum.host import ControllerHost
 
 BUGS: dict[str, tuple[Patch, Callable[[], None], str]] = {
     "any-journal-is-imported": (

@@ -11,10 +11,10 @@ import pytest
 from tests.mutation.bugs import Patch, patched
 from tests.unit.kafka.apis import test_reused_producer_ids as directed
 
-from quorate.kafka.controller.result_builder import ResultBuilder
-from quorate.kafka.log import partition
-from quorate.kafka.log.producer_state import BatchMetadata, ProducerStateManager
-from quorate.kafka.protocol import ErrorCode, KafkaError
+from quorate.servers.kafka.controller.result_builder import ResultBuilder
+from quorate.servers.kafka.log import partition
+from quorate.servers.kafka.log.producer_state import BatchMetadata, ProducerStateManager
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError
 
 _check = ProducerStateManager.check
 _build = ResultBuilder.__init__

@@ -8,10 +8,10 @@ from tests.mutation.bugs import Patch, patched
 from tests.simulation.paxos import test_admission as directed
 from tests.unit.consensus.paxos import test_elections as elections
 
-from quorate.consensus.paxos import admission
-from quorate.consensus.paxos.leader import PaxosLeader
-from quorate.consensus.paxos.links import Links
-from quorate.consensus.paxos.peer import PaxosPeer
+from quorate.servers.consensus.paxos import admission
+from quorate.servers.consensus.paxos.leader import PaxosLeader
+from quorate.servers.consensus.paxos.links import Links
+from quorate.servers.consensus.paxos.peer import PaxosPeer
 
 _record = PaxosLeader.record_announcements
 _journal_id = admission.journal_id

@@ -6,12 +6,12 @@ import pytest
 from tests.mutation.bugs import Patch, patched
 from tests.simulation.operator.test_random_operator import replay
 
+from quorate.cluster.inspection import client_path
 from quorate.common.health import Health
-from quorate.consensus.paxos import health
-from quorate.inspection import client_path
-from quorate.kafka.log.files.log_files import LogFiles
-from quorate.kafka.log_dir_checks import Survey
-from quorate.zookeeper.server import history_guard
+from quorate.servers.consensus.paxos import health
+from quorate.servers.kafka.log.files.log_files import LogFiles
+from quorate.servers.kafka.log_dir_checks import Survey
+from quorate.servers.zookeeper.server import history_guard
 
 BUGS = {
     "an empty member is healthy": (

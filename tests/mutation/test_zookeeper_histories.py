@@ -9,12 +9,12 @@ from tests.mutation.bugs import Patch, patched
 from tests.simulation.zookeeper import test_volumes as volumes
 from tests.simulation.zookeeper.test_two_histories import forked
 
-from quorate.consensus.terms import TermHistory
-from quorate.consensus.zab.replica import ZabReplica
-from quorate.zookeeper.persistence import set_aside
-from quorate.zookeeper.persistence.term_file import TermFile
-from quorate.zookeeper.persistence.volumes import Pairing
-from quorate.zookeeper.server import history_guard
+from quorate.servers.consensus.terms import TermHistory
+from quorate.servers.consensus.zab.replica import ZabReplica
+from quorate.servers.zookeeper.persistence import set_aside
+from quorate.servers.zookeeper.persistence.term_file import TermFile
+from quorate.servers.zookeeper.persistence.volumes import Pairing
+from quorate.servers.zookeeper.server import history_guard
 
 ADOPTED, OVERWRITTEN = "agreement: member 3 adopts a state", "merged or overwritten"
 BUGS = {

@@ -4,9 +4,9 @@ import pytest
 from tests.mutation.bugs import Patch, patched
 from tests.simulation.zookeeper import test_reconfig as scenarios
 
-from quorate.consensus.zab.leader import Leader
-from quorate.consensus.zab.listeners import Listeners
-from quorate.zookeeper.server import member
+from quorate.servers.consensus.zab.leader import Leader
+from quorate.servers.consensus.zab.listeners import Listeners
+from quorate.servers.zookeeper.server import member
 
 
 def test_a_list_that_is_not_compared_makes_a_second_leader(monkeypatch: pytest.MonkeyPatch) -> None:

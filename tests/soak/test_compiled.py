@@ -9,10 +9,10 @@ import pytest
 from tests.support.processes import ROOT
 
 MODULES = {
-    "zab": "quorate.zookeeper.server.server",
-    "paxos": "quorate.kv.store.state_machine",
-    "intents": "quorate.kv.store.intents",
-    "kafka": "quorate.kafka.log.partition",
+    "zab": "quorate.servers.zookeeper.server.server",
+    "paxos": "quorate.servers.kv.store.state_machine",
+    "intents": "quorate.servers.kv.store.intents",
+    "kafka": "quorate.servers.kafka.log.partition",
 }
 """One compiled module that each protocol's simulation uses."""
 SEEDS = {"zab": 12, "paxos": 12, "intents": 12, "kafka": 40}

@@ -10,10 +10,10 @@ from tests.support.ensembles import OURS, SETTINGS, Ensemble
 from tests.support.kv_status import agreed_leader
 from tests.support.limits import TIMEOUT_S
 
+from quorate.clients.kv.sync import Client
 from quorate.cluster.child import DOWN
 from quorate.cluster.control_client import ControlClient
 from quorate.common.address import split_host_port
-from quorate.kv.client.sync import Client
 from quorate.testing import Cluster, KvService, Registry, RegistryService, ZooKeeper
 
 

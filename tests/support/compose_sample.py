@@ -52,7 +52,9 @@ def check(name: str, folder: Path) -> None:
             return
         if "flaw" in case:
             wait_until(
-                lambda: "quorate.node.kafka.process: ready" in broker.process.output(), TIMEOUT_S, "the broker serves"
+                lambda: "quorate.servers.node.kafka.process: ready" in broker.process.output(),
+                TIMEOUT_S,
+                "the broker serves",
             )
             return
         if topics := {f"{topic}:{partitions}" for topic, partitions in case.get("topics", {}).items()}:

@@ -18,12 +18,12 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports
 from tests.support.up import Up
 
+from quorate.clients.kv.aio import Client as KvClient
+from quorate.clients.registry.aio import Client as RegistryClient
+from quorate.cluster.inspection.consul import ConsulInspector
+from quorate.cluster.inspection.kafka import KafkaClient, NewRecord
+from quorate.cluster.inspection.zookeeper import ZooKeeperClient
 from quorate.console.query import url
-from quorate.inspection.consul import ConsulInspector
-from quorate.inspection.kafka import KafkaClient, NewRecord
-from quorate.inspection.zookeeper import ZooKeeperClient
-from quorate.kv.client.aio import Client as KvClient
-from quorate.registry.client.aio import Client as RegistryClient
 
 MARKUP = "<i class=x>\"'&amp;{{7*7}}"
 """A harmless element. If a page has it, a value was not escaped."""

@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.support.registry import Member
 
-from quorate.net.http.message import Pending, Request, Response
+from quorate.common.net.http.message import Pending, Request, Response
 
 
 class ConsulApi:

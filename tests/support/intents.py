@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from quorate.kv.client.records import put
-from quorate.kv.client.sync import Client
-from quorate.kv.protocol.lock_wait import LockWait
+from quorate.clients.kv.records import put
+from quorate.clients.kv.sync import Client
+from quorate.servers.kv.protocol.lock_wait import LockWait
 from quorate.transactions import gtid as gtids
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid

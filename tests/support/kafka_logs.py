@@ -11,14 +11,14 @@ from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.common.environment import Handler, Listener
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
-from quorate.kafka.log.directory import LogDirectory
-from quorate.kafka.log.meta_properties import MetaProperties
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.reader import FileSlice
-from quorate.kafka.log.schedule import Schedule
-from quorate.kafka.log.settings import LogConfig
-from quorate.kafka.protocol import KafkaError
-from quorate.kafka.protocol.batches import BatchHeader, Record, batches, build, check_crc, records
+from quorate.servers.kafka.log.directory import LogDirectory
+from quorate.servers.kafka.log.meta_properties import MetaProperties
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.log.reader import FileSlice
+from quorate.servers.kafka.log.schedule import Schedule
+from quorate.servers.kafka.log.settings import LogConfig
+from quorate.servers.kafka.protocol import KafkaError
+from quorate.servers.kafka.protocol.batches import BatchHeader, Record, batches, build, check_crc, records
 
 START_MS = 1_700_000_000_000
 TOPIC_ID = bytes(range(16))

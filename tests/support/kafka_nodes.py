@@ -16,12 +16,12 @@ from lab.simulation.kafka.formatting import format_files
 from quorate.common.disk import LogDisk
 from quorate.common.environment import Connection
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.log.meta_properties import PROPERTIES
-from quorate.kafka.node import KafkaNode
-from quorate.kafka.protocol import Api, Message, decode_response, encode_request
-from quorate.kafka.protocol.frames import FrameReader
-from quorate.kafka.storage_format import FormatPlan
+from quorate.servers.kafka.config.server import Listener, ServerConfig
+from quorate.servers.kafka.log.meta_properties import PROPERTIES
+from quorate.servers.kafka.node import KafkaNode
+from quorate.servers.kafka.protocol import Api, Message, decode_response, encode_request
+from quorate.servers.kafka.protocol.frames import FrameReader
+from quorate.servers.kafka.storage_format import FormatPlan
 
 PORT = 9092
 CONTROLLER_PORT = 9093

@@ -34,23 +34,23 @@ def plant(command: str) -> None:
         setattr(owner, name, planted(getattr(owner, name), text, lost))
 
     if command == "kafka":
-        from quorate.kafka.network.dispatch import Dispatcher
+        from quorate.servers.kafka.network.dispatch import Dispatcher
 
         patch(Dispatcher, "run", lambda _, request: request.frame)
     elif command == "zookeeper":
-        from quorate.zookeeper.server.reads import QUICK, READS
+        from quorate.servers.zookeeper.server.reads import QUICK, READS
 
         for table in (QUICK, READS):
             table[4] = planted(table[4], lambda _, body, __: body)
     elif command == "sentinel":
-        from quorate.sentinel.commands import dispatch
-        from quorate.sentinel.server import responses
+        from quorate.servers.sentinel.commands import dispatch
+        from quorate.servers.sentinel.server import responses
 
         patch(dispatch, "run", lambda _, request: request, responses.DeferredReply)
     else:
-        from quorate.consul.http.router import Router
-        from quorate.kv.server import server
-        from quorate.net.http.message import Pending
+        from quorate.common.net.http.message import Pending
+        from quorate.servers.consul.http.router import Router
+        from quorate.servers.kv.server import server
 
         patch(Router, "__call__", lambda _, request: request.path, Pending)
         for name in ("_get", "_write"):

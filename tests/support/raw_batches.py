@@ -4,8 +4,8 @@ import struct
 
 from crc32c import crc32c
 
-from quorate.kafka.protocol.compression import compress
-from quorate.kafka.protocol.varints import pack_varint
+from quorate.servers.kafka.protocol.compression import compress
+from quorate.servers.kafka.protocol.varints import pack_varint
 
 
 def record(delta: int, time: int = 0, key: bytes = b"\2k", value: bytes = b"\2v", headers: bytes = b"\0") -> bytes:

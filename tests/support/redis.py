@@ -31,8 +31,8 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
 
 from lab.simulation.sentinel.persistence import SENTINEL_PASSWORD, STRICT_USERS
-from quorate.sentinel.monitor.strict.orders import REPLICATION_USER
-from quorate.sentinel.monitor.strict.requirements import REPLICATION_LINE
+from quorate.servers.sentinel.monitor.strict.orders import REPLICATION_USER
+from quorate.servers.sentinel.monitor.strict.requirements import REPLICATION_LINE
 
 REDIS, REDIS_8, VALKEY, OURS = "redis", "redis-8", "valkey", "quorate"
 STRICT = "quorate-strict"

@@ -8,17 +8,17 @@ from typing import Any
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports
 
-from quorate.consensus.paxos.members import Members, PaxosMember
-from quorate.consul.acl.resolver import ACLS_DISABLED
-from quorate.consul.config.model import AgentConfig, ZooKeeperConfig
-from quorate.kv.protocol.wire import ADDRESS_NAMES
-from quorate.net.backlog import Backlog
-from quorate.node.consul.registry import RegistryComponent
-from quorate.node.store.config import KvConfig
-from quorate.node.store.process import StoreComponent
-from quorate.registry.registry import Registry
+from quorate.common.net.backlog import Backlog
 from quorate.runtime.disk.memory_disk import MemoryVolume
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.servers.consensus.paxos.members import Members, PaxosMember
+from quorate.servers.consul.acl.resolver import ACLS_DISABLED
+from quorate.servers.consul.config.model import AgentConfig, ZooKeeperConfig
+from quorate.servers.kv.protocol.wire import ADDRESS_NAMES
+from quorate.servers.node.consul.registry import RegistryComponent
+from quorate.servers.node.store.config import KvConfig
+from quorate.servers.node.store.process import StoreComponent
+from quorate.servers.registry.registry import Registry
 
 _ELECTION_TIMEOUT_MS = 10_000
 """No test stops the leader, and a busy machine must not cause an election."""

@@ -8,11 +8,11 @@ from collections.abc import Callable, Sequence
 from itertools import combinations
 from random import Random
 
-from quorate.kafka.config.replication import ReplicationSettings
-from quorate.kafka.metadata.partition_state import PartitionState
-from quorate.kafka.protocol.errors import ErrorCode, KafkaError
-from quorate.kafka.replication.contract import DivergingEpoch, FetchPosition, FollowerAction, ProposeIsr
-from quorate.kafka.replication.partition import Partition
+from quorate.servers.kafka.config.replication import ReplicationSettings
+from quorate.servers.kafka.metadata.partition_state import PartitionState
+from quorate.servers.kafka.protocol.errors import ErrorCode, KafkaError
+from quorate.servers.kafka.replication.contract import DivergingEpoch, FetchPosition, FollowerAction, ProposeIsr
+from quorate.servers.kafka.replication.partition import Partition
 
 Record = tuple[int, int]
 """A record's leader epoch and value."""

@@ -1,8 +1,8 @@
 """ACL tokens with readable secrets, which the HTTP API does not accept."""
 
-from quorate.consul.acl.resolver import ZERO_TIME, Authorizer
-from quorate.consul.endpoints.acl.token_store import POLICIES, TOKENS
-from quorate.registry.registry import Transaction
+from quorate.servers.consul.acl.resolver import ZERO_TIME, Authorizer
+from quorate.servers.consul.endpoints.acl.token_store import POLICIES, TOKENS
+from quorate.servers.registry.registry import Transaction
 
 
 def put_tokens(rules: dict[str, str], transaction: Transaction) -> None:

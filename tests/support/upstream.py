@@ -10,10 +10,10 @@ from tests.support.consul_agents import Consul
 from tests.support.ensembles import THEIRS
 
 from quorate.cluster.description import ClusterDescription
+from quorate.cluster.uniform.producer import UniformCluster
 from quorate.common.address import join_host_port
 from quorate.testing import KafkaService
 from quorate.testing.supervisor_process import SupervisorProcess
-from quorate.uniform_cluster.producer import UniformCluster
 
 
 @contextmanager

@@ -20,31 +20,31 @@ from lab.simulation.paxos.options import complete
 from lab.simulation.paxos.world import World
 from lab.simulation.zookeeper.member import CLIENT_PORT, member_config
 from quorate.common.environment import Environment
+from quorate.common.net.backlog import Backlog
+from quorate.common.net.http.message import Pending, Request, Response
+from quorate.common.net.http.server import HttpServer
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consensus.paxos import host as paxos
-from quorate.consensus.paxos.host import HostSettings
-from quorate.consensus.paxos.members import PEER, PaxosMember
-from quorate.consensus.state_machine import LogReplica
-from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
-from quorate.consul.agent.agent import LocalAgent
-from quorate.consul.agent.journal import FOLDER, Journal
-from quorate.consul.api import ConsulApi
-from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.config import AgentConfig
-from quorate.consul.kv.backend import KvBackend
-from quorate.consul.kv.settings import ConsulSettings
-from quorate.consul.rpc.authentication import with_key
-from quorate.consul.rpc.protocol import PREFIX
-from quorate.kv.server.forwarder import Forwarder
-from quorate.kv.server.server import KvServer
-from quorate.kv.server.service import KvService
-from quorate.net.backlog import Backlog
-from quorate.net.http.message import Pending, Request, Response
-from quorate.net.http.server import HttpServer
-from quorate.registry.curator.bridge import CuratorBridge
-from quorate.registry.registry import Registry
-from quorate.zookeeper.persistence.store import Store, StoreSettings
-from quorate.zookeeper.server.member import ZooKeeperMember
+from quorate.servers.consensus.paxos import host as paxos
+from quorate.servers.consensus.paxos.host import HostSettings
+from quorate.servers.consensus.paxos.members import PEER, PaxosMember
+from quorate.servers.consensus.state_machine import LogReplica
+from quorate.servers.consul.acl.resolver import ACLS_DISABLED, AclResolver
+from quorate.servers.consul.agent.agent import LocalAgent
+from quorate.servers.consul.agent.journal import FOLDER, Journal
+from quorate.servers.consul.api import ConsulApi
+from quorate.servers.consul.catalog.backend import CatalogBackend
+from quorate.servers.consul.config import AgentConfig
+from quorate.servers.consul.kv.backend import KvBackend
+from quorate.servers.consul.kv.settings import ConsulSettings
+from quorate.servers.consul.rpc.authentication import with_key
+from quorate.servers.consul.rpc.protocol import PREFIX
+from quorate.servers.kv.server.forwarder import Forwarder
+from quorate.servers.kv.server.server import KvServer
+from quorate.servers.kv.server.service import KvService
+from quorate.servers.registry.curator.bridge import CuratorBridge
+from quorate.servers.registry.registry import Registry
+from quorate.servers.zookeeper.persistence.store import Store, StoreSettings
+from quorate.servers.zookeeper.server.member import ZooKeeperMember
 
 PORT = 8301
 _PAXOS, _FORWARDING = 8300, 7002

@@ -9,19 +9,19 @@ from urllib.parse import parse_qsl
 from lab.simulation.paxos.options import complete
 from lab.simulation.paxos.world import World
 from quorate.common.environment import Environment
+from quorate.common.net.backlog import Backlog
+from quorate.common.net.http.message import Pending, Request, Response
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consul.acl.resolver import AclResolver
-from quorate.consul.api import ConsulApi
-from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.http.parameters import NODE_HEADER
-from quorate.consul.http.router import Endpoint, Router
-from quorate.consul.kv.backend import KvBackend
-from quorate.consul.kv.settings import ConsulSettings
-from quorate.kv.server.forwarder import Forwarder
-from quorate.kv.server.server import KvServer
-from quorate.net.backlog import Backlog
-from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.registry import Registry
+from quorate.servers.consul.acl.resolver import AclResolver
+from quorate.servers.consul.api import ConsulApi
+from quorate.servers.consul.catalog.backend import CatalogBackend
+from quorate.servers.consul.http.parameters import NODE_HEADER
+from quorate.servers.consul.http.router import Endpoint, Router
+from quorate.servers.consul.kv.backend import KvBackend
+from quorate.servers.consul.kv.settings import ConsulSettings
+from quorate.servers.kv.server.forwarder import Forwarder
+from quorate.servers.kv.server.server import KvServer
+from quorate.servers.registry.registry import Registry
 
 CLIENTS = 7002
 HTTP = 8500

@@ -8,7 +8,7 @@ from tests.support.processes import four_letter_word
 from tests.support.zookeeper_wire import RawClient, path_watch_body
 
 from quorate.common.jute import Reader, pack_string
-from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.servers.zookeeper.protocol.constants import Code, Op
 
 STAT = Struct(">qqqqiiiqiiq")
 """czxid mzxid ctime mtime version cversion aversion ephemeralOwner dataLength numChildren pzxid"""

@@ -8,7 +8,7 @@ import time
 from typing import NamedTuple
 
 from quorate.common.jute import Reader, pack_buffer, pack_string
-from quorate.zookeeper.protocol.constants import NOTIFICATION_XID, PING_XID, Op
+from quorate.servers.zookeeper.protocol.constants import NOTIFICATION_XID, PING_XID, Op
 
 NO_PASSWORD = bytes(16)
 PING_SECONDS = 1.0

@@ -2,9 +2,9 @@
 
 import pytest
 
-from quorate.consul.acl import rules
-from quorate.registry.curator import bridge
-from quorate.registry.state import records
+from quorate.servers.consul.acl import rules
+from quorate.servers.registry.curator import bridge
+from quorate.servers.registry.state import records
 
 NESTED = b'{"a":' * 100_000
 

@@ -11,7 +11,7 @@ import (
 	"sync"
 )
 
-// The protocol is documented in src/quorate/kv/protocol/wire.py and commands.py.
+// The protocol is documented in src/quorate/servers/kv/protocol/wire.py and commands.py.
 const (
 	hello, write, get          = 1, 2, 3
 	commit, openSession        = 1, 2

@@ -18,8 +18,8 @@ from lab.checkers.zookeeper.tree import (
     sequential_name,
 )
 from lab.checkers.zookeeper.watches import Changes
-from quorate.zookeeper.protocol.constants import Code
-from quorate.zookeeper.protocol.txns import (
+from quorate.servers.zookeeper.protocol.constants import Code
+from quorate.servers.zookeeper.protocol.txns import (
     CloseSession,
     Create,
     CreateSession,

@@ -7,8 +7,8 @@ chapters "The ZooKeeper Data Model" and "ZooKeeper Stat Structure"; PrepRequestP
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from quorate.zookeeper.protocol.constants import CONTAINER_OWNER, Code, Op
-from quorate.zookeeper.protocol.txns import (
+from quorate.servers.zookeeper.protocol.constants import CONTAINER_OWNER, Code, Op
+from quorate.servers.zookeeper.protocol.txns import (
     Check,
     CloseSession,
     Create,

@@ -13,9 +13,9 @@ from typing import Any, Final
 
 from lab.simulation.agents.world import Process, World
 from quorate.common.time_units import SECOND
-from quorate.consul.rpc.agent_membership import is_alive
-from quorate.consul.timings import SERF_TTL
-from quorate.registry.state.records import Node
+from quorate.servers.consul.rpc.agent_membership import is_alive
+from quorate.servers.consul.timings import SERF_TTL
+from quorate.servers.registry.state.records import Node
 
 _TTL: Final = SERF_TTL
 _SETTLING: Final = 12 * SECOND

@@ -13,9 +13,9 @@ from lab.simulation.agents.liveness import Liveness
 from lab.simulation.agents.world import World
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.registry.world import Responded
+from quorate.common.net.http.message import Response
 from quorate.common.time_units import SECOND
-from quorate.consul.kv.json import lease_of
-from quorate.net.http.message import Response
+from quorate.servers.consul.kv.json import lease_of
 
 _WRITE: Final = re.compile(rb"write-(\d+)")
 

@@ -12,11 +12,11 @@ from typing import Final
 
 from lab.simulation.agents.world import Process, World
 from lab.simulation.engine.scheduler import RandomStream
+from quorate.common.net.http.message import Response
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consul.rpc.protocol import Item
-from quorate.net.http.message import Response
-from quorate.registry.state.catalog import Catalog
-from quorate.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Key, Node
+from quorate.servers.consul.rpc.protocol import Item
+from quorate.servers.registry.state.catalog import Catalog
+from quorate.servers.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Key, Node
 
 _NAMES: Final = ("web", "db")
 _SERVICES: Final = ("s1", "s2")

@@ -16,7 +16,7 @@ from lab.simulation.engine import run
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.result import Result
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consul.rpc.agent_membership import is_alive
+from quorate.servers.consul.rpc.agent_membership import is_alive
 
 _POLL_INTERVAL: Final = 250 * MILLISECOND
 _CONVERGENCE: Final = 40 * SECOND

@@ -16,13 +16,13 @@ from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.engine.trace_format import http_formatters
 from lab.simulation.registry import world as servers
 from lab.simulation.registry.world import HTTP_PORT
+from quorate.common.net.http.message import Pending, Request, Response
+from quorate.common.net.http.server import HttpServer
 from quorate.common.time_units import SECOND
-from quorate.consul.agent.agent import LocalAgent
-from quorate.consul.agent.journal import FOLDER, Journal
-from quorate.consul.config import AgentConfig
-from quorate.consul.rpc.protocol import HEARTBEAT, PREFIX
-from quorate.net.http.message import Pending, Request, Response
-from quorate.net.http.server import HttpServer
+from quorate.servers.consul.agent.agent import LocalAgent
+from quorate.servers.consul.agent.journal import FOLDER, Journal
+from quorate.servers.consul.config import AgentConfig
+from quorate.servers.consul.rpc.protocol import HEARTBEAT, PREFIX
 
 _FIRST_CLIENT: Final = 11
 _KEEPALIVE: Final = 90 * SECOND

@@ -1,4 +1,4 @@
-"""The equivalent of ``kv.client`` that calls the services of simulated members instead of using TCP.
+"""The equivalent of ``clients.kv`` that calls the services of simulated members instead of using TCP.
 
 Requests and responses are delayed or lost, and are retried. A session identifies each command. The production code
 decides how long a command waits for a lock.
@@ -10,20 +10,20 @@ from typing import Any
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos.world import World
 from lab.simulation.transactions.executor import PendingResult
-from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.kv.client.errors import (
+from quorate.clients.kv.errors import (
     ConflictError,
     DeadlineExceededError,
     LockedError,
     OutcomeUnknownError,
     RequestRejectedError,
 )
-from quorate.kv.client.records import Committed, Item, PreparedIntent, key_bytes, prefix_end
-from quorate.kv.protocol import commands, validation
-from quorate.kv.protocol.commands import Condition, Write, commit_body
-from quorate.kv.protocol.lock_wait import LockWait
-from quorate.kv.protocol.results import Result, unpack_result
-from quorate.kv.server.service import KvService
+from quorate.clients.kv.records import Committed, Item, PreparedIntent, key_bytes, prefix_end
+from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.servers.kv.protocol import commands, validation
+from quorate.servers.kv.protocol.commands import Condition, Write, commit_body
+from quorate.servers.kv.protocol.lock_wait import LockWait
+from quorate.servers.kv.protocol.results import Result, unpack_result
+from quorate.servers.kv.server.service import KvService
 from quorate.transactions.protocol.flow import Done, Flow, call, now, sleep
 
 SESSION_MS = 3_600_000

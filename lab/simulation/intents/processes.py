@@ -13,10 +13,10 @@ from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.intents.client import SimKv
 from lab.simulation.paxos.world import World
 from lab.simulation.transactions.executor import VirtualExecutor
+from quorate.clients.kv.errors import ConflictError, DeadlineExceededError, OutcomeUnknownError
+from quorate.clients.kv.records import modified_at, put
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError
-from quorate.kv.client.errors import ConflictError, DeadlineExceededError, OutcomeUnknownError
-from quorate.kv.client.records import modified_at, put
 from quorate.transactions import gtid as gtids
 from quorate.transactions.engine import finished
 from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError

@@ -9,7 +9,7 @@ from typing import Final
 from lab.simulation.engine.byzantine import ABSURD_32, ABSURD_64
 from lab.simulation.engine.scheduler import RandomStream
 from quorate.common.jute import INT, LONG
-from quorate.kafka.protocol import (
+from quorate.servers.kafka.protocol import (
     Api,
     ErrorCode,
     Message,
@@ -20,9 +20,17 @@ from quorate.kafka.protocol import (
     encode_response,
     read_header,
 )
-from quorate.kafka.protocol.batches import CONTROL, CRC_FROM, HEADER, HEADER_SIZE, MAGIC_AT, TRANSACTIONAL, read_batch
-from quorate.kafka.protocol.checksum import crc32c
-from quorate.kafka.protocol.frames import FrameReader
+from quorate.servers.kafka.protocol.batches import (
+    CONTROL,
+    CRC_FROM,
+    HEADER,
+    HEADER_SIZE,
+    MAGIC_AT,
+    TRANSACTIONAL,
+    read_batch,
+)
+from quorate.servers.kafka.protocol.checksum import crc32c
+from quorate.servers.kafka.protocol.frames import FrameReader
 
 _SHARE: Final = 0.3
 """The fraction of the faulty peer's Fetch requests and responses that are forged."""

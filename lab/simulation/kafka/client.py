@@ -7,8 +7,8 @@ from lab.simulation.engine.machine import SimulatedEnvironment
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.kafka.world import TOPIC, World
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.network.network_client import NodeConnection, ResponseHandler
-from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.client.network_client import NodeConnection, ResponseHandler
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
 
 _TIMEOUT: Final = 3000 * MILLISECOND
 """The request timeout. It is longer than any broker may take in this simulation."""

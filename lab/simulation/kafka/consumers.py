@@ -10,8 +10,8 @@ from lab.checkers.history import History
 from lab.simulation.kafka.client import KafkaClient
 from lab.simulation.kafka.world import TOPIC
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.protocol.batches import batches, check_crc, records
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.protocol.batches import batches, check_crc, records
 
 _BACKOFF = 50 * MILLISECOND
 _LIMIT = 1 << 20

@@ -8,7 +8,7 @@ from lab.simulation.engine import nemesis
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.kafka.client import AdminClient
 from lab.simulation.kafka.world import STOPPED, NodeIncarnation, World
-from quorate.kafka.log.file_names import LOG, METADATA, parse_folder
+from quorate.servers.kafka.log.file_names import LOG, METADATA, parse_folder
 
 _UNCLEAN = ("crash", "crash_at_effect", "full_disk")
 """The faults that end the process but keep the machine running."""

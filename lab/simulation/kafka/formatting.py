@@ -5,8 +5,8 @@ from random import Random
 
 from lab.simulation.engine.disk.files import VirtualFiles
 from quorate.common.disk import Operation
-from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.storage_format import FormatPlan, format_node
+from quorate.servers.kafka.config.server import ServerConfig
+from quorate.servers.kafka.storage_format import FormatPlan, format_node
 
 
 def format_files(config: ServerConfig, plan: FormatPlan, files: Callable[[str], VirtualFiles], random: Random) -> None:

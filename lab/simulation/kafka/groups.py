@@ -14,7 +14,7 @@ from typing import Final
 from lab.simulation.kafka.client import KafkaClient
 from lab.simulation.kafka.world import TOPIC
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.protocol import Api, ErrorCode, Message, pack, unpack
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message, pack, unpack
 
 GROUP: Final = "members"
 SESSION_MS: Final = 1500

@@ -15,9 +15,9 @@ from lab.checkers.history import History, Operation
 from lab.simulation.kafka.client import KafkaClient
 from lab.simulation.kafka.world import TOPIC
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.apis.produce_batching import SMALL
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.apis.produce_batching import SMALL
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.protocol.batches import Record, build
 
 IDEMPOTENT: Final = "idempotent"
 PLAIN: Final = "acks=all"

@@ -6,9 +6,17 @@ from typing import Final
 
 from lab.simulation.engine.trace_format import Formatters, StreamFormatter
 from lab.simulation.paxos.trace_format import PaxosReader
-from quorate.consensus.paxos.handshake import MAGIC
-from quorate.kafka.protocol import Api, ErrorCode, Message, RequestHeader, decode_request, decode_response, read_header
-from quorate.kafka.protocol.frames import FrameReader
+from quorate.servers.consensus.paxos.handshake import MAGIC
+from quorate.servers.kafka.protocol import (
+    Api,
+    ErrorCode,
+    Message,
+    RequestHeader,
+    decode_request,
+    decode_response,
+    read_header,
+)
+from quorate.servers.kafka.protocol.frames import FrameReader
 
 _FRAME_MAX: Final = 1 << 30
 _BATCH: Final = Struct(">qI11xi")

@@ -11,8 +11,8 @@ from typing import Final
 
 from lab.simulation.kafka.client import KafkaClient
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
 
 TRANSACTIONS: Final = "x"
 """The topic that only the transactional producers write to."""

@@ -29,15 +29,15 @@ from lab.simulation.kafka.byzantine import FetchForger
 from lab.simulation.kafka.formatting import format_files
 from lab.simulation.kafka.trace_format import kafka_formatters
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.kafka.apis.busy_thresholds import DEFAULT_THRESHOLDS, BusyThresholds
-from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.controller.result_builder import SWEEP_MAX
-from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, partition_of
-from quorate.kafka.metadata.image import MetadataImage
-from quorate.kafka.node import KafkaNode
-from quorate.kafka.quorum import kraft_import
-from quorate.kafka.quorum.member import FOLDER
-from quorate.kafka.storage_format import FormatPlan
+from quorate.servers.kafka.apis.busy_thresholds import DEFAULT_THRESHOLDS, BusyThresholds
+from quorate.servers.kafka.config.server import Listener, ServerConfig
+from quorate.servers.kafka.controller.result_builder import SWEEP_MAX
+from quorate.servers.kafka.coordinator.internal_topics import OFFSETS_TOPIC, partition_of
+from quorate.servers.kafka.metadata.image import MetadataImage
+from quorate.servers.kafka.node import KafkaNode
+from quorate.servers.kafka.quorum import kraft_import
+from quorate.servers.kafka.quorum.member import FOLDER
+from quorate.servers.kafka.storage_format import FormatPlan
 
 TOPIC: Final = "t"
 PORT: Final = 9092

@@ -1,8 +1,8 @@
 """Adds a new member at the end of a run. This must succeed under any leader and after any faults."""
 
 from lab.simulation.paxos.world import World
-from quorate.consensus.paxos.host import Host
 from quorate.errors import QuorateError
+from quorate.servers.consensus.paxos.host import Host
 
 _CATCH_UP_TIMEOUT = 20
 """The time that the new member has to catch up before the request is repeated, in election timeouts."""

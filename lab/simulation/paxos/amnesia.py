@@ -12,8 +12,8 @@ from functools import partial
 from lab.simulation.engine.run import Run
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos.world import CONFLICT, World
-from quorate.consensus.superblock import DELAY
-from quorate.kv.protocol.commands import COMMIT, PUT, Write, commit_body, pack_command
+from quorate.servers.consensus.superblock import DELAY
+from quorate.servers.kv.protocol.commands import COMMIT, PUT, Write, commit_body, pack_command
 
 KINDS = ("empty", "old", "one empty")
 """The volumes that the quorum gets. With ``one empty``, the others have old ones."""

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos.world import SentMessage
-from quorate.consensus.paxos.host import Host
-from quorate.consensus.paxos.messages import (
+from quorate.servers.consensus.paxos.host import Host
+from quorate.servers.consensus.paxos.messages import (
     Message,
     Nack,
     Prepare,

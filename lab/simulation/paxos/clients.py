@@ -9,8 +9,8 @@ from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.engine.trace_format import Exchange
 from lab.simulation.paxos.invariants import GroupHistory
 from lab.simulation.paxos.world import World
-from quorate.kv.protocol import commands
-from quorate.kv.protocol.commands import (
+from quorate.servers.kv.protocol import commands
+from quorate.servers.kv.protocol.commands import (
     ABSENT,
     DELETE,
     MODIFIED,
@@ -21,8 +21,8 @@ from quorate.kv.protocol.commands import (
     commit_body,
     pack_command,
 )
-from quorate.kv.protocol.items import StoredItem
-from quorate.kv.protocol.results import unpack_result
+from quorate.servers.kv.protocol.items import StoredItem
+from quorate.servers.kv.protocol.results import unpack_result
 
 SESSION_MS = 3_600_000
 _ATTEMPTS_MAX = 12

@@ -2,8 +2,8 @@
 
 from hashlib import blake2b
 
-from quorate.kv.protocol.items import pack_item
-from quorate.kv.store.state_machine import KvStateMachine
+from quorate.servers.kv.protocol.items import pack_item
+from quorate.servers.kv.store.state_machine import KvStateMachine
 
 
 def digest_of(machine: KvStateMachine) -> bytes:

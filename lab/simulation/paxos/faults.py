@@ -17,10 +17,10 @@ from lab.simulation.paxos.lease_workload import TTL_MAX
 from lab.simulation.paxos.world import AcceptorPromises, Image, World
 from quorate.common.disk import Sync, Write
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.host import JOINING
-from quorate.consensus.paxos.messages import Accepted, AdoptLog, Promise, StorePromise
-from quorate.consensus.paxos.peer import PaxosOutput
+from quorate.servers.consensus.paxos import wire
+from quorate.servers.consensus.paxos.host import JOINING
+from quorate.servers.consensus.paxos.messages import Accepted, AdoptLog, Promise, StorePromise
+from quorate.servers.consensus.paxos.peer import PaxosOutput
 
 _READ_CHECKS = 3
 """The number of checker reads after each fault."""

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from lab.checkers.history import Operation
-from quorate.kv.protocol.commands import HEAD
+from quorate.servers.kv.protocol.commands import HEAD
 
 SEARCH_UNKNOWN_MAX = 10
 """The maximum number of operations with an unknown outcome on a key for which a linearization is also searched."""

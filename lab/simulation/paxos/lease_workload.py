@@ -11,11 +11,11 @@ from typing import Final
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.paxos.world import World
 from quorate.common.time_units import MILLISECOND
-from quorate.kv.protocol import commands
-from quorate.kv.protocol.commands import ACQUIRE, PUT, Write, commit_body, pack_command
-from quorate.kv.protocol.results import unpack_result
-from quorate.kv.server.service import KvService
-from quorate.kv.store.state_machine import CHOSEN_ELSEWHERE
+from quorate.servers.kv.protocol import commands
+from quorate.servers.kv.protocol.commands import ACQUIRE, PUT, Write, commit_body, pack_command
+from quorate.servers.kv.protocol.results import unpack_result
+from quorate.servers.kv.server.service import KvService
+from quorate.servers.kv.store.state_machine import CHOSEN_ELSEWHERE
 
 LOCK: Final = b"lock"
 HELD: Final = b"held/"

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from lab.simulation.engine.trace_format import Formatters, StreamFormatter
-from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.message_format import describe
+from quorate.servers.consensus.paxos import wire
+from quorate.servers.consensus.paxos.message_format import describe
 
 _HANDSHAKE_BYTES: Final = 83
 """Each side sends a Hello, a proof and a verdict before its first frame."""

@@ -27,15 +27,15 @@ from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.engine.trace_format import Exchange
 from lab.simulation.paxos.digest import digest_of
 from lab.simulation.paxos.trace_format import paxos_formatters
-from quorate.consensus.paxos.acceptor import Acceptor
-from quorate.consensus.paxos.group import Group, Limits
-from quorate.consensus.paxos.host import Host, HostSettings
-from quorate.consensus.paxos.members import PEER, Members, PaxosMember
-from quorate.consensus.paxos.messages import Accepted, AdoptLog, Message, Promise, round_of
-from quorate.consensus.paxos.peer import PaxosOutput
-from quorate.consensus.paxos.snapshot_transfer import REQUEST
-from quorate.consensus.state_machine import LogReplica, Restorer
-from quorate.kv.server.service import KvService
+from quorate.servers.consensus.paxos.acceptor import Acceptor
+from quorate.servers.consensus.paxos.group import Group, Limits
+from quorate.servers.consensus.paxos.host import Host, HostSettings
+from quorate.servers.consensus.paxos.members import PEER, Members, PaxosMember
+from quorate.servers.consensus.paxos.messages import Accepted, AdoptLog, Message, Promise, round_of
+from quorate.servers.consensus.paxos.peer import PaxosOutput
+from quorate.servers.consensus.paxos.snapshot_transfer import REQUEST
+from quorate.servers.consensus.state_machine import LogReplica, Restorer
+from quorate.servers.kv.server.service import KvService
 
 PORT = 7000
 ROUNDS_MAX = 1 << 40

@@ -16,10 +16,10 @@ from lab.checkers.models import Model
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.registry.model import READS, WRITES, State, StepModel
 from lab.simulation.registry.world import World
+from quorate.common.net.http.message import Response
 from quorate.common.time_units import MILLISECOND
-from quorate.consul.errors import NO_LEADER
-from quorate.net.http.message import Response
-from quorate.registry.state.records import CRITICAL, PASSING
+from quorate.servers.consul.protocol.errors import NO_LEADER
+from quorate.servers.registry.state.records import CRITICAL, PASSING
 
 _IN_FLIGHT_MAX: Final = 3
 """The limit of open requests in one ``_queue`` of a member. It bounds the checker's search, as does the next one."""

@@ -16,13 +16,13 @@ from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.registry.world import MemberProcess, World
 from lab.simulation.zookeeper.member import CLIENT_PORT, member_config
 from lab.simulation.zookeeper.trace_format import FORMATTERS
+from quorate.clients.zookeeper import Client, UnsentError, requests
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.registry.curator.bridge import CuratorBridge
-from quorate.registry.state.catalog import Catalog
-from quorate.registry.state.records import CRITICAL, is_imported
-from quorate.zookeeper.client import Client, UnsentError, requests
-from quorate.zookeeper.persistence.store import Store, StoreSettings
-from quorate.zookeeper.server.member import ZooKeeperMember
+from quorate.servers.registry.curator.bridge import CuratorBridge
+from quorate.servers.registry.state.catalog import Catalog
+from quorate.servers.registry.state.records import CRITICAL, is_imported
+from quorate.servers.zookeeper.persistence.store import Store, StoreSettings
+from quorate.servers.zookeeper.server.member import ZooKeeperMember
 
 _BASE: Final = "/services"
 _SERVER: Final = {

@@ -5,7 +5,7 @@ from lab.simulation.paxos import faults
 from lab.simulation.registry.curator import Curator
 from lab.simulation.registry.world import World
 from quorate.common.time_units import SECOND
-from quorate.kv.protocol import commands
+from quorate.servers.kv.protocol import commands
 
 
 class Nemesis(faults.Nemesis):

@@ -16,12 +16,12 @@ from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.registry.instances import register
 from lab.simulation.registry.world import MemberProcess, World
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.kv.protocol import commands
-from quorate.kv.store.tables import RowChange
-from quorate.registry.registry import UNKNOWN
-from quorate.registry.state.hosts import node_name
-from quorate.registry.state.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance, Record
-from quorate.registry.state.rows import record_row
+from quorate.servers.kv.protocol import commands
+from quorate.servers.kv.store.tables import RowChange
+from quorate.servers.registry.registry import UNKNOWN
+from quorate.servers.registry.state.hosts import node_name
+from quorate.servers.registry.state.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance, Record
+from quorate.servers.registry.state.rows import record_row
 
 _ELECTION_GRACE: Final = 400 * MILLISECOND
 _OUTAGE: Final = 2 * SECOND

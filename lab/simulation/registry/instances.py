@@ -1,8 +1,8 @@
 """Registers an instance directly at a member, without the request and the record format of any API."""
 
-from quorate.registry.health.monitor import expires
-from quorate.registry.registry import Done, Registry, Transaction
-from quorate.registry.state.records import Instance
+from quorate.servers.registry.health.monitor import expires
+from quorate.servers.registry.registry import Done, Registry, Transaction
+from quorate.servers.registry.state.records import Instance
 
 
 def register(registry: Registry, instance: Instance, done: Done) -> None:

@@ -5,7 +5,7 @@ from typing import Any, Final, NamedTuple
 
 from lab.checkers.history import Operation
 from lab.checkers.models import INCONSISTENT, Call, Model
-from quorate.registry.state.records import PASSING
+from quorate.servers.registry.state.records import PASSING
 
 
 class State(NamedTuple):

@@ -17,14 +17,14 @@ from lab.checkers.models import Register
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.registry.clients import check_history
 from lab.simulation.registry.world import MemberProcess, World
+from quorate.common.net.http.message import Response
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consul.endpoints.snapshot.archive import Reader
-from quorate.consul.errors import NO_LEADER
-from quorate.kv.protocol.commands import STAGED_ITEM
-from quorate.kv.protocol.items import unpack_item
-from quorate.kv.store.tables import RowChange
-from quorate.net.http.message import Response
-from quorate.registry.state.records import Key
+from quorate.servers.consul.endpoints.snapshot.archive import Reader
+from quorate.servers.consul.protocol.errors import NO_LEADER
+from quorate.servers.kv.protocol.commands import STAGED_ITEM
+from quorate.servers.kv.protocol.items import unpack_item
+from quorate.servers.kv.store.tables import RowChange
+from quorate.servers.registry.state.records import Key
 
 _KEYS: Final = ("g/a", "g/c", "g/e")
 _FIRST_KEYS: Final = {"g/a": b"0", "g/b": bytes(260 << 10), "g/c": b"0", "g/d": bytes(260 << 10), "g/e": b"0"}

@@ -19,8 +19,8 @@ from lab.simulation.registry.faults import Nemesis
 from lab.simulation.registry.heartbeats import Heartbeats
 from lab.simulation.registry.restores import Restores
 from lab.simulation.registry.world import World
+from quorate.common.net.http.message import Response
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.net.http.message import Response
 
 _POLL_INTERVAL: Final = 250 * MILLISECOND
 _CONVERGENCE: Final = 40 * SECOND

@@ -3,7 +3,7 @@
 from typing import Final
 
 from lab.simulation.engine.trace_format import Formatters, StreamFormatter
-from quorate.kv.protocol import wire
+from quorate.servers.kv.protocol import wire
 
 _OPS: Final = {
     getattr(wire, name): name for name in ("HELLO", "WRITE", "GET", "LIST", "WATCH", "CANCEL", "KEEP_ALIVE", "TURN")

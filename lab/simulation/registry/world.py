@@ -13,16 +13,16 @@ from urllib.parse import parse_qsl
 from lab.simulation.engine.machine import SimulatedEnvironment
 from lab.simulation.paxos import world as store
 from lab.simulation.registry.trace_format import store_formatters
-from quorate.consul.api import ConsulApi
-from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.kv.backend import KvBackend
-from quorate.consul.kv.settings import ConsulSettings
-from quorate.kv.server.forwarder import Forwarder
-from quorate.kv.server.server import KvServer
-from quorate.kv.store.tables import RowChange, Tables
-from quorate.net.backlog import Backlog
-from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.registry import Registry
+from quorate.common.net.backlog import Backlog
+from quorate.common.net.http.message import Pending, Request, Response
+from quorate.servers.consul.api import ConsulApi
+from quorate.servers.consul.catalog.backend import CatalogBackend
+from quorate.servers.consul.kv.backend import KvBackend
+from quorate.servers.consul.kv.settings import ConsulSettings
+from quorate.servers.kv.server.forwarder import Forwarder
+from quorate.servers.kv.server.server import KvServer
+from quorate.servers.kv.store.tables import RowChange, Tables
+from quorate.servers.registry.registry import Registry
 
 HTTP_PORT: Final = 8301
 """The port under which a member is listed. Only agents connect to it."""

@@ -2,7 +2,7 @@
 
 from hashlib import sha256
 
-from quorate.sentinel.protocol.resp import Value
+from quorate.servers.sentinel.protocol.resp import Value
 
 
 class User:

@@ -9,9 +9,9 @@ from typing import Final
 
 from lab.simulation.engine.byzantine import ABSURD_64
 from lab.simulation.engine.scheduler import RandomStream
-from quorate.sentinel.monitor.instances import Master
-from quorate.sentinel.monitor.links import CHANNEL
-from quorate.sentinel.monitor.monitor import Monitor
+from quorate.servers.sentinel.monitor.instances import Master
+from quorate.servers.sentinel.monitor.links import CHANNEL
+from quorate.servers.sentinel.monitor.monitor import Monitor
 
 _JUMP: Final = 1 << 32
 """The largest number of epochs by which the faulty sentinel claims to be ahead."""

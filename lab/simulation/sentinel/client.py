@@ -16,7 +16,7 @@ from lab.simulation.sentinel.replication import RedisHandler
 from lab.simulation.sentinel.strict_invariants import StrictInvariants
 from quorate.common.environment import Connection, Timer
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.sentinel.protocol.resp import ReplyError, ReplyParser, Value, command
+from quorate.servers.sentinel.protocol.resp import ReplyError, ReplyParser, Value, command
 
 _REQUEST_TIMEOUT: Final = 2000 * MILLISECOND
 _CONNECT_TIMEOUT: Final = 1 * SECOND

@@ -10,9 +10,9 @@ the vote. A run that fails just that save and then restarts the sentinel is repo
 from typing import Protocol
 
 from lab.simulation.engine.byzantine import ABSURD_64
-from quorate.sentinel.config.model import SentinelConfig
-from quorate.sentinel.monitor.instances import Master
-from quorate.sentinel.monitor.monitor import Monitor
+from quorate.servers.sentinel.config.model import SentinelConfig
+from quorate.servers.sentinel.monitor.instances import Master
+from quorate.servers.sentinel.monitor.monitor import Monitor
 
 
 class AnnouncedEpochs:

@@ -16,8 +16,8 @@ from lab.simulation.sentinel.persistence import RedisDisk
 from lab.simulation.sentinel.replication import RedisHandler, ReplicationBacklog
 from quorate.common.environment import Connection, Timer
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.sentinel.protocol.requests import RequestParser
-from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, command, encode
+from quorate.servers.sentinel.protocol.requests import RequestParser
+from quorate.servers.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, command, encode
 
 PORT: Final = 6379
 _CONNECT_TIMEOUT: Final = 5 * SECOND

@@ -7,9 +7,9 @@ a write that WAIT acknowledged. So may a REPLICAOF NO ONE by hand, if that serve
 from typing import Final, Protocol
 
 from lab.simulation.sentinel.redis import RedisConnection, RedisServer
-from quorate.sentinel.monitor.agreement.group import Agreement
-from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, Position, SetMember
-from quorate.sentinel.monitor.strict.orders import EPOCH_SETTING, Claim, parse_claim
+from quorate.servers.sentinel.monitor.agreement.group import Agreement
+from quorate.servers.sentinel.monitor.strict.in_sync_set import InSyncSet, Position, SetMember
+from quorate.servers.sentinel.monitor.strict.orders import EPOCH_SETTING, Claim, parse_claim
 
 _DEPOSED: Final = -1
 _EPOCH_SETTING: Final = EPOCH_SETTING.encode()

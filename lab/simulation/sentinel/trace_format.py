@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from lab.simulation.engine.trace_format import Formatters, StreamFormatter
-from quorate.sentinel.protocol.resp import ReplyParser, Value
+from quorate.servers.sentinel.protocol.resp import ReplyParser, Value
 
 _TEXT_MAX: Final = 160
 _ID: Final = re.compile(r"\b([0-9a-f]{6})[0-9a-f]{34}\b")

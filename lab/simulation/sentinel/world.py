@@ -21,19 +21,19 @@ from lab.simulation.sentinel.strict_invariants import StrictInvariants
 from lab.simulation.sentinel.trace_format import resp_formatters
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import StorageError
-from quorate.node.sentinel.state_file import StateFile
-from quorate.sentinel.commands import dispatch
-from quorate.sentinel.config.file import ConfigFile
-from quorate.sentinel.monitor.agreement.group import Agreement
-from quorate.sentinel.monitor.instances import Master
-from quorate.sentinel.monitor.monitor import Monitor
-from quorate.sentinel.monitor.persistence import SaveCallback
-from quorate.sentinel.monitor.services import ProcessCallbacks
-from quorate.sentinel.protocol.resp import command
-from quorate.sentinel.server.connection import Client, SentinelServer
-from quorate.sentinel.server.process import ServerProcess
-from quorate.sentinel.server.pubsub import Channels
-from quorate.sentinel.server.responses import CommandResult
+from quorate.servers.node.sentinel.state_file import StateFile
+from quorate.servers.sentinel.commands import dispatch
+from quorate.servers.sentinel.config.file import ConfigFile
+from quorate.servers.sentinel.monitor.agreement.group import Agreement
+from quorate.servers.sentinel.monitor.instances import Master
+from quorate.servers.sentinel.monitor.monitor import Monitor
+from quorate.servers.sentinel.monitor.persistence import SaveCallback
+from quorate.servers.sentinel.monitor.services import ProcessCallbacks
+from quorate.servers.sentinel.protocol.resp import command
+from quorate.servers.sentinel.server.connection import Client, SentinelServer
+from quorate.servers.sentinel.server.process import ServerProcess
+from quorate.servers.sentinel.server.pubsub import Channels
+from quorate.servers.sentinel.server.responses import CommandResult
 
 PORT: Final = 26379
 FIRST_SERVER: Final = 11

@@ -15,10 +15,10 @@ from lab.simulation.engine.world import World
 from lab.simulation.transactions.executor import PendingResult
 from lab.simulation.transactions.kafka_storage import SimGroup, SimPartition
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.kafka.coordinator.transaction import metadata as states
-from quorate.kafka.coordinator.transaction import transitions
-from quorate.kafka.coordinator.transaction.metadata import TopicPartition, TransactionMetadata
-from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message, batches
+from quorate.servers.kafka.coordinator.transaction import metadata as states
+from quorate.servers.kafka.coordinator.transaction import transitions
+from quorate.servers.kafka.coordinator.transaction.metadata import TopicPartition, TransactionMetadata
+from quorate.servers.kafka.protocol import Api, ErrorCode, KafkaError, Message, batches
 from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.participants.kafka.client import LAST_EPOCH, Address
 from quorate.transactions.protocol.flow import Done, Failed, Flow, call

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.world import World
 from lab.simulation.transactions.kafka_cluster import INPUT_PARTITIONS, NAME, SimKafka
-from quorate.kafka.coordinator.transaction.metadata import TransactionMetadata
+from quorate.servers.kafka.coordinator.transaction.metadata import TransactionMetadata
 from quorate.transactions.participants.kafka import entries
 from quorate.transactions.participants.kafka.entries import IdEntry, Status
 from quorate.transactions.protocol.decision_log import Register

@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from quorate.common.time_units import SECOND
-from quorate.kafka.protocol import ErrorCode, KafkaError, batches
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError, batches
 
 _DUPLICATE_WINDOW = 5
 """The number of a producer's batches for which Kafka recognizes a retry."""

@@ -14,9 +14,9 @@ from lab.simulation.transactions.kafka_workload import KafkaWorkload
 from lab.simulation.transactions.options import LOG_FAULTS
 from lab.simulation.transactions.servers import SimDatabase, SimPostgres, SimSession
 from lab.simulation.transactions.world import SPACE, World
+from quorate.clients.kv.records import put
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError
-from quorate.kv.client.records import put
 from quorate.transactions import gtid as gtids
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.database_log.log import DatabaseLog

@@ -8,13 +8,13 @@ from typing import Any, Final
 
 from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from lab.simulation.transactions.executor import PendingResult
+from quorate.clients.kv.errors import ConflictError, DeadlineExceededError, LockedError
+from quorate.clients.kv.records import Item, key_bytes
 from quorate.common.time_units import SECOND
-from quorate.kv.client.errors import ConflictError, DeadlineExceededError, LockedError
-from quorate.kv.client.records import Item, key_bytes
-from quorate.kv.protocol import commands
-from quorate.kv.protocol.commands import Condition, Write
-from quorate.kv.protocol.items import StoredItem
-from quorate.kv.protocol.results import KeyConflict, Locker
+from quorate.servers.kv.protocol import commands
+from quorate.servers.kv.protocol.commands import Condition, Write
+from quorate.servers.kv.protocol.items import StoredItem
+from quorate.servers.kv.protocol.results import KeyConflict, Locker
 from quorate.transactions.protocol.flow import Done, Failed
 
 NAME: Final = "log"

@@ -13,7 +13,7 @@ from lab.simulation.transactions.mysql import SimMySQL
 from lab.simulation.transactions.servers import EPOCH, BranchObserver, SimDatabase, SimMariaDB, SimPostgres
 from lab.simulation.transactions.store import SimStore
 from quorate.common.time_units import SECOND
-from quorate.kv.protocol.decisions import DecisionKeys, prefix_of
+from quorate.servers.kv.protocol.decisions import DecisionKeys, prefix_of
 from quorate.transactions.database_log.sql import DECISIONS, REGISTERS, PostgresDialect, XaDialect
 from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.records import Decision, DecisionRecord, unpack

@@ -3,4 +3,4 @@
 from quorate.builds import prefer_sources
 
 # The observers replace methods of the member, which is impossible in a compiled module.
-prefer_sources("quorate.zookeeper.server.member")
+prefer_sources("quorate.servers.zookeeper.server.member")

@@ -8,7 +8,7 @@ from typing import Final
 from lab.simulation.engine.byzantine import ABSURD_32, ABSURD_64
 from lab.simulation.engine.scheduler import RandomStream
 from quorate.common.jute import INT
-from quorate.consensus.zab.messages import (
+from quorate.servers.consensus.zab.messages import (
     REQUEST,
     REVALIDATE,
     AckEpoch,
@@ -31,11 +31,17 @@ from quorate.consensus.zab.messages import (
     epoch_of,
     first_zxid,
 )
-from quorate.consensus.zab.peer import Peer
-from quorate.consensus.zab.replica import Append, InstallSnapshot, StoreAcceptedEpoch, StoreCurrentEpoch, WriteRequest
-from quorate.zookeeper.protocol.acl import OPEN_ACL
-from quorate.zookeeper.protocol.constants import Op
-from quorate.zookeeper.protocol.txns import HEADER, Create, CreateSession, Multi, Txn
+from quorate.servers.consensus.zab.peer import Peer
+from quorate.servers.consensus.zab.replica import (
+    Append,
+    InstallSnapshot,
+    StoreAcceptedEpoch,
+    StoreCurrentEpoch,
+    WriteRequest,
+)
+from quorate.servers.zookeeper.protocol.acl import OPEN_ACL
+from quorate.servers.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.txns import HEADER, Create, CreateSession, Multi, Txn
 
 _SHARE: Final = 0.1
 """The fraction of messages that are forged. Most forgeries close their link, and a link must last through every

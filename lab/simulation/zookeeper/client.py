@@ -12,11 +12,11 @@ from lab.simulation.engine.machine import SimulatedEnvironment
 from lab.simulation.engine.result import InvariantError
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.zookeeper import requests
+from quorate.clients import zookeeper as client
+from quorate.clients.zookeeper.requests import Reply, WatchedEvent
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper import client
-from quorate.zookeeper.client.requests import Reply, WatchedEvent
-from quorate.zookeeper.protocol.constants import Code, Event, KeeperState
+from quorate.servers.zookeeper.protocol.constants import Code, Event, KeeperState
 
 BACKOFF = 20 * MILLISECOND
 """The typical pause after all servers have been tried."""

@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping
 
 from lab.simulation.engine.result import InvariantError
 from lab.simulation.zookeeper.member import MemberPromises
-from quorate.consensus.zab.configuration import Configuration, PeerType
+from quorate.servers.consensus.zab.configuration import Configuration, PeerType
 
 
 def is_quorum(configuration: Configuration, sids: Collection[int]) -> bool:

@@ -7,8 +7,8 @@ from lab.simulation.engine.machine import Machine
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.engine.world import World
 from quorate.errors import QuorateError
-from quorate.zookeeper.persistence.recovery import Recovery
-from quorate.zookeeper.persistence.txn_log import FOLDER, LOG_PREFIX, SNAPSHOT_PREFIX, zxid_of
+from quorate.servers.zookeeper.persistence.recovery import Recovery
+from quorate.servers.zookeeper.persistence.txn_log import FOLDER, LOG_PREFIX, SNAPSHOT_PREFIX, zxid_of
 
 
 class MemberDisks(SuperblockVolumes):

@@ -14,7 +14,7 @@ from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.zookeeper.reconfigs import ReconfigOperator
 from lab.simulation.zookeeper.world import World
-from quorate.consensus.zab.messages import (
+from quorate.servers.consensus.zab.messages import (
     AckEpoch,
     Acks,
     Activate,
@@ -26,7 +26,7 @@ from quorate.consensus.zab.messages import (
     Trunc,
     UpToDate,
 )
-from quorate.consensus.zab.replica import Append, StoreConfiguration, WriteRequest
+from quorate.servers.consensus.zab.replica import Append, StoreConfiguration, WriteRequest
 
 SYNC_MESSAGES: Final = (AckEpoch, LeaderInfo, Diff, Trunc, Snap, NewLeader, UpToDate, Activate)
 _CONFIGURATION_STEPS: Final = 30

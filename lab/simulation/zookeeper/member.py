@@ -5,9 +5,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec
-from quorate.consensus.zab.messages import ZabEntry
-from quorate.zookeeper.config.member_config import MemberConfig
+from quorate.servers.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec
+from quorate.servers.consensus.zab.messages import ZabEntry
+from quorate.servers.zookeeper.config.member_config import MemberConfig
 
 CLIENT_PORT = 2181
 QUORUM_PORT = 2888

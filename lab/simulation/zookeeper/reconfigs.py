@@ -8,11 +8,11 @@ from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.zookeeper.roster import SUPER_USER, Roster, server_line
 from lab.simulation.zookeeper.world import World
+from quorate.clients.zookeeper import Client, Reply, requests
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.zab.configuration import Configuration, PeerType, ServerSpec
-from quorate.zookeeper.client import Client, Reply, requests
-from quorate.zookeeper.protocol.constants import Code
-from quorate.zookeeper.server.reconfig import ANY_VERSION
+from quorate.servers.consensus.zab.configuration import Configuration, PeerType, ServerSpec
+from quorate.servers.zookeeper.protocol.constants import Code
+from quorate.servers.zookeeper.server.reconfig import ANY_VERSION
 
 _VOTERS_MAX = 5
 

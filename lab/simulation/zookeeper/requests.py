@@ -4,9 +4,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from lab.checkers.history import Completion
-from quorate.zookeeper.client import requests
-from quorate.zookeeper.client.requests import Reply, Request, Stat
-from quorate.zookeeper.protocol.constants import Event
+from quorate.clients.zookeeper import requests
+from quorate.clients.zookeeper.requests import Reply, Request, Stat
+from quorate.servers.zookeeper.protocol.constants import Event
 
 EVENTS: Final[dict[int, str]] = {
     Event.CREATED: "created",

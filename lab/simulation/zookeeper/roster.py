@@ -10,11 +10,11 @@ from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.zookeeper.member import CLIENT_PORT, ELECTION_PORT, QUORUM_PORT, address_of
 from quorate.common.disk import Sync, Write
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec
-from quorate.zookeeper.config import parser
-from quorate.zookeeper.config.dynamic_files import DynamicFiles
-from quorate.zookeeper.config.member_config import MemberConfig
-from quorate.zookeeper.server.auth import digest_id
+from quorate.servers.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec
+from quorate.servers.zookeeper.config import parser
+from quorate.servers.zookeeper.config.dynamic_files import DynamicFiles
+from quorate.servers.zookeeper.config.member_config import MemberConfig
+from quorate.servers.zookeeper.server.auth import digest_id
 
 SUPER_USER: Final = "super:secret"
 MOVED: Final = 1

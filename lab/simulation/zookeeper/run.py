@@ -14,9 +14,9 @@ from lab.simulation.zookeeper.configurations import is_quorum
 from lab.simulation.zookeeper.faults import Nemesis
 from lab.simulation.zookeeper.requests import stat_fields
 from lab.simulation.zookeeper.world import World
+from quorate.clients.zookeeper.requests import unpack_stat
 from quorate.common.time_units import SECOND
-from quorate.zookeeper.client.requests import unpack_stat
-from quorate.zookeeper.protocol.txns import CreateSession, unpack_txn
+from quorate.servers.zookeeper.protocol.txns import CreateSession, unpack_txn
 
 _POLLS_PER_TICK = 50
 

@@ -13,14 +13,19 @@ from typing import Final, Literal, assert_never
 
 from lab.simulation.engine.trace_format import SEPARATOR, Formatters, StreamFormatter
 from lab.simulation.zookeeper.member import CLIENT_PORT, ELECTION_PORT, QUORUM_PORT
+from quorate.clients.zookeeper.requests import unpack_stat
 from quorate.common.jute import INT, Reader
-from quorate.consensus.zab.message_format import describe, format_zxid
-from quorate.consensus.zab.messages import REQUEST, REVALIDATE, Packet, Proposals, Service, Snap
-from quorate.consensus.zab.wire import NOTIFICATION_MAX, PacketDecoder, decode_initial_message, decode_notification
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper.client.requests import unpack_stat
-from quorate.zookeeper.persistence.snapshot import SnapshotParser
-from quorate.zookeeper.protocol.constants import (
+from quorate.servers.consensus.zab.message_format import describe, format_zxid
+from quorate.servers.consensus.zab.messages import REQUEST, REVALIDATE, Packet, Proposals, Service, Snap
+from quorate.servers.consensus.zab.wire import (
+    NOTIFICATION_MAX,
+    PacketDecoder,
+    decode_initial_message,
+    decode_notification,
+)
+from quorate.servers.zookeeper.persistence.snapshot import SnapshotParser
+from quorate.servers.zookeeper.protocol.constants import (
     AUTH_XID,
     FOUR_LETTER_WORDS,
     NOTIFICATION_XID,
@@ -30,9 +35,9 @@ from quorate.zookeeper.protocol.constants import (
     Event,
     Op,
 )
-from quorate.zookeeper.protocol.handshake import decode_connect_request
-from quorate.zookeeper.protocol.requests import RequestError, read_create, read_multi, read_path, read_set_data
-from quorate.zookeeper.protocol.txns import Create, Delete, Error, Multi, Record, SetData, Txn, unpack_txn
+from quorate.servers.zookeeper.protocol.handshake import decode_connect_request
+from quorate.servers.zookeeper.protocol.requests import RequestError, read_create, read_multi, read_path, read_set_data
+from quorate.servers.zookeeper.protocol.txns import Create, Delete, Error, Multi, Record, SetData, Txn, unpack_txn
 
 PortKind = Literal["quorum", "election", "client"]
 

@@ -27,10 +27,12 @@ from lab.simulation.zookeeper.member import (
 )
 from lab.simulation.zookeeper.roster import MOVED, Roster, server_line
 from lab.simulation.zookeeper.trace_format import FORMATTERS
-from quorate.consensus.superblock import Superblock
-from quorate.consensus.zab.configuration import Configuration, PeerType
-from quorate.consensus.zab.election import Election
-from quorate.consensus.zab.messages import (
+from quorate.errors import QuorateError
+from quorate.runtime.process.usage import host_environment, usage
+from quorate.servers.consensus.superblock import Superblock
+from quorate.servers.consensus.zab.configuration import Configuration, PeerType
+from quorate.servers.consensus.zab.election import Election
+from quorate.servers.consensus.zab.messages import (
     LAST_COUNTER,
     AckEpoch,
     Acks,
@@ -41,8 +43,8 @@ from quorate.consensus.zab.messages import (
     epoch_of,
     first_zxid,
 )
-from quorate.consensus.zab.peer import Peer, ZabOutput
-from quorate.consensus.zab.replica import (
+from quorate.servers.consensus.zab.peer import Peer, ZabOutput
+from quorate.servers.consensus.zab.replica import (
     Append,
     InstallSnapshot,
     RoleChange,
@@ -50,21 +52,19 @@ from quorate.consensus.zab.replica import (
     Truncate,
     WriteRequest,
 )
-from quorate.consensus.zab.standalone import Standalone
-from quorate.errors import QuorateError
-from quorate.runtime.process.usage import host_environment, usage
-from quorate.zookeeper.admin.four_letter_words import execute
-from quorate.zookeeper.admin.member_status import MemberStatus
-from quorate.zookeeper.persistence.member_list_file import MemberListFile
-from quorate.zookeeper.persistence.purge import Purger
-from quorate.zookeeper.persistence.store import Store, StoreSettings
-from quorate.zookeeper.persistence.superblock import HistorySuperblock
-from quorate.zookeeper.persistence.term_file import TermFile
-from quorate.zookeeper.protocol.constants import CONFIG_NODE
-from quorate.zookeeper.server.history_guard import HistoryGuard
-from quorate.zookeeper.server.member import ZooKeeperMember
-from quorate.zookeeper.server.server import Server
-from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.servers.consensus.zab.standalone import Standalone
+from quorate.servers.zookeeper.admin.four_letter_words import execute
+from quorate.servers.zookeeper.admin.member_status import MemberStatus
+from quorate.servers.zookeeper.persistence.member_list_file import MemberListFile
+from quorate.servers.zookeeper.persistence.purge import Purger
+from quorate.servers.zookeeper.persistence.store import Store, StoreSettings
+from quorate.servers.zookeeper.persistence.superblock import HistorySuperblock
+from quorate.servers.zookeeper.persistence.term_file import TermFile
+from quorate.servers.zookeeper.protocol.constants import CONFIG_NODE
+from quorate.servers.zookeeper.server.history_guard import HistoryGuard
+from quorate.servers.zookeeper.server.member import ZooKeeperMember
+from quorate.servers.zookeeper.server.server import Server
+from quorate.servers.zookeeper.tree.data_tree import DataTree
 
 
 class Sniper(Protocol):

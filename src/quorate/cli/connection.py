@@ -17,8 +17,8 @@ from quorate.errors import UsageError
 if TYPE_CHECKING:
     import ssl
 
-    from quorate.inspection.kafka import KafkaClient
-    from quorate.inspection.zookeeper import ZooKeeperClient
+    from quorate.cluster.inspection.kafka import KafkaClient
+    from quorate.cluster.inspection.zookeeper import ZooKeeperClient
 
 _KAFKA: Final = "QUORATE_KAFKA"
 _ZOOKEEPER: Final = "QUORATE_ZOOKEEPER"
@@ -173,7 +173,7 @@ def _password(arguments: argparse.Namespace) -> str | None:
 
 def kafka_client(arguments: argparse.Namespace) -> "KafkaClient":
     """Return a client. Options override ``--command-config``, which overrides the running cluster's credentials."""
-    from quorate.inspection.kafka import ClientProperties, KafkaClient, Login, read_client_properties
+    from quorate.cluster.inspection.kafka import ClientProperties, KafkaClient, Login, read_client_properties
 
     file = read_client_properties(arguments.command_config) if arguments.command_config else ClientProperties()
     password = _password(arguments)
@@ -193,7 +193,7 @@ def kafka_client(arguments: argparse.Namespace) -> "KafkaClient":
 
 def zookeeper_client(arguments: argparse.Namespace) -> "ZooKeeperClient":
     """Return a client. Options override the running cluster's credentials."""
-    from quorate.inspection.zookeeper import ZooKeeperClient
+    from quorate.cluster.inspection.zookeeper import ZooKeeperClient
 
     password = _password(arguments)
     address, found = running_cluster.target(arguments, "zookeeper", _ZOOKEEPER)

@@ -9,11 +9,11 @@ import asyncio
 import time
 
 from quorate.cli import connection, output
+from quorate.cluster.inspection.errors import InspectionError, UnreachableError
+from quorate.cluster.inspection.zookeeper import ZooKeeperClient
 from quorate.common.time_units import SECOND
-from quorate.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec, parse_server
 from quorate.errors import UsageError
-from quorate.inspection.errors import InspectionError, UnreachableError
-from quorate.inspection.zookeeper import ZooKeeperClient
+from quorate.servers.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec, parse_server
 
 _MODE_TIMEOUT = 2 * SECOND
 _NOT_SERVING = "not serving"

@@ -10,8 +10,8 @@ import os
 import sys
 
 from quorate.errors import UsageError
-from quorate.sentinel.config.directives import LOG_LEVELS
-from quorate.sentinel.config.model import SentinelConfig
+from quorate.servers.sentinel.config.directives import LOG_LEVELS
+from quorate.servers.sentinel.config.model import SentinelConfig
 
 
 class _Lines(logging.Formatter):

@@ -14,12 +14,12 @@ from quorate.cluster.description import Producer
 from quorate.cluster.services import HOST, SERVICES, default_services
 from quorate.cluster.services.database import DATABASES
 from quorate.cluster.services.table import ANY_HOST
+from quorate.cluster.uniform.producer import UniformCluster
+from quorate.cluster.uniform.settings import KEY, SECRET, VALUE, canonical, checked
 from quorate.common.address import is_host_port
 from quorate.common.text_table import printable
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import hide_arguments
-from quorate.uniform_cluster.producer import UniformCluster
-from quorate.uniform_cluster.settings import KEY, SECRET, VALUE, canonical, checked
 
 _SERVICE_GROUPS = {
     "registry": ("consul", "zookeeper"),
@@ -184,9 +184,9 @@ def containers(
     # Imported on demand, to keep start-up fast.
     from pathlib import Path
 
-    from quorate.compose.composition import Composition
-    from quorate.compose.document import default_files
-    from quorate.compose.files import Permission
+    from quorate.cluster.compose.composition import Composition
+    from quorate.cluster.compose.document import default_files
+    from quorate.cluster.compose.files import Permission
 
     skipped = [name for names in arguments.compose_skip for name in names.split(",")]
     permissions = [Permission(name) for name in arguments.compose_allow]

@@ -3,7 +3,7 @@
 Layout, version 4::
 
     quorate.json     the marker: the layout version, the ensembles' ports, and the members of the last start
-    settings.json    the values of ``--set`` and ``--security`` (``uniform_cluster.kept_options``)
+    settings.json    the values of ``--set`` and ``--security`` (``uniform.kept_options``)
     cluster.key      the key with which members authenticate each other
     .quorate.lock    locked while ``quorate up`` or one of its members runs; contains the supervisor's PID
     .quorate.seal/   the proof that the folder is the user's own (``cluster.ownership``)
@@ -72,7 +72,7 @@ class _Marker(NamedTuple):
     """The content of the marker file."""
 
     ports: Ports
-    """The ports of the members that ``quorate.uniform_cluster`` produces."""
+    """The ports of the members that ``quorate.cluster.uniform`` produces."""
     started: Sequence[str] = ()
     """The ensembles of the last start."""
     members: Mapping[str, str] = {}

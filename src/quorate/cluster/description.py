@@ -5,7 +5,7 @@ The one entry point is ``cluster.start.run(description, ready)``. ``quorate up``
 
 Folders and free ports are known only once the supervisor has locked the data folder. A description therefore holds
 *producers*: objects that create the members when the supervisor asks for them. Two packages provide producers:
-``quorate.uniform_cluster`` for the options of ``up`` and the fixtures, and ``quorate.compose`` for containers.
+``quorate.cluster.uniform`` for the options of ``up`` and the fixtures, and ``quorate.cluster.compose`` for containers.
 """
 
 import math

@@ -40,8 +40,8 @@ _UNLOCK_TIMEOUT: Final = 10 * SECOND
 _READ_BYTES: Final = 1 << 16
 _MODULES: Final = {
     "zookeeper": ("faults.protocols.zookeeper",),
-    "kv": ("faults.protocols.kv", "node.store.directory"),
-    "kafka": ("faults.protocols.kafka", "node.kafka.directories", "node.maintenance.format_kafka"),
+    "kv": ("faults.protocols.kv", "servers.node.store.directory"),
+    "kafka": ("faults.protocols.kafka", "servers.node.kafka.directories", "servers.node.maintenance.format_kafka"),
 }
 """The modules that a service needs in a test cluster, besides those of its server."""
 
@@ -72,8 +72,8 @@ class _KafkaCodecs:
     """
 
     def __init__(self) -> None:
-        from quorate.kafka.config import definitions
-        from quorate.kafka.protocol import messages
+        from quorate.servers.kafka.config import definitions
+        from quorate.servers.kafka.protocol import messages
 
         for table in (definitions.broker(), definitions.topic()):
             list(table.values())  # Each definition is parsed on first use.
@@ -197,7 +197,7 @@ class _Server:
                 for module in (
                     "runtime.net.faults",
                     "faults.injector",
-                    "uniform_cluster.validate_settings",
+                    "cluster.uniform.validate_settings",
                     *_MODULES.get(name, ()),
                 ):
                     import_module(f"quorate.{module}")

@@ -28,20 +28,25 @@ SHARED_DESCRIPTORS: set[int] = set()
 _SERVERS = {
     SUPERVISOR: (),
     REDIS_PROXY: ("faults.injector", "faults.protocols.redis", "runtime.net.faults"),
-    "zookeeper": ("node.zookeeper.process",),
-    "sentinel": ("node.sentinel.process",),
-    "serve": ("node.store.process",),
+    "zookeeper": ("servers.node.zookeeper.process",),
+    "sentinel": ("servers.node.sentinel.process",),
+    "serve": ("servers.node.store.process",),
     "consul": (
-        *(f"node.consul.{name}" for name in ("process", "server", "log_output")),
-        *("consul.config.definitions", "faults.protocols.consul", "net.http.parser", "registry.curator.bridge"),
+        *(f"servers.node.consul.{name}" for name in ("process", "server", "log_output")),
+        *(
+            "servers.consul.config.definitions",
+            "faults.protocols.consul",
+            "common.net.http.parser",
+            "servers.registry.curator.bridge",
+        ),
     ),
     "kafka": (
-        "node.kafka.process",
-        "kafka.config.broker_table",
-        "kafka.config.topic_table",
-        "kafka.metrics.endpoint",
+        "servers.node.kafka.process",
+        "servers.kafka.config.broker_table",
+        "servers.kafka.config.topic_table",
+        "servers.kafka.metrics.endpoint",
         *(
-            f"kafka.protocol.schemas.{name}"
+            f"servers.kafka.protocol.schemas.{name}"
             for name in ("brokers", "cluster", "groups", "metadata", "records", "security", "topics", "transactions")
         ),
     ),

@@ -3,7 +3,7 @@
 ``router``
     maps URLs to views, and turns their errors into pages;
 ``views``
-    load the data of each page from ``sources``, through ``quorate.inspection``;
+    load the data of each page from ``sources``, through ``quorate.cluster.inspection``;
 ``forms``
     change data, if the console may write;
 ``rendering``, ``values``, ``templates/`` and ``static/``

@@ -8,10 +8,10 @@ from quorate.cluster.services import SERVICES, Service, StatusProbe
 from quorate.cluster.services.table import Address
 from quorate.cluster.verdict import SERVING, Verdict, verdict_of
 from quorate.common.environment import Environment
+from quorate.common.net.oneshot import OneShot
 from quorate.common.time_units import SECOND
 from quorate.console.language import _
 from quorate.console.progress import epoch, lag, progress_of
-from quorate.net.oneshot import OneShot
 
 TIMEOUT: Final = 2 * SECOND
 """The timeout for connecting. The same time again is allowed for the response."""

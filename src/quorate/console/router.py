@@ -10,14 +10,14 @@ from importlib.resources.abc import Traversable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl, quote
 
+from quorate.cluster.inspection.errors import AccessDeniedError, NotFoundError
+from quorate.common.net.http.message import Pending, Request, Response, error_response, method_not_allowed
 from quorate.common.time_units import SECOND
 from quorate.console.assets import CONTENT_TYPES
 from quorate.console.language import LANGUAGE, _, language_of, translatable
 from quorate.console.query import ROOT, Query
 from quorate.console.sources import Sources
 from quorate.errors import ConfigError, QuorateError, UsageError
-from quorate.inspection.errors import AccessDeniedError, NotFoundError
-from quorate.net.http.message import Pending, Request, Response, error_response, method_not_allowed
 
 if TYPE_CHECKING:
     from quorate.console.forms.handler import FormHandler

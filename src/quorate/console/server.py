@@ -7,12 +7,12 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
+from quorate.common.net.http.message import Pending, Request, Response
+from quorate.common.net.http.origin_check import OriginCheck
+from quorate.common.net.http.server import HttpServer
 from quorate.common.time_units import SECOND
 from quorate.console.router import Console, without_token
 from quorate.console.sources import Sources
-from quorate.net.http.message import Pending, Request, Response
-from quorate.net.http.origin_check import OriginCheck
-from quorate.net.http.server import HttpServer
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 IDLE_TIMEOUT: Final = 30 * SECOND

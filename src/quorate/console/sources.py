@@ -8,19 +8,19 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from quorate.cluster.inspection.errors import NotFoundError
+from quorate.cluster.inspection.service_model import CheckInfo, InstanceInfo
 from quorate.cluster.services.table import Address
 from quorate.common.environment import Environment
 from quorate.console.history import Plots, Recent
 from quorate.console.language import _
-from quorate.inspection.errors import NotFoundError
-from quorate.inspection.service_model import CheckInfo, InstanceInfo
 
 if TYPE_CHECKING:
-    from quorate.inspection.consul import ConsulInspector
-    from quorate.inspection.kafka import KafkaClient
-    from quorate.inspection.kv import KvInspector
-    from quorate.inspection.sentinel import SentinelInspector
-    from quorate.inspection.zookeeper import ZooKeeperClient
+    from quorate.cluster.inspection.consul import ConsulInspector
+    from quorate.cluster.inspection.kafka import KafkaClient
+    from quorate.cluster.inspection.kv import KvInspector
+    from quorate.cluster.inspection.sentinel import SentinelInspector
+    from quorate.cluster.inspection.zookeeper import ZooKeeperClient
     from quorate.transactions.config import Config
 
 _T = TypeVar("_T")

@@ -18,13 +18,13 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from quorate.cluster.inspection.errors import AlreadyExistsError, InspectionError, NotFoundError
 from quorate.common.time_units import HOUR, MILLISECOND, MINUTE, SECOND
 from quorate.console.explanation import Loss, Run
 from quorate.console.language import _
 from quorate.console.sources import Sources
 from quorate.console.writer_targets import PREFIX, Target
 from quorate.errors import QuorateError
-from quorate.inspection.errors import AlreadyExistsError, InspectionError, NotFoundError
 
 log = logging.getLogger(__name__)
 

@@ -5,17 +5,17 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping
 from typing import ClassVar, Final
 
+from quorate.clients.kv.records import delete_prefix
+from quorate.cluster.inspection.errors import UnreachableError
+from quorate.cluster.inspection.kafka import KafkaClient
+from quorate.cluster.inspection.kafka.connections import check
+from quorate.cluster.inspection.kafka.topics import leader_address
 from quorate.cluster.services.sentinel import MASTER
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.console.language import _, translatable
 from quorate.console.sources import Sources, require
-from quorate.inspection.errors import UnreachableError
-from quorate.inspection.kafka import KafkaClient
-from quorate.inspection.kafka.connections import check
-from quorate.inspection.kafka.topics import leader_address
-from quorate.kafka.protocol import Api, batches
-from quorate.kv.client.records import delete_prefix
-from quorate.sentinel.protocol import resp
+from quorate.servers.kafka.protocol import Api, batches
+from quorate.servers.sentinel.protocol import resp
 
 PREFIX: Final = "quorate-writer-"
 _REPLICATION_TIMEOUT: Final = 1 * SECOND

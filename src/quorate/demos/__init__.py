@@ -33,23 +33,27 @@ MECHANISMS: Final = {
     "optimistic": Mechanism(
         "Optimistic locking", "Several clients change the same value", "optimistic_locking", "optimistic.core"
     ),
-    "paxos": Mechanism("Multi-Paxos", "Replicas must agree on each write", "paxos", "consensus.paxos.peer"),
-    "zab": Mechanism("Zab", "Replicas must apply writes in one order", "zab", "consensus.zab.leader", "kazoo"),
+    "paxos": Mechanism("Multi-Paxos", "Replicas must agree on each write", "paxos", "servers.consensus.paxos.peer"),
+    "zab": Mechanism("Zab", "Replicas must apply writes in one order", "zab", "servers.consensus.zab.leader", "kazoo"),
     "kafka": Mechanism(
-        "Kafka's replication", "A log must outlive its server", "kafka_replication", "kafka.replication.isr", "kafka"
+        "Kafka's replication",
+        "A log must outlive its server",
+        "kafka_replication",
+        "servers.kafka.replication.isr",
+        "kafka",
     ),
     "sentinel": Mechanism(
         "Redis Sentinel",
         "A failed Redis master must be replaced",
         "redis_sentinel",
-        "sentinel.monitor.state_machine",
+        "servers.sentinel.monitor.state_machine",
         "redis",
     ),
     "registry": Mechanism(
         "Service registry",
         "Callers must know which instances are alive",
         "service_registry",
-        "registry.curator.bridge",
+        "servers.registry.curator.bridge",
         "kazoo",
     ),
     "outbox": Mechanism(

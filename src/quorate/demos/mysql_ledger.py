@@ -5,11 +5,11 @@ from contextlib import contextmanager
 from importlib.util import find_spec
 from typing import Any, NamedTuple
 
+from quorate.cluster.inspection.mysql import session
 from quorate.cluster.services import mysql
 from quorate.common.time_units import SECOND
 from quorate.demos.narration import TIMEOUT
 from quorate.errors import UsageError
-from quorate.inspection.mysql import session
 from quorate.testing import Cluster, MariaDb, MySql
 
 

@@ -4,10 +4,10 @@ import itertools
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
+from quorate.clients.kv import ConflictError, Item
+from quorate.clients.kv.sync import Client
 from quorate.common.time_units import SECOND
 from quorate.demos.narration import TIMEOUT, Demo
-from quorate.kv.client import ConflictError, Item
-from quorate.kv.client.sync import Client
 from quorate.optimistic import Retry
 from quorate.testing import Cluster
 

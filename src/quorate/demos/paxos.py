@@ -1,10 +1,10 @@
 """Multi-Paxos: a value that a majority has accepted is chosen, and every later leader keeps it."""
 
+from quorate.clients.kv import DeadlineExceededError
+from quorate.clients.kv.sync import Client
 from quorate.common.time_units import SECOND
 from quorate.demos.narration import TIMEOUT, Demo, Lost
 from quorate.demos.paxos_state import PaxosState
-from quorate.kv.client import DeadlineExceededError
-from quorate.kv.client.sync import Client
 from quorate.testing import Cluster, Kv
 
 # These lines are in the members' debug logs. A ballot consists of a round number and the proposing member's number.

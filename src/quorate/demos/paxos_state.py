@@ -3,14 +3,14 @@
 import re
 from pathlib import Path
 
-from quorate.consensus.paxos.journal import Journal
-from quorate.consensus.paxos.message_format import format_ballot
-from quorate.consensus.paxos.messages import Kind, PaxosEntry
 from quorate.demos.narration import Demo
 from quorate.demos.probes import get, opened
 from quorate.demos.replica_log import ReplicaLog, read_live
-from quorate.kv.protocol.commands import batch_of
-from quorate.kv.server.admin import STATUS
+from quorate.servers.consensus.paxos.journal import Journal
+from quorate.servers.consensus.paxos.message_format import format_ballot
+from quorate.servers.consensus.paxos.messages import Kind, PaxosEntry
+from quorate.servers.kv.protocol.admin_paths import STATUS
+from quorate.servers.kv.protocol.commands import batch_of
 from quorate.testing import Service
 
 _SENT = re.compile(r"to member \d: (?P<kind>Prepare|Promise|Accept|AcceptSync|Accepted) ballot (?P<ballot>[\d.]+)")

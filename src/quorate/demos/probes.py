@@ -7,12 +7,12 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from typing import Any
 
+from quorate.cluster.inspection.errors import UnreachableError
+from quorate.cluster.inspection.zookeeper import four_letter_word
 from quorate.common.address import split_host_port
 from quorate.common.disk import Done, Operation
 from quorate.common.time_units import SECOND
 from quorate.demos.narration import TIMEOUT
-from quorate.inspection.errors import UnreachableError
-from quorate.inspection.zookeeper import four_letter_word
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.testing import Member
 

@@ -11,10 +11,10 @@ from contextlib import contextmanager
 from redis import Redis, Sentinel
 from redis.client import Pipeline
 
+from quorate.clients.sentinel import OutcomeUnknownError, execute_confirmed
 from quorate.common.time_units import SECOND
 from quorate.demos.narration import TIMEOUT, Demo
 from quorate.demos.sentinel_state import SentinelState
-from quorate.sentinel.client import OutcomeUnknownError, execute_confirmed
 from quorate.testing import Cluster, Member, SentinelService
 
 # These are the events of Redis Sentinel, from the sentinels' logs.

@@ -10,11 +10,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+from quorate.clients.kv.sync import Client
 from quorate.common.time_units import SECOND
 from quorate.demos.events import LogItem
 from quorate.demos.mysql_ledger import MySqlServer, temporary_server
 from quorate.demos.narration import TIMEOUT, Demo, until_killed
-from quorate.kv.client.sync import Client
 from quorate.testing import Cluster
 from quorate.transactions import AbortedError, Branch, Kv, MariaDB, MySQL, Participant, Postgres, VotedNoError
 from quorate.transactions.logs.kv import KvLog

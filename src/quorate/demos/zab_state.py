@@ -6,8 +6,8 @@ from pathlib import Path
 from quorate.demos.narration import Demo
 from quorate.demos.probes import opened, send_word
 from quorate.demos.replica_log import ReplicaLog, read_live
+from quorate.servers.zookeeper.persistence.txn_log import FOLDER, LogReader, log_files
 from quorate.testing import Service
-from quorate.zookeeper.persistence.txn_log import FOLDER, LogReader, log_files
 
 _PATHS = ("/orders/", "/orders", "/lost")
 """The paths that the demo writes. Its other transactions open and close sessions."""

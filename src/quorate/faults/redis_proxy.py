@@ -11,13 +11,13 @@ from functools import partial
 from typing import Final
 
 from quorate.common.environment import Handler
+from quorate.common.security.tls_settings import NONE, OPTIONAL, REQUIRED, PemFiles
 from quorate.faults.forwarder import Forwarder
 from quorate.faults.injector import Injector
 from quorate.faults.protocols.redis import PROTOCOL
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.tls.context import PemSource, accepting
-from quorate.security.tls_settings import NONE, OPTIONAL, REQUIRED, PemFiles
 
 _CLIENT_CERTIFICATES: Final = {"yes": REQUIRED, "optional": OPTIONAL, "no": NONE}
 

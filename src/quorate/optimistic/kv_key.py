@@ -16,7 +16,7 @@ class KvKey(Key):
     The version is the revision of the last change, which does not repeat when the key is created again.
 
     Args:
-        client: A client of ``quorate.kv.client``, blocking or for asyncio.
+        client: A client of ``quorate.clients.kv``, blocking or for asyncio.
         key: The key.
         default: The value that is passed to ``change`` if the key is missing. The key is then created.
 
@@ -36,7 +36,7 @@ class KvKey(Key):
         return None if item is None else KeyState(item.value, str(item.modified), item)
 
     async def _put(self, old: KeyState | None, value: bytes) -> KeyState | None:
-        from quorate.kv.client import errors, records
+        from quorate.clients.kv import errors, records
 
         if old is None:
             unchanged, lease = records.absent(self._key), 0

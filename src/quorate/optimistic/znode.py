@@ -14,7 +14,7 @@ from quorate.optimistic.core import Versioned
 from quorate.optimistic.errors import MissingValueError, VersionMismatchError
 from quorate.optimistic.keys import Key, KeyState
 from quorate.runtime.coroutines import resolved
-from quorate.zookeeper.protocol.constants import Code
+from quorate.servers.zookeeper.protocol.constants import Code
 
 _REJECTIONS = frozenset(
     (
@@ -43,7 +43,7 @@ class _KazooInterface:
     """Gives Quorate's client the methods of kazoo that ``Znode`` calls."""
 
     def __init__(self, client: Any) -> None:
-        from quorate.zookeeper.client import requests
+        from quorate.clients.zookeeper import requests
 
         self._client = client
         self._requests = requests

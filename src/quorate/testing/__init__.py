@@ -16,8 +16,8 @@ from quorate.testing.mysql import MySqlService
 require_servers("quorate.testing")
 
 from quorate.cluster.control_client import ClusterError
+from quorate.cluster.inspection.kafka import Partition, Record
 from quorate.faults.request_log import LoggedRequest
-from quorate.inspection.kafka import Partition, Record
 from quorate.testing.cluster import Cluster
 from quorate.testing.consul import RegistryService
 from quorate.testing.coordinator_crash import crash_coordinator

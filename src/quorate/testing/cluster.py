@@ -12,6 +12,7 @@ from typing import Literal
 from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError
 from quorate.cluster.description import ClusterDescription, Producer
+from quorate.cluster.uniform.producer import UniformCluster
 from quorate.errors import UsageError
 from quorate.testing.consul import RegistryService
 from quorate.testing.frameworks import framework_variables
@@ -39,7 +40,6 @@ from quorate.testing.store import KvService
 from quorate.testing.supervisor_process import SupervisorProcess
 from quorate.testing.variables import cluster_variables
 from quorate.testing.zookeeper import ZooKeeperService
-from quorate.uniform_cluster.producer import UniformCluster
 
 _RUNNING: "weakref.WeakSet[Cluster]" = weakref.WeakSet()
 

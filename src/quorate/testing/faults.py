@@ -88,7 +88,7 @@ class RequestFaults:
     Each method adds a rule, and returns once all members have it. If that fails, it raises ``ClusterError``.
 
     Examples:
-        >>> from quorate.zookeeper.client import requests
+        >>> from quorate.clients.zookeeper import requests
         >>> with cluster.zookeeper.faults.drop_response("delete", path="/stock"):
         ...     reply = await zk.send(requests.delete("/stock"))
         >>> reply.unknown

@@ -7,13 +7,13 @@ from http.client import HTTPConnection
 from typing import Any, TypeVar
 
 from quorate.cluster.control_client import ClusterError
+from quorate.cluster.inspection.errors import AlreadyExistsError, NotFoundError, UnreachableError
+from quorate.cluster.inspection.kafka import KafkaClient, Login, NewRecord, Partition, Record
+from quorate.cluster.inspection.kafka.connections import RetriableError
 from quorate.cluster.services.kafka import PLAIN_MODULE, SCRAM_MODULE, security_protocol
 from quorate.cluster.services.table import ADMIN, jaas_module
 from quorate.common.properties import escape
 from quorate.common.time_units import SECOND
-from quorate.inspection.errors import AlreadyExistsError, NotFoundError, UnreachableError
-from quorate.inspection.kafka import KafkaClient, Login, NewRecord, Partition, Record
-from quorate.inspection.kafka.connections import RetriableError
 from quorate.testing import kafka_admin
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import HostsService, Member

@@ -6,12 +6,12 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
-from quorate.inspection.errors import NotFoundError
-from quorate.inspection.kafka import KafkaClient, Partition
-from quorate.inspection.kafka.connections import RetriableError, address_of, check, gather
-from quorate.inspection.kafka.topics import LATEST
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.security.login import SCRAM_HASHES
+from quorate.cluster.inspection.errors import NotFoundError
+from quorate.cluster.inspection.kafka import KafkaClient, Partition
+from quorate.cluster.inspection.kafka.connections import RetriableError, address_of, check, gather
+from quorate.cluster.inspection.kafka.topics import LATEST
+from quorate.servers.kafka.client.login import SCRAM_HASHES
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
 
 _SCRAM_NUMBERS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
 _SCRAM_ITERATIONS: Final = 4096

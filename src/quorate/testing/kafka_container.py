@@ -201,7 +201,7 @@ class KafkaContainer:
             else:
                 _warn(name, "Quorate chooses the broker's roles, listeners and directories")
         # Import here, because most tests do not need the broker's modules.
-        from quorate.compose.single_broker import SingleBroker
+        from quorate.cluster.compose.single_broker import SingleBroker
 
         own_id = {"KAFKA_BROKER_ID": variables["KAFKA_NODE_ID"]} if "KAFKA_NODE_ID" in variables else {}
         broker = SingleBroker(_DEFAULTS | own_id | variables, self.listener_name, self._host_port)

@@ -4,10 +4,10 @@ from contextlib import suppress
 from typing import Any, Final
 
 from quorate.cluster.control_client import ClusterError
+from quorate.cluster.inspection.errors import InspectionError
+from quorate.cluster.inspection.mysql import admin_login, session
 from quorate.cluster.services.mysql import ADMIN
 from quorate.common.time_units import SECOND
-from quorate.inspection.errors import InspectionError
-from quorate.inspection.mysql import admin_login, session
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.database import DatabaseService
 from quorate.testing.urls import server_url

@@ -3,9 +3,9 @@
 from typing import Final
 
 from quorate.cluster.control_client import ClusterError
+from quorate.cluster.inspection.errors import InspectionError
+from quorate.cluster.inspection.postgres import execute, libpq_variables
 from quorate.common.time_units import SECOND
-from quorate.inspection.errors import InspectionError
-from quorate.inspection.postgres import execute, libpq_variables
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.database import DatabaseService
 

@@ -6,13 +6,13 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any, ClassVar, Final
 
+from quorate.cluster.inspection.errors import InspectionError, UnreachableError
+from quorate.cluster.inspection.sentinel import SentinelInspector
 from quorate.cluster.messages import MemberStatus
 from quorate.cluster.services.table import ADMIN
 from quorate.common.address import split_host_port
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.faults import HELPER
-from quorate.inspection.errors import InspectionError, UnreachableError
-from quorate.inspection.sentinel import SentinelInspector
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import Member, Service, wait_for
 from quorate.testing.urls import server_url

@@ -2,17 +2,17 @@
 
 from collections.abc import Awaitable, Callable
 
+from quorate.clients.kv.aio import Client
+from quorate.clients.kv.records import delete
 from quorate.common.time_units import SECOND
 from quorate.faults import HELPER
-from quorate.kv.client.aio import Client
-from quorate.kv.client.records import delete
-from quorate.kv.protocol.commands import DELETE_RANGE, Write
+from quorate.servers.kv.protocol.commands import DELETE_RANGE, Write
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import HostsService, Value
 
 
 class KvService(HostsService):
-    """The key-value store. ``hosts`` are the addresses for ``quorate.kv.client``."""
+    """The key-value store. ``hosts`` are the addresses for ``quorate.clients.kv``."""
 
     name = "kv"
 

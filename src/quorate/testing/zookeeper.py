@@ -4,16 +4,16 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
+from quorate.clients.zookeeper.aio import AsyncClient
+from quorate.clients.zookeeper.session import UnsentError
 from quorate.cluster.control_client import ClusterError
+from quorate.cluster.inspection.errors import NotEmptyError, NotFoundError
+from quorate.cluster.inspection.zookeeper import ZooKeeperClient
 from quorate.cluster.services.table import ADMIN
 from quorate.common.time_units import SECOND
-from quorate.inspection.errors import NotEmptyError, NotFoundError
-from quorate.inspection.zookeeper import ZooKeeperClient
+from quorate.servers.zookeeper.protocol.constants import HELPER_XID
 from quorate.testing.blocking_client import TIMEOUT
 from quorate.testing.members import HostsService
-from quorate.zookeeper.client.aio import AsyncClient
-from quorate.zookeeper.client.session import UnsentError
-from quorate.zookeeper.protocol.constants import HELPER_XID
 
 Value = TypeVar("Value")
 

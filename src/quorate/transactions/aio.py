@@ -22,10 +22,10 @@ from inspect import CORO_CREATED, getcoroutinestate, isawaitable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
+from quorate.clients.kv.aio import Client
 from quorate.common.awaiting import Calls, must_await
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
-from quorate.kv.client.aio import Client
 from quorate.runtime.process import fork
 from quorate.transactions.admin.doctor import diagnose
 from quorate.transactions.admin.doctor.report import Diagnosis

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
+from quorate.clients.kv.aio import Client as AsyncClient
+from quorate.clients.kv.sync import Client
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
-from quorate.kv.client.aio import Client as AsyncClient
-from quorate.kv.client.sync import Client
 from quorate.runtime.process import fork
 from quorate.transactions import config
 from quorate.transactions.database_log.log import DatabaseLog

@@ -22,11 +22,11 @@ from quorate.common.address import is_host_port, join_host_port, split_host_port
 from quorate.common.extras import importing
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
-from quorate.kafka.network.sasl_client import client_exchange
-from quorate.kafka.protocol import Api, Message
-from quorate.kafka.security.login import SCRAM_HASHES, Login
 from quorate.runtime.process import fork
 from quorate.runtime.tls.context import client_context
+from quorate.servers.kafka.client.login import SCRAM_HASHES, Login
+from quorate.servers.kafka.client.sasl_client import client_exchange
+from quorate.servers.kafka.protocol import Api, Message
 from quorate.transactions.drivers.kafka import KafkaConnection, Sasl, bearer_exchange, connect
 from quorate.transactions.errors import ConnectionBrokenError, StepTimeoutError
 from quorate.transactions.executors.semaphore import wait_for

@@ -21,10 +21,10 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
+from quorate.clients.kv.sync import Client
 from quorate.common.awaiting import refuse_coroutine
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
-from quorate.kv.client.sync import Client
 from quorate.runtime.process import fork
 from quorate.transactions.admin.doctor import diagnose
 from quorate.transactions.admin.doctor.report import Diagnosis

@@ -7,12 +7,12 @@ store needs no prepare (``logs``). In any other store they become a branch (``pa
 from collections.abc import Sequence
 from typing import Any, TypeVar
 
+from quorate.clients.kv.aio import Client as AsyncClient
+from quorate.clients.kv.records import Item, delete, key_bytes, modified_at, put, version_is
+from quorate.clients.kv.sync import Client
 from quorate.common.awaiting import Calls, must_await
 from quorate.errors import UsageError
-from quorate.kv.client.aio import Client as AsyncClient
-from quorate.kv.client.records import Item, delete, key_bytes, modified_at, put, version_is
-from quorate.kv.client.sync import Client
-from quorate.kv.protocol.commands import Condition, Write
+from quorate.servers.kv.protocol.commands import Condition, Write
 from quorate.transactions.drivers import ensemble as znodes
 from quorate.transactions.drivers.ensemble import Operation, check_path
 from quorate.transactions.logs import zookeeper
@@ -91,7 +91,7 @@ class AsyncKv:
         """Return a key's value, or None if it does not exist.
 
         Raises:
-            quorate.kv.client.KvError: The read failed.
+            quorate.clients.kv.KvError: The read failed.
             UsageError: The key is empty or too long.
         """
         item = await self._client.get(key)

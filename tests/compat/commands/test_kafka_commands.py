@@ -19,8 +19,8 @@ from tests.support.key_stores import PASSWORD, Holder
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 
-from quorate.inspection.errors import InspectionError
-from quorate.inspection.kafka import KafkaClient, NewRecord, OffsetReset, groups
+from quorate.cluster.inspection.errors import InspectionError
+from quorate.cluster.inspection.kafka import KafkaClient, NewRecord, OffsetReset, groups
 
 PLAIN_MODULE = "org.apache.kafka.common.security.plain.PlainLoginModule"
 SCRAM_MODULE = "org.apache.kafka.common.security.scram.ScramLoginModule"

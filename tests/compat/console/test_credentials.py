@@ -17,8 +17,8 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.up import Up
 
+from quorate.cluster.inspection.kafka import KafkaClient
 from quorate.console.query import url
-from quorate.inspection.kafka import KafkaClient
 
 SECRET = "6f1c1c0e-52b1-4a53-9d6f-0d8f4f6f3a11"
 

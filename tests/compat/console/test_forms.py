@@ -19,16 +19,16 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.up import Up
 
+from quorate.clients.kv.records import put
+from quorate.clients.kv.sync import Client
+from quorate.cluster.inspection.consul import ConsulInspector
+from quorate.cluster.inspection.kafka import KafkaClient, NewRecord, SearchResult
+from quorate.cluster.inspection.kafka.consumer import Consumer as TopicReader
+from quorate.cluster.inspection.zookeeper import ZooKeeperClient
 from quorate.common.time_units import SECOND
 from quorate.console.forms import editor
 from quorate.console.query import Query, url
 from quorate.console.sources import Sources
-from quorate.inspection.consul import ConsulInspector
-from quorate.inspection.kafka import KafkaClient, NewRecord, SearchResult
-from quorate.inspection.kafka.consumer import Consumer as TopicReader
-from quorate.inspection.zookeeper import ZooKeeperClient
-from quorate.kv.client.records import put
-from quorate.kv.client.sync import Client
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
@@ -215,7 +215,7 @@ def test_a_search_can_pause_amid_aborted_records(user: Session, monkeypatch: pyt
     user.kafka(lambda kafka: kafka.produce("aborted", [NewRecord(b"needle")]))
     producer.abort_transaction(TIMEOUT_S)
     wait_until(lambda: bool(user.kafka(lambda kafka: kafka.read("aborted"))), TIMEOUT_S, "the end of the transaction")
-    monkeypatch.setattr("quorate.inspection.kafka.search._TIME_MAX", -1 * SECOND)
+    monkeypatch.setattr("quorate.cluster.inspection.kafka.search._TIME_MAX", -1 * SECOND)
     steps = [step(user, "aborted", 1, {})]
     while steps[-1].remaining and len(steps) < 10:
         steps.append(step(user, "aborted", 1, steps[-1].positions))

@@ -18,10 +18,10 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.up import Up
 
+from quorate.clients.kv.aio import Client
+from quorate.clients.kv.records import put
+from quorate.cluster.inspection.kafka import KafkaClient, NewRecord
 from quorate.console.query import url
-from quorate.inspection.kafka import KafkaClient, NewRecord
-from quorate.kv.client.aio import Client
-from quorate.kv.client.records import put
 from quorate.transactions.gtid import new
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")

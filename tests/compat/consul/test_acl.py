@@ -18,12 +18,12 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.recordings import Original, Recording
 from tests.support.registry_nodes import RegistryNodes
 
-from quorate.consul.acl.resolver import ACLS_DISABLED
-from quorate.consul.acl.rights import PUBLIC
-from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
-from quorate.consul.endpoints.registry_routes import endpoints as registry_endpoints
-from quorate.consul.endpoints.store_routes import endpoints as store_endpoints
-from quorate.consul.kv.settings import ConsulSettings
+from quorate.servers.consul.acl.resolver import ACLS_DISABLED
+from quorate.servers.consul.acl.rights import PUBLIC
+from quorate.servers.consul.endpoints.query.prepared_queries import QueryEndpoints
+from quorate.servers.consul.endpoints.registry_routes import endpoints as registry_endpoints
+from quorate.servers.consul.endpoints.store_routes import endpoints as store_endpoints
+from quorate.servers.consul.kv.settings import ConsulSettings
 
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"
 RULES = {

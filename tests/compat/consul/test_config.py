@@ -16,7 +16,7 @@ from tests.support.processes import wait_until
 from tests.support.recordings import Recording
 
 from quorate.common.go_duration import parse_duration
-from quorate.consul.config import AgentConfig, load
+from quorate.servers.consul.config import AgentConfig, load
 
 OTHER_KEYS = (
     *("DNSDomain", "Bootstrap", "BootstrapExpect", "SessionTTLMin", "RetryJoinLAN", "DNSRecursors", "DNSServiceTTL"),

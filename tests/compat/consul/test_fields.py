@@ -22,9 +22,9 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, wait_until
 from tests.support.recordings import Original, Recording
 
-from quorate.consul.catalog import definitions, register_request
-from quorate.consul.endpoints.query import prepared_queries
-from quorate.consul.kv.json import SESSION_FIELDS
+from quorate.servers.consul.catalog import definitions, register_request
+from quorate.servers.consul.endpoints.query import prepared_queries
+from quorate.servers.consul.kv.json import SESSION_FIELDS
 from quorate.testing import Member, Registry
 
 PASSWORD = "pass%40word"

@@ -17,9 +17,9 @@ from tests.support.consul_agents import Consul
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate.registry.client.aio import Client as AsyncClient
-from quorate.registry.client.errors import LockTimeoutError, RequestRejectedError
-from quorate.registry.client.sync import Client
+from quorate.clients.registry.aio import Client as AsyncClient
+from quorate.clients.registry.errors import LockTimeoutError, RequestRejectedError
+from quorate.clients.registry.sync import Client
 from quorate.testing import Registry, RegistryService
 
 NEEDS_CONSUL = pytest.mark.skipif(bool(why_no_consul()), reason=why_no_consul() or "-")

@@ -27,7 +27,7 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import WaitTimeoutError, wait_until
 
-from quorate.consul.server.multiplexer import Channel
+from quorate.servers.consul.server.multiplexer import Channel
 
 KEY = "cg8StVXbQJ0gPvMd9o7yrg=="
 """A gossip key for tests."""

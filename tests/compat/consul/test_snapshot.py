@@ -21,7 +21,7 @@ from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNodes
 
 from quorate.cluster.services.consul import STATUS_PATH
-from quorate.consul.http.limits import CLIENT_SNAPSHOT_MAX
+from quorate.servers.consul.http.limits import CLIENT_SNAPSHOT_MAX
 from quorate.testing import Member, Registry
 
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"

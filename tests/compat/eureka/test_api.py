@@ -16,7 +16,7 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.recordings import Original, Recording
 from tests.support.registry_nodes import RegistryNodes
 
-from quorate.eureka.xml_codec import parse
+from quorate.servers.eureka.xml_codec import parse
 
 TIMES = (
     "registrationTimestamp",

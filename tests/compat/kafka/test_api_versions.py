@@ -27,7 +27,7 @@ from tests.compat.kafka.cases.harness import differences
 from tests.support.kafka import APACHE, OURS, Cluster, why_no_apache
 from tests.support.recordings import Original, Recording
 
-from quorate.kafka.protocol import Api
+from quorate.servers.kafka.protocol import Api
 
 COMBINED, SEPARATE, NO_AUTHORIZER = "combined nodes", "a separate controller", "no authorizer"
 

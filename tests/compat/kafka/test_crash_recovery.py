@@ -12,8 +12,8 @@ from tests.support.kafka import APACHE, OURS, Cluster, why_no_apache
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate.kafka.log.file_names import MANIFEST
-from quorate.kafka.log.manifest import unpack_manifest
+from quorate.servers.kafka.log.file_names import MANIFEST
+from quorate.servers.kafka.log.manifest import unpack_manifest
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 

@@ -20,15 +20,15 @@ from tests.support.kafka import APACHE, OURS, Cluster, java, why_no_apache
 from tests.support.kafka_logs import all_records, whole_batches
 from tests.support.limits import TIMEOUT_S
 
-from quorate.kafka.log.directory import LogDirectory
-from quorate.kafka.log.meta_properties import MetaProperties, read_clean_shutdown, read_meta_properties
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.settings import LogConfig
-from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
-from quorate.kafka.storage_format import write_identity
-from quorate.node.kafka.directories import execute
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.servers.kafka.log.directory import LogDirectory
+from quorate.servers.kafka.log.meta_properties import MetaProperties, read_clean_shutdown, read_meta_properties
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.log.settings import LogConfig
+from quorate.servers.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
+from quorate.servers.kafka.storage_format import write_identity
+from quorate.servers.node.kafka.directories import execute
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 

@@ -10,7 +10,7 @@ from tests.integration.kafka.cluster_helpers import configure, send_request
 from tests.support.kafka import APACHE, CLUSTER_ID, OURS, Cluster, Node, Tools, why_no_apache
 from tests.support.limits import TIMEOUT_S
 
-from quorate.kafka.protocol.batches import batches, records
+from quorate.servers.kafka.protocol.batches import batches, records
 
 pytestmark = [pytest.mark.compat, pytest.mark.slow, pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())]
 

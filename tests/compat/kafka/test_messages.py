@@ -10,10 +10,10 @@ import pytest
 from tests.support.kafka import java, why_no_apache
 from tests.unit.kafka.protocol.random_messages import message
 
-from quorate.kafka.protocol.apis import VERSIONS
-from quorate.kafka.protocol.messages import pack
-from quorate.kafka.protocol.schema import schema
-from quorate.kafka.protocol.schemas import AREAS
+from quorate.servers.kafka.protocol.apis import VERSIONS
+from quorate.servers.kafka.protocol.messages import pack
+from quorate.servers.kafka.protocol.schema import schema
+from quorate.servers.kafka.protocol.schemas import AREAS
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 
@@ -54,7 +54,7 @@ def test_messages_round_trip_through_kafka_classes() -> None:
     lines = []
     for area in AREAS:
         random = Random(area)
-        source = import_module(f"quorate.kafka.protocol.schemas.{area}").TABLE
+        source = import_module(f"quorate.servers.kafka.protocol.schemas.{area}").TABLE
         for name in re.findall(r"^(\w+) \d", source, re.MULTILINE):
             table = schema(name)
             for version, _ in product(range(table.first, table.last + 1), range(TIMES)):

@@ -31,7 +31,7 @@ from tests.support.kafka_wire import Fields, Wire
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, SMALL_JAVA, free_ports, wait_until
 
-from quorate.kafka.protocol.batches import BatchHeader, batches
+from quorate.servers.kafka.protocol.batches import BatchHeader, batches
 
 PROGRAMS = Path(__file__).with_name("old_clients")
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")

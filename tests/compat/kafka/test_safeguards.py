@@ -20,9 +20,9 @@ from tests.support.raw_batches import framed, record
 from tests.support.recordings import Original, Recording
 
 from quorate.common.address import split_host_port
-from quorate.kafka.protocol import Api, ErrorCode
-from quorate.kafka.protocol.batches import HEADER_SIZE, TRANSACTIONAL, Record, build
-from quorate.kafka.protocol.messages import decode_response, encode_request
+from quorate.servers.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.protocol.batches import HEADER_SIZE, TRANSACTIONAL, Record, build
+from quorate.servers.kafka.protocol.messages import decode_response, encode_request
 from quorate.testing import Kafka
 
 SETTINGS = {

@@ -12,8 +12,8 @@ from tests.support.recordings import Recording
 
 from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.errors import ConfigError
-from quorate.kafka.config import definitions, parser, security
-from quorate.kafka.config.server import ServerConfig
+from quorate.servers.kafka.config import definitions, parser, security
+from quorate.servers.kafka.config.server import ServerConfig
 
 HOST = "this-host"
 COMMON = "node.id=1\ncontroller.listener.names=CONTROLLER\n"

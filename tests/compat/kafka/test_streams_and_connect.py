@@ -23,8 +23,8 @@ from tests.support.kafka_wire import Wire
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import SMALL_JAVA, ServerProcess, free_ports, wait_until
 
-from quorate.kafka.protocol import KafkaError
-from quorate.kafka.protocol.batches import batches
+from quorate.servers.kafka.protocol import KafkaError
+from quorate.servers.kafka.protocol.batches import batches
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -25,9 +25,9 @@ from tests.support.kafka import APACHE, OURS, Cluster, Node, why_no_apache
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate.kafka.log.file_names import MANIFEST
-from quorate.kafka.metadata.checkpoint import BOOTSTRAP
-from quorate.kafka.quorum.kraft_import import GUARD
+from quorate.servers.kafka.log.file_names import MANIFEST
+from quorate.servers.kafka.metadata.checkpoint import BOOTSTRAP
+from quorate.servers.kafka.quorum.kraft_import import GUARD
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 

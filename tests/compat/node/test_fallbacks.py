@@ -29,7 +29,7 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import PACKAGES, free_ports, wait_until
 from tests.support.up import Up
 
-from quorate.kv.client.sync import Client
+from quorate.clients.kv.sync import Client
 from quorate.runtime.process import syscalls
 
 OLD_PYTHON = """
@@ -143,7 +143,7 @@ def test_key_stores_load(missing: str, tmp_path: Path) -> None:
 import socket, ssl, sys
 from quorate.runtime.process import syscalls
 from quorate.runtime.tls.keystore import KeyStoreSource
-from quorate.security.tls_settings import StoreFile
+from quorate.common.security.tls_settings import StoreFile
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 KeyStoreSource(StoreFile(sys.argv[1], "PEM"), None).load(context)
 context.wrap_socket(socket.socket(fileno=0), server_side=True).sendall(", ".join(syscalls.missing()).encode())

@@ -25,13 +25,13 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_row, wait_until
 from tests.support.up import Up
 
+from quorate.clients.kv import aio
+from quorate.clients.kv.records import put
+from quorate.clients.kv.sync import Client
 from quorate.cluster import discovery
 from quorate.cluster.data_dir import CONTROL, LOCK, MARKER
 from quorate.cluster.ownership import SEAL
 from quorate.errors import UsageError
-from quorate.kv.client import aio
-from quorate.kv.client.records import put
-from quorate.kv.client.sync import Client
 from quorate.transactions.gtid import new
 
 BIND = "127.28.0.1"

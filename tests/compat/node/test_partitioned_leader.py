@@ -6,8 +6,8 @@ from tests.support.clusters import running_cluster
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate.kv.client.errors import DeadlineExceededError
-from quorate.kv.client.sync import Client
+from quorate.clients.kv.errors import DeadlineExceededError
+from quorate.clients.kv.sync import Client
 
 
 def test_reads_leave_a_partitioned_leader() -> None:

@@ -21,8 +21,8 @@ from kazoo.client import KazooClient
 from py_eureka_client import eureka_basic
 from redis.sentinel import Sentinel
 
+from quorate.clients.kv.sync import Client
 from quorate.cluster.services.redis import find as find_redis
-from quorate.kv.client.sync import Client
 
 TIMEOUT_S = 120
 

@@ -15,7 +15,7 @@ IMPORT_LIBRARIES = """
 import sys
 hooks, modules = [*sys.meta_path, *sys.path_hooks], set(sys.modules)
 import quorate.optimistic, quorate.outbox, quorate.transactions, quorate.transactions.sync
-import quorate.kv.client.sync, quorate.registry.client.sync, quorate.zookeeper.client.aio
+import quorate.clients.kv.sync, quorate.clients.registry.sync, quorate.clients.zookeeper.aio
 assert hooks == [*sys.meta_path, *sys.path_hooks]
 print(*{name.partition(".")[0] for name in sys.modules.keys() - modules} - sys.stdlib_module_names)
 """
@@ -45,8 +45,8 @@ def test_each_command_runs_or_prints_the_install_command() -> None:
     [
         ("import quorate.testing", "uvloop"),
         ("from quorate.transactions import Kafka", "fastcrc"),
-        ("from quorate.node.outbox import run; run(None, None, 0, ('', 0))", "h11"),
-        ("from quorate.node.transactions.process import run; run(None, ('', 0))", "prometheus-client"),
+        ("from quorate.servers.node.outbox import run; run(None, None, 0, ('', 0))", "h11"),
+        ("from quorate.servers.node.transactions.process import run; run(None, ('', 0))", "prometheus-client"),
     ],
 )
 def test_a_feature_names_its_missing_package(code: str, package: str) -> None:

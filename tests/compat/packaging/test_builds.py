@@ -16,10 +16,10 @@ from tests.support.project import copy_project
 from quorate import builds
 
 SCRIPT = runpy.run_path(str(ROOT / "scripts/compile.py"))
-LOOPS = "kafka/protocol/record_loops.py"
+LOOPS = "servers/kafka/protocol/record_loops.py"
 REPORT = """
 from quorate import builds
-from quorate.kafka.protocol import record_loops
+from quorate.servers.kafka.protocol import record_loops
 print(builds.running(), record_loops.__file__.rpartition(".")[2])
 """
 
@@ -67,7 +67,7 @@ def test_pip_compiles_the_record_loops(installed: Path) -> None:
 
 @pytest.mark.parametrize("entry", ["cli", "cluster", "demos", "faults", "node"])
 def test_each_package_with_an_entry_point_selects_the_compiled_code(installed: Path, entry: str) -> None:
-    code = f"import quorate.{entry}, quorate.kafka.protocol.record_loops{REPORT}"
+    code = f"import quorate.{entry}, quorate.servers.kafka.protocol.record_loops{REPORT}"
     assert python("-c", code, PYTHONPATH=str(installed.parent)) == ("default so\n", "")
 
 
@@ -87,7 +87,7 @@ def test_the_variable_limits_the_build(installed: Path) -> None:
     assert "ignoring QUORATE_BUILD=fast, expected one of full," in report(installed, QUORATE_BUILD="fast")[1]
 
 
-@pytest.mark.parametrize("name", [LOOPS, "kafka/protocol/errors.py"])
+@pytest.mark.parametrize("name", [LOOPS, "servers/kafka/protocol/errors.py"])
 def test_an_edit_is_never_hidden(package: Path, name: str) -> None:
     """The edit keeps the file's size and time. Undoing it makes the compiled code valid again."""
     path = package / name
@@ -112,7 +112,7 @@ def test_a_stale_full_build_leaves_the_default_one(package: Path) -> None:
 
 def test_a_group_depends_on_the_interpreted_modules_that_it_imports() -> None:
     """mypyc copies their constants into the compiled code."""
-    assert {LOOPS, "kafka/protocol/errors.py", "common/environment.py"} <= set(SCRIPT["inputs"]("kafka"))
+    assert {LOOPS, "servers/kafka/protocol/errors.py", "common/environment.py"} <= set(SCRIPT["inputs"]("kafka"))
 
 
 def test_current_code_is_not_compiled_again(package: Path) -> None:
@@ -175,9 +175,9 @@ def test_nested_functions_form_no_cycles() -> None:
                     found.add(f"{path}:{outer.name}")
     # Only a few of these are in progress at a time, and they keep nothing large.
     assert found == {
-        "kafka/log/files/tasks:run_as_step",
-        "zookeeper/persistence/store:_install",
-        "zookeeper/persistence/store:take_snapshot",
+        "servers/kafka/log/files/tasks:run_as_step",
+        "servers/zookeeper/persistence/store:_install",
+        "servers/zookeeper/persistence/store:take_snapshot",
     }
 
 

@@ -184,7 +184,7 @@ USES = {
     "django": "import quorate.transactions.django",
     "fastapi": "import quorate.transactions.fastapi",
     "mysql": "from quorate.transactions import MySQL; MySQL('stock', database='shop').open(False)",
-    "oauth": "from quorate.kafka.security.oauthbearer import JwksValidator; JwksValidator(None, None)",
+    "oauth": "from quorate.servers.kafka.security.oauthbearer import JwksValidator; JwksValidator(None, None)",
     "outbox": "from quorate.outbox.publisher import Publisher; Publisher({}, '')",
     "postgres": "from quorate.transactions.databases import Postgres; Postgres('orders', 'dbname=shop')",
     "sqlalchemy": "import quorate.transactions.sqlalchemy",
@@ -239,7 +239,7 @@ def test_no_other_module_needs_an_extra(installed: Installation) -> None:
     drivers += [f"sql.{name}" for name in ("aiomysql", "django", "psycopg", "psycopg2", "pymysql", "sqlalchemy")]
     failed = installed.run("python", "-W", "error", "-c", IMPORT_ALL).replace("quorate.", "").split()
     demos = [f"demos.{mechanism.demo}" for mechanism in MECHANISMS.values() if mechanism.client]
-    pipelines = [f"sentinel.client.{name}" for name in ("aio", "batch", "sync")]
+    pipelines = [f"clients.sentinel.{name}" for name in ("aio", "batch", "sync")]
     assert set(failed) <= {"cluster.certificates", "alembic_plugin", *drivers, *demos, *pipelines}
 
 

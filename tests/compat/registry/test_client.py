@@ -20,11 +20,11 @@ from tests.support.registry_nodes import RegistryNodes
 from tests.support.snippets import DOCS, snippet
 
 from quorate.cli.main import main
+from quorate.clients.registry.aio import Client as AsyncClient
+from quorate.clients.registry.errors import UnreachableError
+from quorate.clients.registry.records import ServiceInstance
+from quorate.clients.registry.sync import Client
 from quorate.errors import UsageError
-from quorate.registry.client.aio import Client as AsyncClient
-from quorate.registry.client.errors import UnreachableError
-from quorate.registry.client.records import ServiceInstance
-from quorate.registry.client.sync import Client
 
 NEEDS_CONSUL = pytest.mark.skipif(bool(why_no_consul()), reason="no Consul")
 
@@ -71,7 +71,7 @@ def test_instance_is_registered_until_the_client_closes(addresses: list[str]) ->
 
 def test_heartbeats_keep_an_instance_healthy(addresses: list[str]) -> None:
     """An instance with a short TTL stays healthy while its program runs, and turns critical after the program dies."""
-    program = "import sys, time; from quorate.registry.client.sync import Client; "
+    program = "import sys, time; from quorate.clients.registry.sync import Client; "
     program += "Client(sys.argv[1]).register('beating', ttl=4.0); print('on', flush=True); time.sleep(60)"
     states: list[int] = []
     with Client(addresses[0]) as client:

@@ -16,11 +16,11 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 from tests.support.key_stores import PASSWORD, Holder, trust_store
 from tests.support.processes import ROOT
 
+from quorate.common.security.tls_settings import PROTOCOLS, StoreFile, openssl_suite
 from quorate.errors import UsageError
 from quorate.runtime.tls.builder import restricted
 from quorate.runtime.tls.context import accepting
 from quorate.runtime.tls.keystore import KeyStoreSource
-from quorate.security.tls_settings import PROTOCOLS, StoreFile, openssl_suite
 
 pytestmark = pytest.mark.skipif(shutil.which("keytool") is None, reason="keytool is not installed")
 
@@ -116,7 +116,7 @@ def test_errors_name_the_file(files: Files, tmp_path: Path, monkeypatch: pytest.
 
 WATCHED = """
 import os, sys
-from quorate.security.tls_settings import StoreFile
+from quorate.common.security.tls_settings import StoreFile
 from quorate.runtime.tls.keystore import KeyStoreSource
 from quorate.runtime.tls.context import accepting
 context = accepting()

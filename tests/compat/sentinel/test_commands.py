@@ -20,9 +20,9 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
 from tests.support.recordings import Recording
 
-from quorate.sentinel.protocol import split_args
-from quorate.sentinel.protocol.resp import command
-from quorate.sentinel.server.command_table import ALL
+from quorate.servers.sentinel.protocol import split_args
+from quorate.servers.sentinel.protocol.resp import command
+from quorate.servers.sentinel.server.command_table import ALL
 
 CLOSED = b"<closed>"
 SCRIPTS = Path(__file__).with_name("testdata")

@@ -12,9 +12,9 @@ from tests.support.recordings import Recording
 from tests.support.redis import REDIS, REDIS_8, VALKEY, DataServer, SentinelNode, sentinel_command, why_no
 
 from quorate.errors import ConfigError
-from quorate.sentinel.config import directives
-from quorate.sentinel.config.file import ConfigFile, load
-from quorate.sentinel.server.users import Users
+from quorate.servers.sentinel.config import directives
+from quorate.servers.sentinel.config.file import ConfigFile, load
+from quorate.servers.sentinel.server.users import Users
 
 ID = "0123456789abcdef0123456789abcdef01234567"
 MONITOR = "sentinel monitor m 127.0.0.1 9 2"

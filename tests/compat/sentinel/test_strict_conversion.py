@@ -9,7 +9,7 @@ from tests.support.processes import wait_until
 from tests.support.redis import MASTER_NAME, OURS, REDIS, STRICT, STRICT_RULES, VALKEY, DataServer, Fleet, why_no
 
 from lab.simulation.sentinel.persistence import SENTINEL_PASSWORD
-from quorate.sentinel.client import execute_confirmed
+from quorate.clients.sentinel import execute_confirmed
 
 
 def test_running_servers_are_converted_and_get_another_replica(tmp_path: Path) -> None:

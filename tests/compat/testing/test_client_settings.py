@@ -22,10 +22,10 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import QUICK_JAVA, ROOT, free_row, wait_until
 
 from quorate.cli.main import main
+from quorate.clients.registry.sync import Client as RegistryClient
+from quorate.cluster.inspection.errors import InspectionError
+from quorate.cluster.inspection.kafka import KafkaClient, Login
 from quorate.errors import UsageError
-from quorate.inspection.errors import InspectionError
-from quorate.inspection.kafka import KafkaClient, Login
-from quorate.registry.client.sync import Client as RegistryClient
 from quorate.testing import Cluster, ClusterError, Kafka, KafkaService, Registry, Sentinel, ZooKeeper
 
 AWKWARD = """p@ss "w\\ord'; #,=ok"""

@@ -16,7 +16,7 @@ from tests.support.processes import wait_until
 
 from quorate.cluster.control_client import ControlClient
 from quorate.faults.protocols.redis import OPERATIONS, RedisAdapter
-from quorate.sentinel.protocol.resp import ReplyParser, command
+from quorate.servers.sentinel.protocol.resp import ReplyParser, command
 from quorate.testing import Cluster, Sentinel
 
 pytestmark = pytest.mark.slow

@@ -26,7 +26,7 @@ from tests.support.processes import free_ports, wait_until
 from quorate import transactions
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
-from quorate.kafka.protocol import Api, Message
+from quorate.servers.kafka.protocol import Api, Message
 from quorate.transactions.errors import AbortedError, ConfigurationError, ConnectionBrokenError, StepTimeoutError
 from quorate.transactions.executors.aio import AsyncExecutor
 from quorate.transactions.executors.blocking import BlockingExecutor

@@ -18,7 +18,7 @@ from tests.support.zookeeper_wire import (
 )
 
 from quorate.common.jute import pack_buffer, pack_string
-from quorate.zookeeper.protocol.constants import AUTH_XID, SET_WATCHES_XID, Op
+from quorate.servers.zookeeper.protocol.constants import AUTH_XID, SET_WATCHES_XID, Op
 
 # ---- Step constructors
 

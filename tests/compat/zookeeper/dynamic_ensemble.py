@@ -19,7 +19,7 @@ from tests.support.zookeeper_trees import STAT, metrics
 from tests.support.zookeeper_wire import Frame, RawClient, ServerClosedError, path_watch_body
 
 from quorate.common.jute import INT, LONG, Reader, pack_buffer, pack_string
-from quorate.zookeeper.protocol.constants import AUTH_XID, CONFIG_NODE, Code, Op
+from quorate.servers.zookeeper.protocol.constants import AUTH_XID, CONFIG_NODE, Code, Op
 
 SETTINGS = {
     "tickTime": "500",

@@ -11,7 +11,7 @@ from tests.support.ensembles import Ensemble, Member
 from tests.support.zookeeper_trees import assert_equal_trees, metrics
 from tests.support.zookeeper_wire import RawClient, create_body, path_version_body, path_watch_body, set_body
 
-from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.servers.zookeeper.protocol.constants import Code, Op
 
 PROPERTIES = {"zookeeper.snapshotSizeFactor": "-1"}
 """Makes an Apache leader send a SNAP for transactions that are no longer in memory, instead of reading its logs."""

@@ -20,7 +20,7 @@ from tests.support.zookeeper_wire import (
 
 from quorate.common.jute import Reader
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper.protocol.constants import Event, KeeperState, Op
+from quorate.servers.zookeeper.protocol.constants import Event, KeeperState, Op
 
 
 class Step(NamedTuple):

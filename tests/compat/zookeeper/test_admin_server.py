@@ -25,9 +25,9 @@ from tests.support.zookeeper_trees import metrics
 from tests.support.zookeeper_wire import Frame, RawClient, ServerClosedError
 
 from quorate.common.jute import Reader
-from quorate.zookeeper.admin.commands import COMMANDS
-from quorate.zookeeper.persistence.snapshot import is_fuzzy, load_unnamed_snapshot
-from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.servers.zookeeper.admin.commands import COMMANDS
+from quorate.servers.zookeeper.persistence.snapshot import is_fuzzy, load_unnamed_snapshot
+from quorate.servers.zookeeper.protocol.constants import Code, Op
 
 OWNER = "digest root:secret"
 ROOT_ACL = [(31, "digest", d.digest("root", "secret")), (15, "world", "anyone")]

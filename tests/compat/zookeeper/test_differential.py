@@ -11,7 +11,7 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.recordings import Original, Recording
 from tests.support.zookeeper_wire import RawClient
 
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 Server = tuple[str, int, Ensemble]
 

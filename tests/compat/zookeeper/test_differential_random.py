@@ -17,7 +17,7 @@ from tests.support.recordings import Original, Recording
 from tests.support.zookeeper_wire import OPEN, RawClient, create_body
 
 from quorate.common.jute import pack_string
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 Server = tuple[str, int]
 

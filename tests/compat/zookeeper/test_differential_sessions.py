@@ -23,7 +23,7 @@ from tests.support.zookeeper_wire import (
 )
 
 from quorate.common.jute import pack_string
-from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.servers.zookeeper.protocol.constants import Code, Op
 
 SETTINGS = {"tickTime": "500", "initLimit": "40", "syncLimit": "10"}
 Transcript = list[str]

@@ -25,12 +25,12 @@ from tests.support.processes import QUICK_JAVA, classpath, free_ports, why_no_ap
 from tests.support.zookeeper_trees import STAT
 
 from quorate.common.jute import INT, LONG, pack_buffer, pack_string
-from quorate.zookeeper.persistence.snapshot import load_snapshot_file, snapshot_file
-from quorate.zookeeper.protocol.acl import PACKED_OPEN_ACL
-from quorate.zookeeper.protocol.constants import Op
-from quorate.zookeeper.protocol.txns import Multi, Txn, unpack_txn
-from quorate.zookeeper.tree.data_node import DataNode
-from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.servers.zookeeper.persistence.snapshot import load_snapshot_file, snapshot_file
+from quorate.servers.zookeeper.protocol.acl import PACKED_OPEN_ACL
+from quorate.servers.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.txns import Multi, Txn, unpack_txn
+from quorate.servers.zookeeper.tree.data_node import DataNode
+from quorate.servers.zookeeper.tree.data_tree import DataTree
 
 JAVA = shutil.which("java")
 PROBE_TIMEOUT = 2.0

@@ -22,10 +22,10 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import QUICK_JAVA, free_ports
 from tests.unit.zookeeper.persistence.data_dir import FOLDER, Session, apply, recover, small
 
-from quorate.consensus.zab.messages import ZabEntry
-from quorate.zookeeper.protocol.acl import OPEN_ACL
-from quorate.zookeeper.protocol.constants import Op
-from quorate.zookeeper.protocol.txns import Create, CreateSession, Record, SetData, Txn, unpack_txn
+from quorate.servers.consensus.zab.messages import ZabEntry
+from quorate.servers.zookeeper.protocol.acl import OPEN_ACL
+from quorate.servers.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.txns import Create, CreateSession, Record, SetData, Txn, unpack_txn
 
 JAR = "/usr/share/java/zookeeper.jar"
 CLASSPATH = f"/etc/zookeeper/conf:{JAR}:/usr/share/java/slf4j-nop.jar"

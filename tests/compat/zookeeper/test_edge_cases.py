@@ -13,7 +13,7 @@ from tests.support.processes import four_letter_word
 from tests.support.zookeeper_wire import RawClient, create_body, multi_body, path_version_body
 
 from quorate.common.jute import Reader
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 _DIGEST = "admin:" + b64encode(sha1(b"admin:secret").digest()).decode()
 _SETTINGS = {

@@ -22,7 +22,7 @@ from tests.support.zookeeper_wire import (
 )
 
 from quorate.common.jute import pack_string
-from quorate.zookeeper.protocol.constants import EPHEMERAL, Code, Op
+from quorate.servers.zookeeper.protocol.constants import EPHEMERAL, Code, Op
 
 LOCAL = {**SETTINGS, "localSessionsEnabled": "true", "maxSessionTimeout": "60000"}
 READ_ONLY = {"readonlymode.enabled": "true"}

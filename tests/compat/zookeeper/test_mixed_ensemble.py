@@ -25,7 +25,7 @@ from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import assert_equal_trees, metrics
 from tests.support.zookeeper_wire import RawClient, create_body, path_version_body, path_watch_body, set_body
 
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 BEYOND_MEMORY = 600
 """More than the 500 transactions that a leader keeps in memory."""

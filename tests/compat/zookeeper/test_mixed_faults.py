@@ -17,11 +17,11 @@ from tests.support.processes import four_letter_word, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 from tests.support.zookeeper_wire import RawClient, create_body
 
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 TAIL = [f"/tail-{number}" for number in range(5)]
 TRUNCATED = "truncating the log"
-REPLACED = "quorate.zookeeper.persistence.store: snapshot 0x2"
+REPLACED = "quorate.servers.zookeeper.persistence.store: snapshot 0x2"
 """The log line for the installation of the leader's snapshot of the second epoch."""
 
 

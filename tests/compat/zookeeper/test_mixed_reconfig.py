@@ -33,7 +33,7 @@ from tests.support.zookeeper_trees import assert_equal_trees, metrics
 from tests.support.zookeeper_wire import is_event, path_watch_body
 
 from quorate.common.jute import INT, pack_string
-from quorate.zookeeper.protocol.constants import CONFIG_NODE, Code, Op
+from quorate.servers.zookeeper.protocol.constants import CONFIG_NODE, Code, Op
 
 DATA_CHANGED = INT.pack(3) + INT.pack(3) + pack_string(CONFIG_NODE)
 """The body of a notification: NodeDataChanged, SyncConnected and the path."""

@@ -12,7 +12,7 @@ from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 from tests.support.zookeeper_wire import RawClient, create_body
 
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 MODULE = "org.apache.zookeeper.server.auth.DigestLoginModule"
 ENABLED, LEARNER, SERVER = "quorum.auth.enableSasl", "quorum.auth.learnerRequireSasl", "quorum.auth.serverRequireSasl"

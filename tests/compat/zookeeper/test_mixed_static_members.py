@@ -24,7 +24,7 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient
 
-from quorate.zookeeper.protocol.constants import CONFIG_NODE, Op
+from quorate.servers.zookeeper.protocol.constants import CONFIG_NODE, Op
 
 RECONFIG = {**SETTINGS, "reconfigEnabled": "true", "skipACL": "yes", "preAllocSize": "64"}
 

@@ -12,7 +12,7 @@ from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 from tests.support.zookeeper_wire import RawClient, create_body
 
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 
 def secured(kinds: list[str], folder: Path, authority: trustme.CA) -> Ensemble:

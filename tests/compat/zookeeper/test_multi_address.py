@@ -16,7 +16,7 @@ from tests.support.processes import four_letter_word, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body
 
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 SWITCHES = {"multiAddress.enabled": "true", "admin.enableServer": "true"}
 QUORUM_PORTS, ELECTION_PORTS = (2888, 2889, 2890), (3888, 3889, 3890)

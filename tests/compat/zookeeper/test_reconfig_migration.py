@@ -24,7 +24,7 @@ from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, Member
 from tests.support.processes import free_ports
 from tests.support.zookeeper_trees import metrics
 
-from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.servers.zookeeper.protocol.constants import Code, Op
 
 
 def assert_nothing_lost(load: list[Writer]) -> None:

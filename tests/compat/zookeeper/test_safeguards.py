@@ -12,7 +12,7 @@ from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.common.address import split_host_port
 from quorate.common.jute import pack_string
-from quorate.zookeeper.protocol.constants import EPHEMERAL, Op
+from quorate.servers.zookeeper.protocol.constants import EPHEMERAL, Op
 
 
 def ephemerals(hosts: str) -> list[int]:

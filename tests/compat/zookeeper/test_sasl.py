@@ -21,13 +21,13 @@ from tests.support.recordings import Recording
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body
 
 from quorate.cli.main import main
+from quorate.clients.zookeeper import Client, Reply, WatchedEvent, requests
 from quorate.common.jute import Reader, pack_buffer, pack_string
-from quorate.registry.curator.ensemble import Ensemble as Registry
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.servers.registry.curator.ensemble import Ensemble as Registry
+from quorate.servers.zookeeper.protocol.constants import AUTH_XID, PING_XID, Code, KeeperState, Op
 from quorate.transactions.drivers.ensemble import create
 from quorate.transactions.drivers.zookeeper import OwnConnection
-from quorate.zookeeper.client import Client, Reply, WatchedEvent, requests
-from quorate.zookeeper.protocol.constants import AUTH_XID, PING_XID, Code, KeeperState, Op
 
 NULL = b"\xff" * 4
 

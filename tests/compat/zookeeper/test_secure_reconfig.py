@@ -16,7 +16,7 @@ from tests.support.processes import free_ports, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 from tests.support.zookeeper_wire import RawClient
 
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 HOSTS = {1: "127.0.0.1", 2: "127.0.0.2", 3: "127.0.0.3", 4: "localhost", 5: "127.0.0.5"}
 """The host in each server's line and certificate. All connections come from 127.0.0.1."""

@@ -19,9 +19,9 @@ from tests.support.processes import APACHE_LIBRARY, APACHE_VERSION, QUICK_JAVA, 
 from tests.support.recordings import Original, Recording
 
 from quorate.errors import ConfigError
-from quorate.zookeeper.config import environment
-from quorate.zookeeper.config.member_config import MemberConfig
-from quorate.zookeeper.persistence.store import SNAP_SIZE
+from quorate.servers.zookeeper.config import environment
+from quorate.servers.zookeeper.config.member_config import MemberConfig
+from quorate.servers.zookeeper.persistence.store import SNAP_SIZE
 
 PROBE = Path(__file__).parents[2] / "support" / "ApacheConfig.java"
 

@@ -5,10 +5,10 @@ from pathlib import Path
 from zlib import adler32
 
 from quorate.common.jute import pack_buffer, pack_string
-from quorate.zookeeper.persistence.txn_log import END, FORMAT_VERSION, HEADER, MAGIC, RECORD, log_name
-from quorate.zookeeper.protocol.acl import PACKED_OPEN_ACL
-from quorate.zookeeper.protocol.constants import Op
-from quorate.zookeeper.protocol.txns import HEADER as TXN_HEADER
+from quorate.servers.zookeeper.persistence.txn_log import END, FORMAT_VERSION, HEADER, MAGIC, RECORD, log_name
+from quorate.servers.zookeeper.protocol.acl import PACKED_OPEN_ACL
+from quorate.servers.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.txns import HEADER as TXN_HEADER
 
 
 def append_uncommitted_create(folder: Path, zxid: int, path: str) -> None:

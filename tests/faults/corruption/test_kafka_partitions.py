@@ -23,10 +23,10 @@ from tests.support.kafka_wire import Fields, Wire
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import WaitTimeoutError, free_ports, wait_until
 
-from quorate.kafka import protocol
-from quorate.kafka.log import file_names
-from quorate.kafka.log.manifest import unpack_manifest
-from quorate.kafka.protocol.batches import batches, check_crc, records
+from quorate.servers.kafka import protocol
+from quorate.servers.kafka.log import file_names
+from quorate.servers.kafka.log.manifest import unpack_manifest
+from quorate.servers.kafka.protocol.batches import batches, check_crc, records
 
 SETTINGS = {
     "log.initial.task.delay.ms": "0",

@@ -15,7 +15,7 @@ from tests.support.kv_cluster import KvCluster
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess
 
-from quorate.kv.client.sync import Client
+from quorate.clients.kv.sync import Client
 
 MATRIX = {**paxos.MATRIX, (".", "delete"): (remove, Outcome.REFUSES, "is not formatted")}
 NEW = 4

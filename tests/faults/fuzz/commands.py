@@ -3,8 +3,8 @@
 import json
 from random import Random
 
-from quorate.kv.protocol import commands, rows
-from quorate.kv.protocol.commands import (
+from quorate.servers.kv.protocol import commands, rows
+from quorate.servers.kv.protocol.commands import (
     ACQUIRE,
     COMMIT,
     DELETE,
@@ -21,7 +21,7 @@ from quorate.kv.protocol.commands import (
     Read,
     Write,
 )
-from quorate.kv.protocol.items import StoredItem, pack_item
+from quorate.servers.kv.protocol.items import StoredItem, pack_item
 
 KEYS = (
     b"a",

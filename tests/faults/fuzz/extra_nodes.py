@@ -18,9 +18,9 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, free_ports, wait_until
 from tests.support.zookeeper_wire import RawClient, create_body
 
-from quorate.kafka.protocol import Api, encode_request
 from quorate.runtime.disk.secret_files import make_key
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.kafka.protocol import Api, encode_request
+from quorate.servers.zookeeper.protocol.constants import Op
 
 HOST = "127.0.0.1"
 SECRET = "a-secret-of-the-annex"

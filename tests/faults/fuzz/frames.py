@@ -15,7 +15,7 @@ from tests.support.zookeeper_wire import (
 )
 
 from quorate.common.jute import pack_buffer, pack_string
-from quorate.consensus.zab.messages import (
+from quorate.servers.consensus.zab.messages import (
     REQUEST,
     REVALIDATE,
     SYNC,
@@ -34,8 +34,8 @@ from quorate.consensus.zab.messages import (
     UpToDate,
     Vote,
 )
-from quorate.consensus.zab.wire import UNKNOWN_OBSERVER, encode, encode_initial_message, encode_notification
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.consensus.zab.wire import UNKNOWN_OBSERVER, encode, encode_initial_message, encode_notification
+from quorate.servers.zookeeper.protocol.constants import Op
 
 EDGES = (-(2**31), -65536, -2, -1, 0, 1, 7, 8, 1024, 65536, 2**20, 2**20 + 1, 2**24, 2**31 - 1)
 """Boundary values for lengths and counts."""

@@ -7,7 +7,7 @@ from tests.support.ensembles import Ensemble, Member
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient, create_body, path_version_body, path_watch_body
 
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 MEBIBYTE = 1 << 20
 

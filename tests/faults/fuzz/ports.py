@@ -17,8 +17,8 @@ from tests.faults.fuzz.json_bodies import BODIES, INSTANCE, READS, mutate_json
 from tests.faults.fuzz.sentinel_requests import request as sentinel_request
 from tests.unit.kafka.protocol.random_messages import message
 
-from quorate.consensus.paxos import wire as peers
-from quorate.consensus.paxos.messages import (
+from quorate.servers.consensus.paxos import wire as peers
+from quorate.servers.consensus.paxos.messages import (
     Accepted,
     Heartbeat,
     Message,
@@ -31,11 +31,11 @@ from quorate.consensus.paxos.messages import (
     ReadRequest,
     ballot_of,
 )
-from quorate.kafka.protocol import Api, encode_request
-from quorate.kafka.protocol.apis import VERSIONS
-from quorate.kafka.protocol.schema import schema
-from quorate.kv.protocol import wire
-from quorate.sentinel.protocol.resp import command as resp
+from quorate.servers.kafka.protocol import Api, encode_request
+from quorate.servers.kafka.protocol.apis import VERSIONS
+from quorate.servers.kafka.protocol.schema import schema
+from quorate.servers.kv.protocol import wire
+from quorate.servers.sentinel.protocol.resp import command as resp
 
 GUEST = 9
 """No cluster has a member with this ID or a higher one."""

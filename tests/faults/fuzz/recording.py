@@ -10,7 +10,7 @@ from kazoo.client import KazooClient
 from tests.support.flaky_proxy import FlakyProxy
 from tests.support.limits import TIMEOUT_S
 
-from quorate.kv.client.sync import Client
+from quorate.clients.kv.sync import Client
 from quorate.testing import Cluster
 
 Streams = dict[str, list[list[bytes]]]

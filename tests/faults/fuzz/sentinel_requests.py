@@ -2,7 +2,7 @@
 
 from random import Random
 
-from quorate.sentinel.server.command_table import ALL
+from quorate.servers.sentinel.server.command_table import ALL
 
 STRANGE = (
     b"",

@@ -14,10 +14,10 @@ from tests.faults.fuzz.recording import Streams, recorded
 from tests.faults.fuzz.waves import Connection, Steps, Target
 
 from quorate.cluster.data_dir import CONTROL
-from quorate.consensus.paxos.handshake import NONCE_SIZE, Handshake
-from quorate.consensus.paxos.host import HostSettings
-from quorate.kv.protocol import coordinator_auth, wire
-from quorate.kv.server.admin import SOCKET
+from quorate.servers.consensus.paxos.handshake import NONCE_SIZE, Handshake
+from quorate.servers.consensus.paxos.host import HostSettings
+from quorate.servers.kv.protocol import coordinator_auth, wire
+from quorate.servers.kv.protocol.admin_paths import SOCKET
 from quorate.testing import Cluster
 
 InputGenerator = Callable[[Random], bytes]

@@ -17,11 +17,11 @@ from tests.support.consul_agents import QUORATE, Agent, Agents
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate.consul.catalog.definitions import SOURCE
-from quorate.consul.dns import protocol as dns_protocol
-from quorate.consul.rpc import protocol
-from quorate.consul.server.multiplexer import Channel
-from quorate.registry.state.records import Check, Instance, Node, pack
+from quorate.servers.consul.catalog.definitions import SOURCE
+from quorate.servers.consul.dns import protocol as dns_protocol
+from quorate.servers.consul.rpc import protocol
+from quorate.servers.consul.server.multiplexer import Channel
+from quorate.servers.registry.state.records import Check, Instance, Node, pack
 
 ROUNDS = 200
 CHECK = Check("c", "n", "passing", definition={"type": "ttl"})

@@ -16,11 +16,11 @@ from tests.faults.fuzz.json_bodies import BODIES, READS, mutate_json
 from tests.support import soaking
 from tests.support.clusters import running_cluster
 
-from quorate.consul.acl.resolver import ALLOW_ALL
-from quorate.consul.dns.names import question
-from quorate.consul.dns.protocol import Lookup, first_question
-from quorate.consul.dns.server import DnsServer
-from quorate.consul.dns.settings import DnsSettings
+from quorate.servers.consul.acl.resolver import ALLOW_ALL
+from quorate.servers.consul.dns.names import question
+from quorate.servers.consul.dns.protocol import Lookup, first_question
+from quorate.servers.consul.dns.server import DnsServer
+from quorate.servers.consul.dns.settings import DnsSettings
 from quorate.testing import Cluster
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")

@@ -21,7 +21,7 @@ from tests.support.zookeeper_wire import (
 )
 
 from quorate.common.jute import pack_buffer, pack_string
-from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.servers.zookeeper.protocol.constants import Code, Op
 
 LARGE = 100_000
 READS = 20_000

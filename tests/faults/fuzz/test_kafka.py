@@ -12,10 +12,10 @@ from crc32c import crc32c
 from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 from tests.unit.kafka.protocol.random_messages import message
 
-from quorate.consensus.paxos.handshake import MAGIC
-from quorate.kafka.protocol import Api, ErrorCode, encode_request, read_header
-from quorate.kafka.protocol.batches import CRC_FROM, LENGTH_END, Record, batches, build
-from quorate.kafka.protocol.schema import schema
+from quorate.servers.consensus.paxos.handshake import MAGIC
+from quorate.servers.kafka.protocol import Api, ErrorCode, encode_request, read_header
+from quorate.servers.kafka.protocol.batches import CRC_FROM, LENGTH_END, Record, batches, build
+from quorate.servers.kafka.protocol.schema import schema
 
 SEEDS = [pytest.param(seed, marks=() if seed < 2 else pytest.mark.soak) for seed in range(10)]
 REQUESTS = 150

@@ -8,13 +8,13 @@ import pytest
 from tests.unit.kafka.protocol.random_messages import message
 
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.protocol import Api, KafkaError, decode_request, encode_request, read_header
-from quorate.kafka.protocol.apis import VERSIONS
-from quorate.kafka.protocol.batches import Record, batches, build, check_crc, read_batch, records
-from quorate.kafka.protocol.fetch.request import read_fetch_request
-from quorate.kafka.protocol.header import RequestHeader
-from quorate.kafka.protocol.produce import read_produce_request
-from quorate.kafka.protocol.schema import schema
+from quorate.servers.kafka.protocol import Api, KafkaError, decode_request, encode_request, read_header
+from quorate.servers.kafka.protocol.apis import VERSIONS
+from quorate.servers.kafka.protocol.batches import Record, batches, build, check_crc, read_batch, records
+from quorate.servers.kafka.protocol.fetch.request import read_fetch_request
+from quorate.servers.kafka.protocol.header import RequestHeader
+from quorate.servers.kafka.protocol.produce import read_produce_request
+from quorate.servers.kafka.protocol.schema import schema
 
 MIB = 1 << 20
 OVERHEAD = 160 * MIB

@@ -19,12 +19,12 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from lab.simulation.paxos.digest import digest_of
-from quorate.consul.kv.json import SessionCache, items_body
 from quorate.errors import RemoteProtocolError
-from quorate.kv.protocol import commands, validation, wire
-from quorate.kv.protocol.results import unpack_result
-from quorate.kv.store.snapshot import Restorer, snapshot
-from quorate.kv.store.state_machine import KvStateMachine
+from quorate.servers.consul.kv.json import SessionCache, items_body
+from quorate.servers.kv.protocol import commands, validation, wire
+from quorate.servers.kv.protocol.results import unpack_result
+from quorate.servers.kv.store.snapshot import Restorer, snapshot
+from quorate.servers.kv.store.state_machine import KvStateMachine
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
 BIG = random.Random(1).randbytes(500_000)

@@ -12,8 +12,8 @@ import pytest
 from tests.support.ensembles import Ensemble, Member
 from tests.support.processes import wait_until
 
-from quorate.consensus.zab.messages import Acks, FollowerInfo, Service, Snap
-from quorate.consensus.zab.wire import encode, encode_initial_message
+from quorate.servers.consensus.zab.messages import Acks, FollowerInfo, Service, Snap
+from quorate.servers.consensus.zab.wire import encode, encode_initial_message
 
 CONNECT = struct.pack(">iiqiqi", 44, 0, 0, 4000, 0, 16) + bytes(16)
 

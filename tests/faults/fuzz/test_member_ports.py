@@ -11,8 +11,8 @@ from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body
 
 from quorate.common.jute import pack_buffer, pack_string
-from quorate.consensus.zab.wire import encode_initial_message
-from quorate.zookeeper.protocol.constants import AUTH_XID, Op
+from quorate.servers.consensus.zab.wire import encode_initial_message
+from quorate.servers.zookeeper.protocol.constants import AUTH_XID, Op
 
 TIMEOUT = 30.0
 FLOOD = 300

@@ -32,12 +32,12 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient, create_body, path_version_body
 
-from quorate.kafka.protocol import Api, encode_request
-from quorate.kv.server.admin import SOCKET
 from quorate.runtime.net import unix_socket
-from quorate.sentinel.protocol.resp import command as resp
+from quorate.servers.kafka.protocol import Api, encode_request
+from quorate.servers.kv.protocol.admin_paths import SOCKET
+from quorate.servers.sentinel.protocol.resp import command as resp
+from quorate.servers.zookeeper.protocol.constants import Op
 from quorate.testing import Cluster, ZooKeeper
-from quorate.zookeeper.protocol.constants import Op
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
 INPUTS = int(os.environ.get("QUORATE_FUZZ_INPUTS") or soaking.count(2000, hourly=1_000_000))

@@ -6,7 +6,7 @@ import pytest
 from tests.faults.fuzz.sentinel_requests import request
 from tests.unit.sentinel.client_bench import Bench, FakeConnection
 
-from quorate.sentinel.protocol.resp import Value, command
+from quorate.servers.sentinel.protocol.resp import Value, command
 
 SEEDS = [pytest.param(seed, marks=() if seed < 5 else pytest.mark.soak) for seed in range(30)]
 REQUESTS = 400

@@ -17,8 +17,7 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate.cli.main import main
-from quorate.errors import UsageError
-from quorate.kv.client import (
+from quorate.clients.kv import (
     DeadlineExceededError,
     LockedError,
     RequestRejectedError,
@@ -27,11 +26,12 @@ from quorate.kv.client import (
     put,
     version_is,
 )
-from quorate.kv.client.credentials import proof_from
-from quorate.kv.client.records import delete_prefix
-from quorate.kv.client.sync import Client
-from quorate.kv.protocol import commands, coordinator_auth, wire
-from quorate.kv.protocol.lock_wait import LockWait
+from quorate.clients.kv.credentials import proof_from
+from quorate.clients.kv.records import delete_prefix
+from quorate.clients.kv.sync import Client
+from quorate.errors import UsageError
+from quorate.servers.kv.protocol import commands, coordinator_auth, wire
+from quorate.servers.kv.protocol.lock_wait import LockWait
 
 KEYS = ("a", "n", "z")
 

@@ -12,7 +12,7 @@ from tests.faults.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.kv_cluster import KvCluster
 from tests.support.processes import wait_until
 
-from quorate.kv.client.errors import CompactedError
+from quorate.clients.kv.errors import CompactedError
 
 SETTINGS = """history = 50
 snapshot_mib = 1
@@ -25,7 +25,7 @@ _LARGE = 64 << 10
 _LEASE_SECONDS = 3
 _CRASHING_CLIENT = f"""
 import os, sys
-from quorate.kv.client.sync import Client
+from quorate.clients.kv.sync import Client
 client = Client(sys.argv[1], timeout={TIMEOUT})
 for key in sys.argv[2:]:
     client.put(key, b"", lease=client.lease({_LEASE_SECONDS}))

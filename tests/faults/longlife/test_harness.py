@@ -19,12 +19,12 @@ def test_warm_up_single_step_and_sawtooth_are_not_leaks() -> None:
 
 def test_every_line_above_info_must_be_expected() -> None:
     harmless = [
-        "2026-12-26 07:00:30,704 [myid:1] INFO  quorate.kafka: started",
+        "2026-12-26 07:00:30,704 [myid:1] INFO  quorate.servers.kafka: started",
         "4711:X 26 Dec 2026 07:00:30.704 * +slave slave",
         "4711:X 26 Dec 2026 07:00:30.704 # +sdown master",
     ]
     bad = [
-        "2026-12-26 07:00:30,704 [myid:1] WARN  quorate.kafka: INFO is missing",
+        "2026-12-26 07:00:30,704 [myid:1] WARN  quorate.servers.kafka: INFO is missing",
         "4711:X 26 Dec 2026 07:00:30.704 # the configuration could not be saved",
         "Traceback (most recent call last):",
     ]

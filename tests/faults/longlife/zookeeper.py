@@ -8,8 +8,8 @@ from tests.faults.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.zookeeper_wire import RawClient, create_body
 
-from quorate.zookeeper.client import requests
-from quorate.zookeeper.protocol.constants import Op
+from quorate.clients.zookeeper import requests
+from quorate.servers.zookeeper.protocol.constants import Op
 
 SETTINGS = {
     "tickTime": "250",

@@ -17,7 +17,7 @@ from tests.support.kafka import OURS, Cluster, Node
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, wait_until
 
-from quorate.kafka.protocol import ErrorCode
+from quorate.servers.kafka.protocol import ErrorCode
 
 pytestmark = pytest.mark.slow
 

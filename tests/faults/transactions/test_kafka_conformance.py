@@ -21,7 +21,7 @@ from tests.support.processes import free_ports
 from lab.checkers.conformance import RULES, Harness, Rule, hold
 from lab.checkers.conformance.checks import SPACE, Check
 from quorate.common.time_units import SECOND
-from quorate.kafka.protocol import Api, Message
+from quorate.servers.kafka.protocol import Api, Message
 from quorate.transactions import Branch, ConnectionBrokenError, Kafka, Outcome
 from quorate.transactions.errors import StepTimeoutError
 from quorate.transactions.logs.local import LocalLog

@@ -10,11 +10,11 @@ from pathlib import Path
 from quorate.cluster.services import HOST, SERVICES, Service
 from quorate.cluster.services.table import MemberLayout, StatusProbe, until_closed
 from quorate.common.environment import Connection
+from quorate.common.security.tls_settings import PemFiles
 from quorate.runtime import loop
 from quorate.runtime.loop import Stopper
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.tls.context import PemSource, Tls, accepting
-from quorate.security.tls_settings import PemFiles
 
 
 class Greeting:

@@ -15,9 +15,9 @@ from quorate.cluster import ownership
 from quorate.cluster.data_dir import LOCK, MARKER, PORTS_SPANNED, DataFolder, Ports, recorded_ports
 from quorate.cluster.services import ClusterOptions
 from quorate.errors import UsageError
-from quorate.node.store import config as node_config
-from quorate.sentinel.config import file as sentinel_conf
-from quorate.zookeeper.config import environment
+from quorate.servers.node.store import config as node_config
+from quorate.servers.sentinel.config import file as sentinel_conf
+from quorate.servers.zookeeper.config import environment
 
 OFFSETS = (0, 10, 20, 30, 40, 45, 50, 55, 60, 65, 70, 80, 90, 100, 110)
 """The offsets of the first members' ports from --port-base."""

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from quorate.cluster.data_dir import MARKER
+from quorate.cluster.uniform.kept_options import FILE, KeptOptions
 from quorate.errors import UsageError
-from quorate.uniform_cluster.kept_options import FILE, KeptOptions
 
 pytestmark = pytest.mark.slow
 

@@ -14,8 +14,8 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.common.jute import pack_string
-from quorate.zookeeper.persistence.snapshot import load_unnamed_snapshot
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.persistence.snapshot import load_unnamed_snapshot
+from quorate.servers.zookeeper.protocol.constants import Op
 
 pytestmark = pytest.mark.slow
 

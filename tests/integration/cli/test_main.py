@@ -113,7 +113,7 @@ def imported(*words: str) -> set[str]:
 def test_a_command_loads_no_other_command() -> None:
     """A member must not spend start-up time on modules that it does not use."""
     member = imported("zookeeper", "/dev/null/zoo.cfg")
-    assert "quorate.zookeeper.config.parser" in member
+    assert "quorate.servers.zookeeper.config.parser" in member
     assert not member & {
         "quorate.cli.commands.up",
         "quorate.cli.commands.status",

@@ -9,8 +9,8 @@ import pytest
 
 from quorate.cluster.data_dir import DataFolder
 from quorate.cluster.services import redis, redis_folders, sentinel
+from quorate.cluster.uniform import formatting
 from quorate.errors import UsageError
-from quorate.uniform_cluster import formatting
 
 pytestmark = pytest.mark.slow
 

@@ -25,8 +25,8 @@ from tests.support.processes import ROOT, free_row, wait_until
 from tests.support.up import Up
 
 from lab.simulation import protocols
+from quorate.clients.kv.sync import Client
 from quorate.cluster.data_dir import CONTROL, MARKER, PORTS_SPANNED
-from quorate.kv.client.sync import Client
 
 
 @pytest.fixture
@@ -379,7 +379,7 @@ def test_cluster_without_the_default_ports_says_so(tmp_path: Path) -> None:
         console, _ = [taken.enter_context(socket.create_server(("127.0.0.1", port))) for port in (0, base)]
         port = console.getsockname()[1]
         defaults = f"producer.USUAL_BASE, console_launcher.USUAL_PORT = {base}, {port}"
-        imports = "from quorate.cluster import console_launcher; from quorate.uniform_cluster import producer"
+        imports = "from quorate.cluster import console_launcher; from quorate.cluster.uniform import producer"
         code = f"{imports}; {defaults}; from quorate.cli.main import main; main()"
         running = Up("--data-dir", str(tmp_path / "data"), "--services", "zookeeper=1", program=("-c", code))
         try:

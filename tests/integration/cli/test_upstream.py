@@ -27,6 +27,8 @@ from tests.support.processes import free_ports
 from tests.support.upstream import original, start_proxies
 
 from quorate.cli.main import main
+from quorate.cluster.uniform.producer import UniformCluster
+from quorate.cluster.uniform.upstream import Upstream
 from quorate.common.address import split_host_port
 from quorate.errors import QuorateError, UsageError
 from quorate.testing import Cluster, Kafka, Sentinel
@@ -36,8 +38,6 @@ from quorate.testing.kafka_admin import add_scram_users
 from quorate.testing.redis import RedisService, SentinelService
 from quorate.testing.service_set import ServiceSet
 from quorate.testing.zookeeper import ZooKeeperService
-from quorate.uniform_cluster.producer import UniformCluster
-from quorate.uniform_cluster.upstream import Upstream
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ from tests.support.clusters import running_cluster, zookeeper_spec
 from tests.support.commands import Commands
 from tests.support.limits import TIMEOUT_S
 
-from quorate.inspection.zookeeper import ZooKeeperClient
+from quorate.cluster.inspection.zookeeper import ZooKeeperClient
 
 pytestmark = pytest.mark.slow
 

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from quorate.cluster.compose.composition import Composition
 from quorate.cluster.description import ClusterDescription, Site
-from quorate.compose.composition import Composition
+from quorate.common.security.tls_settings import WEAK_CERTIFICATES, PemFiles
 from quorate.errors import UsageError
-from quorate.kafka.config import java_options
 from quorate.runtime.tls.context import PemSource, Tls
-from quorate.security.tls_settings import WEAK_CERTIFICATES, PemFiles
+from quorate.servers.kafka.config import java_options
 
 
 def test_a_jaas_file_is_found_in_a_data_folder_with_a_space(tmp_path: Path) -> None:

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from tests.support.random_operator.compose_stacks import STACKS
 
+from quorate.cluster.compose import addresses, composition
+from quorate.cluster.compose.composition import Composition
 from quorate.cluster.description import ClusterDescription, Site
 from quorate.cluster.member import MemberSpec
-from quorate.compose import addresses, composition
-from quorate.compose.composition import Composition
 from quorate.errors import UsageError
 
 pytestmark = pytest.mark.slow

@@ -6,11 +6,11 @@ from collections.abc import Iterable
 import pytest
 
 from quorate.cluster.services import postgres
-from quorate.consul.config import keys
-from quorate.kafka.config import providers, supported
-from quorate.sentinel.config import directives, sentinel_directives
-from quorate.zookeeper.config import parser
-from quorate.zookeeper.config.unsupported_keys import UNSUPPORTED
+from quorate.servers.consul.config import keys
+from quorate.servers.kafka.config import providers, supported
+from quorate.servers.sentinel.config import directives, sentinel_directives
+from quorate.servers.zookeeper.config import parser
+from quorate.servers.zookeeper.config.unsupported_keys import UNSUPPORTED
 
 pytestmark = pytest.mark.slow
 

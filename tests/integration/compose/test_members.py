@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from quorate.cluster.compose import composition
+from quorate.cluster.compose.composition import Composition
+from quorate.cluster.compose.files import Permission
 from quorate.cluster.description import ClusterDescription, Site
 from quorate.cluster.member import MemberSpec
-from quorate.compose import composition
-from quorate.compose.composition import Composition
-from quorate.compose.files import Permission
 from quorate.errors import ConfigError
 
 Load = Callable[..., dict[str, MemberSpec]]

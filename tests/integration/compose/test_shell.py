@@ -11,10 +11,10 @@ from hypothesis import HealthCheck, given, reject, settings
 from hypothesis import strategies as st
 from tests.support.limits import TIMEOUT_S
 
-from quorate.compose.files import Files, MissingFileError, Mount, Project
-from quorate.compose.shell import Shell
-from quorate.compose.shell_syntax import UnsupportedError
-from quorate.compose.text import Origin
+from quorate.cluster.compose.files import Files, MissingFileError, Mount, Project
+from quorate.cluster.compose.shell import Shell
+from quorate.cluster.compose.shell_syntax import UnsupportedError
+from quorate.cluster.compose.text import Origin
 
 pytestmark = pytest.mark.slow
 

@@ -10,13 +10,13 @@ from tests.support.processes import free_ports
 
 from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.paxos.group import Limits
-from quorate.consensus.paxos.host import Host, HostSettings
-from quorate.consensus.paxos.members import PEER, PaxosMember
-from quorate.consensus.state_machine import LogReplica, Restorer
 from quorate.errors import CorruptionError, QuorateError
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.servers.consensus.paxos.group import Limits
+from quorate.servers.consensus.paxos.host import Host, HostSettings
+from quorate.servers.consensus.paxos.members import PEER, PaxosMember
+from quorate.servers.consensus.state_machine import LogReplica, Restorer
 
 
 class SnapshotRestorer:

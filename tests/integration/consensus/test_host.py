@@ -8,10 +8,10 @@ import pytest
 from tests.integration.consensus.hosts import Hosts
 
 from quorate.common.disk import Disk
-from quorate.consensus.paxos import snapshot_transfer, snapshots, wire
-from quorate.consensus.paxos.group import Limits
-from quorate.consensus.paxos.snapshot_transfer import Chunk
 from quorate.errors import QuorateError, StorageError
+from quorate.servers.consensus.paxos import snapshot_transfer, snapshots, wire
+from quorate.servers.consensus.paxos.group import Limits
+from quorate.servers.consensus.paxos.snapshot_transfer import Chunk
 
 
 def run(work: Coroutine[None, None, None]) -> None:

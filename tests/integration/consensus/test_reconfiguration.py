@@ -8,10 +8,10 @@ import pytest
 from tests.integration.consensus.hosts import Hosts
 
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.paxos.members import PaxosMember
-from quorate.consensus.paxos.peer import PaxosOutput
-from quorate.consensus.paxos.reconfiguration import Reconfiguration
 from quorate.errors import QuorateError, UsageError
+from quorate.servers.consensus.paxos.members import PaxosMember
+from quorate.servers.consensus.paxos.peer import PaxosOutput
+from quorate.servers.consensus.paxos.reconfiguration import Reconfiguration
 
 
 def run(work: Coroutine[None, None, None]) -> None:

@@ -2,9 +2,9 @@
 
 from tests.support.registry import Member, call, run_members
 
-from quorate.consul.acl.resolver import AclResolver, Authorizer
-from quorate.consul.endpoints.acl.token_store import POLICIES, TOKENS, TokenStore
-from quorate.registry.registry import Transaction
+from quorate.servers.consul.acl.resolver import AclResolver, Authorizer
+from quorate.servers.consul.endpoints.acl.token_store import POLICIES, TOKENS, TokenStore
+from quorate.servers.registry.registry import Transaction
 
 
 def test_request_permissions_follow_every_change_of_the_token() -> None:

@@ -28,10 +28,10 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT
 
 from quorate import optimistic, outbox
-from quorate.kv.client.sync import Client
+from quorate.clients.kv.sync import Client
+from quorate.clients.zookeeper import requests
+from quorate.clients.zookeeper.aio import AsyncClient
 from quorate.testing import Cluster, Sentinel
-from quorate.zookeeper.client import requests
-from quorate.zookeeper.client.aio import AsyncClient
 
 pytestmark = pytest.mark.slow
 
@@ -53,7 +53,7 @@ NOT_CALLED_DIRECTLY = {
     "quorate.testing.faults.Selection",  # It only describes keyword arguments.
     "quorate.transactions.protocol.participant.Participant",  # It is abstract, like the next one.
     "quorate.transactions.protocol.participant.ReplicatedParticipant",
-    "quorate.zookeeper.client.connection.Client",  # It needs the runtime of Quorate's servers.
+    "quorate.clients.zookeeper.connection.Client",  # It needs the runtime of Quorate's servers.
 }
 FIXTURES = ("cluster", "connection", "mysql_url", "postgres_url", "store", "tmp_path", "zk")
 PROGRAM = re.compile(r"```python\n(.*?)```", re.DOTALL)
@@ -81,7 +81,7 @@ PROGRAMS = sorted(name for name, text in DOCSTRINGS.items() if PROGRAM.search(te
 
 
 def is_entry_point(full_name: str) -> bool:
-    _, package, *_, name = full_name.split(".")
+    package, *_, name = re.sub(r"^quorate\.((clients|cluster|servers)\.)?", "", full_name).split(".")
     is_returned = name in RETURNED_TYPES.get(package, "").split()
     return not (is_returned or name.endswith("Error") or full_name in NOT_CALLED_DIRECTLY)
 

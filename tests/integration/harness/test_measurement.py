@@ -16,7 +16,7 @@ SOURCE = """
 import os
 from shutil import rmtree as clear
 from quorate.common import disk
-from quorate.consensus.zab.replica import Truncate
+from quorate.servers.consensus.zab.replica import Truncate
 
 def clean(paths, volume, names):
     names.discard("a set's method")
@@ -61,13 +61,13 @@ main(["zookeeper", {str(member.config)!r}])
     member.process.command = [sys.executable, "-c", program]
     with ensemble:
         wait_until(
-            lambda: "zookeeper/admin/four_letter_words.py" in report.Measurement([tmp_path]).lines,
+            lambda: "servers/zookeeper/admin/four_letter_words.py" in report.Measurement([tmp_path]).lines,
             TIMEOUT_S,
             "lines are saved",
         )
         member.kill()
     measurement = report.Measurement([tmp_path])
     assert "tickTime" in measurement.options["zoo.cfg"]
-    executed = {name for file, name in measurement.deletions if file == "zookeeper/persistence/recovery.py"}
+    executed = {name for file, name in measurement.deletions if file == "servers/zookeeper/persistence/recovery.py"}
     assert any("Rename" in name for name in executed)
     assert not any("name}" in name for name in executed), "a comprehension over nothing has deleted nothing"

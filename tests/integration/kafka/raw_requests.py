@@ -13,8 +13,8 @@ from tests.support.kafka_wire import Fields, Wire
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate.kafka.protocol import Api, ErrorCode, decode_response, encode_request
-from quorate.kafka.protocol.batches import Record, batches, build
+from quorate.servers.kafka.protocol import Api, ErrorCode, decode_response, encode_request
+from quorate.servers.kafka.protocol.batches import Record, batches, build
 
 HOUR_MS = 3_600_000
 _TOPIC_RESOURCE = 2

@@ -33,9 +33,9 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 from tests.support.sockets import is_closed_by_peer, negotiated, tls_client
 
-from quorate.kafka.metadata.image import GROUP
-from quorate.kafka.protocol import ErrorCode
-from quorate.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.metadata.image import GROUP
+from quorate.servers.kafka.protocol import ErrorCode
+from quorate.servers.kafka.protocol.batches import Record, build
 
 pytestmark = pytest.mark.slow
 

@@ -20,14 +20,14 @@ from quorate.cli.commands import kafka
 from quorate.cli.commands.tool import server
 from quorate.cluster.data_dir import DataFolder
 from quorate.cluster.services.table import ClusterOptions
+from quorate.cluster.uniform import formatting
 from quorate.common.settings import IgnoredSettings
-from quorate.consensus.paxos.host import JOINING
 from quorate.errors import UsageError
-from quorate.kafka.quorum.member import FOLDER
-from quorate.node.kafka import directories
-from quorate.node.maintenance import rejoin
-from quorate.node.maintenance.format_kafka import format_kafka, load
-from quorate.uniform_cluster import formatting
+from quorate.servers.consensus.paxos.host import JOINING
+from quorate.servers.kafka.quorum.member import FOLDER
+from quorate.servers.node.kafka import directories
+from quorate.servers.node.maintenance import rejoin
+from quorate.servers.node.maintenance.format_kafka import format_kafka, load
 
 pytestmark = pytest.mark.slow
 

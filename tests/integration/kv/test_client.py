@@ -20,8 +20,7 @@ from tests.support.kv_status import group_status
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ServerProcess, in_a_child, wait_until
 
-from quorate.errors import UsageError
-from quorate.kv.client import (
+from quorate.clients.kv import (
     CompactedError,
     ConflictError,
     DeadlineExceededError,
@@ -37,11 +36,12 @@ from quorate.kv.client import (
     value_is,
     version_is,
 )
-from quorate.kv.client.aio import Client as AsyncClient
-from quorate.kv.client.records import Page
-from quorate.kv.client.sync import Client, Transaction
-from quorate.kv.client.transaction import AsyncTransaction
-from quorate.kv.protocol.commands import Write
+from quorate.clients.kv.aio import Client as AsyncClient
+from quorate.clients.kv.records import Page
+from quorate.clients.kv.sync import Client, Transaction
+from quorate.clients.kv.transaction import AsyncTransaction
+from quorate.errors import UsageError
+from quorate.servers.kv.protocol.commands import Write
 from quorate.testing import Kv, KvService
 
 

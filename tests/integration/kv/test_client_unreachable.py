@@ -6,9 +6,9 @@ import threading
 import pytest
 from tests.support.processes import free_ports
 
+from quorate.clients.kv import DeadlineExceededError, routing
+from quorate.clients.kv.sync import Client
 from quorate.common.time_units import MINUTE
-from quorate.kv.client import DeadlineExceededError, routing
-from quorate.kv.client.sync import Client
 
 pytestmark = pytest.mark.slow
 

@@ -14,8 +14,8 @@ from tests.support.kv_cluster import KvCluster
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate.kv.client.errors import KvError
-from quorate.kv.client.sync import Client
+from quorate.clients.kv.errors import KvError
+from quorate.clients.kv.sync import Client
 
 pytestmark = pytest.mark.slow
 

@@ -10,8 +10,8 @@ from tests.support.kv_cluster import KvCluster
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
+from quorate.clients.kv import DeadlineExceededError, sessions
 from quorate.common.time_units import SECOND
-from quorate.kv.client import DeadlineExceededError, sessions
 
 
 @pytest.fixture

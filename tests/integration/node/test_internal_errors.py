@@ -22,7 +22,7 @@ from tests.support.up import Up
 from tests.support.zookeeper_wire import RawClient, create_body, path_watch_body
 
 from quorate.cluster.data_dir import recorded_ports
-from quorate.kv.protocol import commands, wire
+from quorate.servers.kv.protocol import commands, wire
 
 CREATE, GET_DATA = 1, 4
 HOST = "127.0.0.1"

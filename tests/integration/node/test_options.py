@@ -12,8 +12,8 @@ from tests.support.clusters import running_cluster, steady_leader
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate.kv.client.errors import KvError
-from quorate.kv.client.sync import Client
+from quorate.clients.kv.errors import KvError
+from quorate.clients.kv.sync import Client
 from quorate.testing import Cluster, Kv, KvService, Registry
 
 pytestmark = pytest.mark.slow

@@ -20,12 +20,12 @@ from tests.support.registry import Member, run_members
 from tests.support.virtual_consul import MEMBERS, VirtualConsul
 from tests.unit.zookeeper.persistence.data_dir import Session, apply, create
 
-from quorate.consul.dns.frontend import DnsFrontend
-from quorate.consul.dns.settings import DnsSettings
-from quorate.net.backlog import Backlog
+from quorate.common.net.backlog import Backlog
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.zookeeper.persistence.store import StoreSettings
-from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.servers.consul.dns.frontend import DnsFrontend
+from quorate.servers.consul.dns.settings import DnsSettings
+from quorate.servers.zookeeper.persistence.store import StoreSettings
+from quorate.servers.zookeeper.tree.data_tree import DataTree
 
 pytestmark = pytest.mark.slow
 

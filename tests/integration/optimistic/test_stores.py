@@ -17,13 +17,13 @@ from tests.support.ensembles import THEIRS, Ensemble
 from tests.support.limits import TIMEOUT_S
 
 from quorate import optimistic
+from quorate.clients.kv import aio, sync
+from quorate.clients.zookeeper.aio import AsyncClient
 from quorate.common.address import split_host_port
 from quorate.errors import QuorateError, UsageError
-from quorate.kv.client import aio, sync
 from quorate.optimistic import MissingValueError, OutcomeUnknownError, VersionMismatchError
 from quorate.testing import Cluster
 from quorate.testing.blocking_client import BlockingClient
-from quorate.zookeeper.client.aio import AsyncClient
 
 REDIS = ["redis", "redis-aio", "redis-sentinel", "redis-sentinel-aio", "redis-valkey", "redis-valkey-aio"]
 ZOOKEEPER = ["zookeeper", "zookeeper-aio"]

@@ -12,13 +12,13 @@ import pytest
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 
-from quorate.net.http.message import Request, Response
-from quorate.net.http.server import HttpServer
-from quorate.registry.health.checks import CheckRunner
-from quorate.registry.state.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
+from quorate.common.net.http.message import Request, Response
+from quorate.common.net.http.server import HttpServer
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
 from quorate.runtime.tls.health_checks import health_check_context
+from quorate.servers.registry.health.checks import CheckRunner
+from quorate.servers.registry.state.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
 
 pytestmark = pytest.mark.slow
 

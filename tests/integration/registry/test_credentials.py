@@ -11,8 +11,8 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.registry import call, eventually, run
 
 from lab.simulation.registry.instances import register
-from quorate.registry.registry import Registry
-from quorate.registry.state.records import Instance
+from quorate.servers.registry.registry import Registry
+from quorate.servers.registry.state.records import Instance
 
 WEB = Instance("web", "w1", "n1", address="10.0.0.5", port=80)
 OWNER = make_digest_acl("registry", "secret", all=True)

@@ -17,11 +17,11 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.registry import call, eventually, run
 
 from lab.simulation.registry.instances import register
-from quorate.registry.curator import bridge
-from quorate.registry.registry import Registry
-from quorate.registry.state.records import CRITICAL, PASSING, Check, Instance, Key
-from quorate.zookeeper.client import Client, requests
-from quorate.zookeeper.protocol.constants import Code
+from quorate.clients.zookeeper import Client, requests
+from quorate.servers.registry.curator import bridge
+from quorate.servers.registry.registry import Registry
+from quorate.servers.registry.state.records import CRITICAL, PASSING, Check, Instance, Key
+from quorate.servers.zookeeper.protocol.constants import Code
 
 WEB = Instance("web", "w1", "n1", address="10.0.0.5", port=80, checks=(Check("c", status=PASSING),), source="consul")
 CURATOR_KEY = Key("db", "d1", "addr-10-0-0-7")

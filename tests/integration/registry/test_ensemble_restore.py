@@ -54,7 +54,7 @@ def wait_until_published(ensemble: Ensemble, port: int) -> None:
 
 @pytest.mark.parametrize("restored", [False, True], ids=["emptied", "restored"])
 def test_bridge_follows_a_replaced_ensemble(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, restored: bool) -> None:
-    monkeypatch.setattr("quorate.registry.curator.ensemble._RECONNECT_TIMEOUT", 500 * MILLISECOND)
+    monkeypatch.setattr("quorate.servers.registry.curator.ensemble._RECONNECT_TIMEOUT", 500 * MILLISECOND)
 
     async def main(_: Member, follower: Member) -> None:
         server, api, catalog = ensemble.members[0], ConsulApi(follower), follower.registry.catalog

@@ -7,8 +7,8 @@ from tests.support.registry import Member, call, eventually, fresh, run, run_mem
 
 from lab.simulation.registry.instances import register
 from quorate.common.time_units import MILLISECOND
-from quorate.registry.registry import Registry
-from quorate.registry.state.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance
+from quorate.servers.registry.registry import Registry
+from quorate.servers.registry.state.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance
 
 LEASE = Check("lease", status=PASSING, kind=TTL, ttl_ms=3_600_000)
 WEB = Instance("web", "w1", "n1", checks=(LEASE,))

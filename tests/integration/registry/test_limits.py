@@ -9,7 +9,7 @@ from tests.integration.registry.acl import ROOT, WEB, create_tokens, send_reques
 from tests.support.clusters import running_cluster
 from tests.support.limits import TIMEOUT_S
 
-from quorate.eureka.instance_info import DATA_CENTER_CLASS
+from quorate.servers.eureka.instance_info import DATA_CENTER_CLASS
 from quorate.testing import Registry
 
 pytestmark = pytest.mark.slow

@@ -7,8 +7,8 @@ import pytest
 from tests.support.registry import Member, call, eventually, fresh, run, run_members
 
 from lab.simulation.registry.instances import register
-from quorate.registry.registry import UNKNOWN, Registry
-from quorate.registry.state.records import CRITICAL, PASSING, Check, Instance, Key, Node
+from quorate.servers.registry.registry import UNKNOWN, Registry
+from quorate.servers.registry.state.records import CRITICAL, PASSING, Check, Instance, Key, Node
 
 WEB = Instance("web", "w1", "n1", address="10.0.0.5", port=80, tags=("a",), checks=(Check("c"),), source="consul")
 JOB = Instance("job", "j1", "n1", port=80)

@@ -19,8 +19,8 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNodes
 
-from quorate.registry.client.errors import RequestRejectedError
-from quorate.registry.client.sync import Client
+from quorate.clients.registry.errors import RequestRejectedError
+from quorate.clients.registry.sync import Client
 
 pytestmark = pytest.mark.slow
 

@@ -8,11 +8,11 @@ import pytest
 import trustme
 from tests.integration.runtime.harness import Harness, Recorder, harness
 
+from quorate.common.security.tls_settings import REQUIRED, PemFiles
 from quorate.common.time_units import HOUR, SECOND
 from quorate.runtime.net import tls_stream
 from quorate.runtime.net.client_hosts import check_client_host
 from quorate.runtime.tls.context import PemSource, Tls, accepting, connecting
-from quorate.security.tls_settings import REQUIRED, PemFiles
 
 pytestmark = pytest.mark.slow
 

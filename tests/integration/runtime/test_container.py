@@ -9,12 +9,12 @@ from tests.support.processes import free_ports
 
 from quorate.common.environment import Connection
 from quorate.common.time_units import MINUTE
-from quorate.consul.config import sockaddr
 from quorate.errors import UsageError
 from quorate.runtime.net import container, resolver
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.net.udp import DatagramExchange
 from quorate.runtime.net.url_cache import UrlCache
+from quorate.servers.consul.config import sockaddr
 
 pytestmark = pytest.mark.slow
 

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from tests.support.limits import TIMEOUT_S
 
-from quorate.net.http.message import Pending, Request
-from quorate.net.http.server import HttpServer
+from quorate.common.net.http.message import Pending, Request
+from quorate.common.net.http.server import HttpServer
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 pytestmark = pytest.mark.slow

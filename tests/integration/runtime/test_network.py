@@ -20,9 +20,9 @@ from tests.integration.runtime.harness import Harness, Recorder, harness
 from tests.support.limits import TIMEOUT_S
 
 from quorate.common.environment import Connection, Handler
+from quorate.common.net.limits import AddressLimiter
 from quorate.common.time_units import HOUR, MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError, UnavailableError, UsageError
-from quorate.net.limits import AddressLimiter
 from quorate.runtime.loop import Stopper, run
 from quorate.runtime.net import tls_stream, unix_socket
 from quorate.runtime.net.admission import Admission

@@ -14,10 +14,10 @@ import trustme
 from tests.integration.runtime.harness import CONTENT, Harness, Recorder, contexts, harness
 
 from quorate.common.environment import Connection
+from quorate.common.security.tls_settings import REQUIRED, PemFiles
 from quorate.common.time_units import HOUR, MILLISECOND, MINUTE
 from quorate.runtime.net import stream, tls_stream
 from quorate.runtime.tls import context
-from quorate.security.tls_settings import REQUIRED, PemFiles
 
 pytestmark = pytest.mark.slow
 

@@ -22,7 +22,7 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, wait_until
 from tests.support.redis import REDIS, REDIS_8, VALKEY, DataServer
 
-from quorate.sentinel.client import OutcomeUnknownError, aio, execute_confirmed
+from quorate.clients.sentinel import OutcomeUnknownError, aio, execute_confirmed
 
 SHORT_S = 0.01
 both_kinds_of_pipeline = pytest.mark.parametrize("transaction", [True, False], ids=["multi", "plain"])

@@ -12,8 +12,8 @@ from tests.support.limits import TIMEOUT_S
 
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.programs import Programs
-from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.server.scripts import QUEUED_MAX, RUNNING_MAX, ScriptQueue
+from quorate.servers.sentinel.config.debug_parameters import DebugParameters
+from quorate.servers.sentinel.server.scripts import QUEUED_MAX, RUNNING_MAX, ScriptQueue
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,7 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, wait_until
 from tests.support.redis import MASTER_NAME, REDIS, REDIS_8, STRICT, VALKEY, DataServer, Fleet
 
-from quorate.sentinel.client import execute_confirmed
+from quorate.clients.sentinel import execute_confirmed
 
 pytestmark = pytest.mark.parametrize(
     "kind", [VALKEY, pytest.param(REDIS, marks=pytest.mark.compat), pytest.param(REDIS_8, marks=pytest.mark.soak)]

@@ -22,9 +22,9 @@ from tests.support.upstream import original, start_proxies
 
 from quorate.common.address import split_host_port
 from quorate.errors import QuorateError
-from quorate.kafka.protocol import Api, decode_response, encode_request
-from quorate.kafka.protocol.batches import Record, build
 from quorate.runtime.process import syscalls
+from quorate.servers.kafka.protocol import Api, decode_response, encode_request
+from quorate.servers.kafka.protocol.batches import Record, build
 from quorate.testing.consul import RegistryService
 from quorate.testing.kafka import KafkaService
 from quorate.testing.service_set import ServiceSet

@@ -31,10 +31,10 @@ from quorate.cluster.services import SERVICES
 from quorate.cluster.services.zookeeper import fields
 from quorate.common.address import split_host_port
 from quorate.errors import UsageError
-from quorate.eureka.instance_info import DATA_CENTER_CLASS
+from quorate.servers.eureka.instance_info import DATA_CENTER_CLASS
+from quorate.servers.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Code, Op
 from quorate.testing import Cluster, ClusterError, Kafka, Registry, ZooKeeper
 from quorate.testing.service_set import SERVICE_TYPES
-from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Code, Op
 
 pytestmark = pytest.mark.slow
 
@@ -208,8 +208,8 @@ def test_advance_expires_znodes_and_sessions(cluster: Cluster, client: KazooClie
 
 
 def test_advance_expires_leases_and_checks(cluster: Cluster) -> None:
-    from quorate.kv.client.sync import Client as Store
-    from quorate.registry.client.sync import Client as Services
+    from quorate.clients.kv.sync import Client as Store
+    from quorate.clients.registry.sync import Client as Services
 
     with Store(cluster.kv.hosts) as store, Services(cluster.registry.consul) as services:
         leader = cluster.kv.leader
@@ -273,8 +273,8 @@ def test_advance_applies_kafka_retention(cluster: Cluster) -> None:
 
 
 def test_reset_empties_every_service(cluster: Cluster, client: KazooClient) -> None:
-    from quorate.kv.client.sync import Client as Store
-    from quorate.registry.client.sync import Client as Services
+    from quorate.clients.kv.sync import Client as Store
+    from quorate.clients.registry.sync import Client as Services
 
     client.ensure_path("/some/nodes/below")
     with Store(cluster.kv.hosts) as store, Services(cluster.registry.consul) as services:
@@ -374,7 +374,7 @@ def fault_at(cluster: Cluster, *words: str) -> str:
 
 
 def test_reset_and_expire_from_the_command_line() -> None:
-    from quorate.kv.client.sync import Client as Store
+    from quorate.clients.kv.sync import Client as Store
 
     with Cluster(kv=1, zookeeper=1) as cluster, Store(cluster.kv.hosts) as store:
         fault = partial(fault_at, cluster)

@@ -144,7 +144,7 @@ def test_later_brokers_neither_import_nor_compile_again(tmp_path: Path, monkeypa
     for _ in range(3):
         log.write_text("")
         with Cluster(kafka=1):
-            counts.append([name in log.read_text() for name in ("quorate.kafka.", "<RegisterBrokerRecord")])
+            counts.append([name in log.read_text() for name in ("quorate.servers.kafka.", "<RegisterBrokerRecord")])
     # The server compiles the first broker's codecs when the second one is requested.
     assert (counts[0], counts[2]) == ([True, True], [False, False])
 

@@ -12,13 +12,13 @@ import pytest
 from tests.support import databases
 from tests.support.limits import TIMEOUT_S
 
+from quorate.cluster.compose.composition import Composition
+from quorate.cluster.compose.files import Permission
 from quorate.cluster.databases.mysql_script import statements
+from quorate.cluster.inspection.errors import InspectionError
+from quorate.cluster.inspection.mysql import check_writable, session
 from quorate.cluster.services import mysql as entry
-from quorate.compose.composition import Composition
-from quorate.compose.files import Permission
 from quorate.errors import ConfigError, UsageError
-from quorate.inspection.errors import InspectionError
-from quorate.inspection.mysql import check_writable, session
 from quorate.testing import Cluster, ClusterError, MySqlService
 from quorate.testing.fixture_clusters import FixtureClusters
 from quorate.testing.frameworks import framework_variables

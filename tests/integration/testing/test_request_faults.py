@@ -24,10 +24,10 @@ from quorate.cli.main import main
 from quorate.cluster import messages
 from quorate.common.address import split_host_port
 from quorate.errors import QuorateError
-from quorate.kafka.protocol import Api, encode_request
+from quorate.servers.kafka.protocol import Api, encode_request
+from quorate.servers.zookeeper.protocol.constants import Code, Op
 from quorate.testing import Cluster, ClusterError, Kafka
 from quorate.testing.faults import FaultRule
-from quorate.zookeeper.protocol.constants import Code, Op
 
 pytestmark = pytest.mark.slow
 

@@ -19,8 +19,8 @@ from tests.support.decisions import drop_database_logs
 from tests.support.ensembles import OURS, THEIRS
 from tests.support.limits import TIMEOUT_S
 
+from quorate.clients.kv.sync import Client
 from quorate.errors import QuorateError, RemoteProtocolError, UsageError
-from quorate.kv.client.sync import Client
 from quorate.testing import KvService
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.drivers.ensemble import replace

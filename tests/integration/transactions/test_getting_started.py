@@ -8,7 +8,7 @@ from tests.support import snippets
 from tests.support.bank import Bank
 from tests.support.limits import TIMEOUT_S
 
-from quorate.kv.client.sync import Client
+from quorate.clients.kv.sync import Client
 from quorate.testing import Cluster
 
 pytestmark = pytest.mark.slow

@@ -14,7 +14,7 @@ from tests.support.clusters import running_cluster, store_client
 from tests.support.deadlines import SLACK, slow_coordinator_clock
 from tests.support.limits import TIMEOUT_S
 
-from quorate.kv.client.sync import Client
+from quorate.clients.kv.sync import Client
 from quorate.testing import KvService
 from quorate.transactions import AbortedError, Kv
 from quorate.transactions.executors.aio import StepHook

@@ -23,13 +23,13 @@ from tests.support.kv_status import group_status
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
+from quorate.clients.kv import LockedError, put
+from quorate.clients.kv.errors import DeadlineExceededError
+from quorate.clients.kv.sync import Client
 from quorate.errors import QuorateError, UsageError
-from quorate.kv.client import LockedError, put
-from quorate.kv.client.errors import DeadlineExceededError
-from quorate.kv.client.sync import Client
-from quorate.kv.protocol import commands
-from quorate.kv.protocol.commands import Write
 from quorate.optimistic import retry
+from quorate.servers.kv.protocol import commands
+from quorate.servers.kv.protocol.commands import Write
 from quorate.testing import KvService
 from quorate.transactions import AbortedError, HeuristicOutcomeError, Kv, Outcome
 from quorate.transactions.aio import Coordinator as AsyncCoordinator

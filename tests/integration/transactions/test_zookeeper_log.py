@@ -24,6 +24,7 @@ from tests.support.zookeeper_wire import RawClient, ServerClosedError
 
 from quorate.common.address import split_host_port
 from quorate.errors import UsageError
+from quorate.servers.zookeeper.protocol.constants import Op
 from quorate.transactions import AbortedError, Coordinator
 from quorate.transactions.drivers.ensemble import EnsembleError, get
 from quorate.transactions.drivers.kazoo import KazooConnection
@@ -35,7 +36,6 @@ from quorate.transactions.protocol.flow import invoke
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution, amended
 from quorate.transactions.sync import Coordinator as BlockingCoordinator
-from quorate.zookeeper.protocol.constants import Op
 
 pytestmark = pytest.mark.slow
 

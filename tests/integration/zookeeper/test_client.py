@@ -9,11 +9,11 @@ from tests.support import snippets
 from tests.support.ensembles import OURS, THEIRS_IN_COMPAT, Ensemble, Member
 from tests.support.limits import TIMEOUT_S
 
+from quorate.clients.zookeeper import Client, Reply, Request, WatchedEvent, requests
+from quorate.clients.zookeeper.aio import AsyncClient, AuthFailedError, NoServerError
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.zookeeper.client import Client, Reply, Request, WatchedEvent, requests
-from quorate.zookeeper.client.aio import AsyncClient, AuthFailedError, NoServerError
-from quorate.zookeeper.protocol.acl import AclEntry
-from quorate.zookeeper.protocol.constants import ALL, Code, Event, KeeperState
+from quorate.servers.zookeeper.protocol.acl import AclEntry
+from quorate.servers.zookeeper.protocol.constants import ALL, Code, Event, KeeperState
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,7 @@ from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body
 
 from quorate.common.jute import Reader
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from tests.support.processes import four_letter_word, why_no_apache
 from tests.support.recordings import Recording
 from tests.support.zookeeper_wire import RawClient, create_body, path_version_body, set_body
 
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 pytestmark = [pytest.mark.compat, pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())]
 

@@ -18,7 +18,7 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient, create_body
 
-from quorate.zookeeper.protocol.constants import EPHEMERAL, Op
+from quorate.servers.zookeeper.protocol.constants import EPHEMERAL, Op
 
 pytestmark = pytest.mark.slow
 

@@ -16,8 +16,8 @@ from tests.support.zookeeper_wire import RawClient, create_body, path_watch_body
 
 from quorate.cluster.services.zookeeper import fields
 from quorate.common.address import split_host_port
+from quorate.servers.zookeeper.protocol.constants import EPHEMERAL, Op
 from quorate.testing import Member, ZooKeeperService
-from quorate.zookeeper.protocol.constants import EPHEMERAL, Op
 
 pytestmark = pytest.mark.slow
 

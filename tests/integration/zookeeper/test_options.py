@@ -21,7 +21,7 @@ from tests.support.processes import four_letter_word, free_ports, wait_until
 from tests.support.sockets import is_closed_by_peer, listeners, negotiated, tls_client
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body, set_body
 
-from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.servers.zookeeper.protocol.constants import Code, Op
 
 pytestmark = pytest.mark.slow
 

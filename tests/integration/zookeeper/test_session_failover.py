@@ -12,7 +12,7 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient
 
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 SETTINGS = {"tickTime": "500", "initLimit": "40", "syncLimit": "10"}
 

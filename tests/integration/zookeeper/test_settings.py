@@ -13,7 +13,7 @@ from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_bo
 
 from quorate.cli.main import main
 from quorate.common.address import split_host_port
-from quorate.zookeeper.protocol.constants import CONTAINER, PERSISTENT_WITH_TTL, Code, Op
+from quorate.servers.zookeeper.protocol.constants import CONTAINER, PERSISTENT_WITH_TTL, Code, Op
 
 pytestmark = pytest.mark.slow
 

@@ -26,8 +26,8 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate.zookeeper.persistence.member_list_file import PATH
-from quorate.zookeeper.protocol.constants import CONFIG_NODE, Op
+from quorate.servers.zookeeper.persistence.member_list_file import PATH
+from quorate.servers.zookeeper.protocol.constants import CONFIG_NODE, Op
 
 pytestmark = pytest.mark.slow
 

@@ -8,21 +8,21 @@ from tests.mutation.bugs import Bug, Catalog, Patch
 from tests.mutation.bugs.registry import bind_to_no_check
 
 from lab.simulation.agents.run import SIMULATION
+from quorate.common.net.http.message import Pending, Request, Response
 from quorate.common.time_units import SECOND
-from quorate.consul import timings
-from quorate.consul.agent import failover
-from quorate.consul.agent.server_pool import Round, ServerPool
-from quorate.consul.agent.state import LocalState
-from quorate.consul.agent.syncer import Syncer
-from quorate.consul.endpoints import members
-from quorate.consul.endpoints.kv import KvEndpoint
-from quorate.consul.rpc import agent_membership
-from quorate.consul.rpc.agent_membership import AgentMembership
-from quorate.kv.protocol import commands
-from quorate.kv.protocol.commands import Write
-from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.registry import Done, Transaction
-from quorate.registry.state import rows, transaction
+from quorate.servers.consul import timings
+from quorate.servers.consul.agent import failover
+from quorate.servers.consul.agent.server_pool import Round, ServerPool
+from quorate.servers.consul.agent.state import LocalState
+from quorate.servers.consul.agent.syncer import Syncer
+from quorate.servers.consul.endpoints import members
+from quorate.servers.consul.endpoints.kv import KvEndpoint
+from quorate.servers.consul.rpc import agent_membership
+from quorate.servers.consul.rpc.agent_membership import AgentMembership
+from quorate.servers.kv.protocol import commands
+from quorate.servers.kv.protocol.commands import Write
+from quorate.servers.registry.registry import Done, Transaction
+from quorate.servers.registry.state import rows, transaction
 
 _write = KvEndpoint._write
 _plan = members._plan

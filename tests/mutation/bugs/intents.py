@@ -8,11 +8,11 @@ from tests.mutation.bugs import Bug, Catalog, Patch
 
 from lab.simulation.intents.run import SIMULATION
 from quorate.common.time_units import MILLISECOND
-from quorate.kv.protocol import commands
-from quorate.kv.server import service as services
-from quorate.kv.store.intents import Intent, Locks, Outcomes
-from quorate.kv.store.snapshot import snapshot
-from quorate.kv.store.state_machine import KvStateMachine
+from quorate.servers.kv.protocol import commands
+from quorate.servers.kv.server import service as services
+from quorate.servers.kv.store.intents import Intent, Locks, Outcomes
+from quorate.servers.kv.store.snapshot import snapshot
+from quorate.servers.kv.store.state_machine import KvStateMachine
 from quorate.transactions.participants.kv import Kv
 from quorate.transactions.protocol.flow import Flow
 from quorate.transactions.protocol.participant import Branch, Vote

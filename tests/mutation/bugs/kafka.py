@@ -8,31 +8,31 @@ from tests.mutation.bugs import Bug, Catalog, Patch
 
 from lab.simulation.kafka.run import SIMULATION
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.kafka.controller import partition_change
-from quorate.kafka.controller.cluster_clock import ClusterClock
-from quorate.kafka.controller.result_builder import ResultBuilder
-from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup
-from quorate.kafka.coordinator.transaction.producer_ids import ProducerIdManager
-from quorate.kafka.log import loader, partition
-from quorate.kafka.log.files.flusher import LogFlusher
-from quorate.kafka.log.files.log_files import LogFiles
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.producer_state import ProducerStateManager
-from quorate.kafka.log.scanner import SegmentScanner
-from quorate.kafka.log.settings import FOREVER, LogConfig
-from quorate.kafka.log.volume import Step
-from quorate.kafka.metadata.partition_state import PartitionState
-from quorate.kafka.protocol import ErrorCode
-from quorate.kafka.protocol.batches import BatchHeader
-from quorate.kafka.replication import replica_fetcher
-from quorate.kafka.replication.contract import BrokerEpochLookup, DivergingEpoch, HighWatermark
-from quorate.kafka.replication.follower_session import FollowerSession
-from quorate.kafka.replication.follower_state import FollowerState
-from quorate.kafka.replication.isr import LeaderState
-from quorate.kafka.replication.log_dirs import LogDirManager
-from quorate.kafka.replication.partition import Partition
-from quorate.kafka.replication.replica import PartitionReplica
-from quorate.kafka.replication.unclean_recovery import UncleanRecovery
+from quorate.servers.kafka.controller import partition_change
+from quorate.servers.kafka.controller.cluster_clock import ClusterClock
+from quorate.servers.kafka.controller.result_builder import ResultBuilder
+from quorate.servers.kafka.coordinator.group.consumer.group import ConsumerGroup
+from quorate.servers.kafka.coordinator.transaction.producer_ids import ProducerIdManager
+from quorate.servers.kafka.log import loader, partition
+from quorate.servers.kafka.log.files.flusher import LogFlusher
+from quorate.servers.kafka.log.files.log_files import LogFiles
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.log.producer_state import ProducerStateManager
+from quorate.servers.kafka.log.scanner import SegmentScanner
+from quorate.servers.kafka.log.settings import FOREVER, LogConfig
+from quorate.servers.kafka.log.volume import Step
+from quorate.servers.kafka.metadata.partition_state import PartitionState
+from quorate.servers.kafka.protocol import ErrorCode
+from quorate.servers.kafka.protocol.batches import BatchHeader
+from quorate.servers.kafka.replication import replica_fetcher
+from quorate.servers.kafka.replication.contract import BrokerEpochLookup, DivergingEpoch, HighWatermark
+from quorate.servers.kafka.replication.follower_session import FollowerSession
+from quorate.servers.kafka.replication.follower_state import FollowerState
+from quorate.servers.kafka.replication.isr import LeaderState
+from quorate.servers.kafka.replication.log_dirs import LogDirManager
+from quorate.servers.kafka.replication.partition import Partition
+from quorate.servers.kafka.replication.replica import PartitionReplica
+from quorate.servers.kafka.replication.unclean_recovery import UncleanRecovery
 
 _fetched = LeaderState.on_fetch
 _check_commit = ConsumerGroup.check_commit

@@ -10,16 +10,17 @@ from lab.simulation.paxos.options import FAULTS
 from lab.simulation.paxos.run import SIMULATION
 from quorate.common.disk import Disk, Done, Sync
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.contract import Outbox
-from quorate.consensus.paxos import admission, readiness, snapshots, validation
-from quorate.consensus.paxos import journal as journals
-from quorate.consensus.paxos import peer as peers
-from quorate.consensus.paxos.acceptor import Acceptor
-from quorate.consensus.paxos.group import Group
-from quorate.consensus.paxos.host import Host
-from quorate.consensus.paxos.journal import GroupLog, Journal
-from quorate.consensus.paxos.leader import PaxosLeader
-from quorate.consensus.paxos.messages import (
+from quorate.errors import StorageError
+from quorate.servers.consensus.contract import Outbox
+from quorate.servers.consensus.paxos import admission, readiness, snapshots, validation
+from quorate.servers.consensus.paxos import journal as journals
+from quorate.servers.consensus.paxos import peer as peers
+from quorate.servers.consensus.paxos.acceptor import Acceptor
+from quorate.servers.consensus.paxos.group import Group
+from quorate.servers.consensus.paxos.host import Host
+from quorate.servers.consensus.paxos.journal import GroupLog, Journal
+from quorate.servers.consensus.paxos.leader import PaxosLeader
+from quorate.servers.consensus.paxos.messages import (
     Accept,
     Accepted,
     AcceptSync,
@@ -33,17 +34,16 @@ from quorate.consensus.paxos.messages import (
     Write,
     ballot_of,
 )
-from quorate.consensus.paxos.peer import PaxosPeer
-from quorate.consensus.paxos.settings import PaxosSettings
-from quorate.consensus.terms import Term
-from quorate.errors import StorageError
-from quorate.kv.protocol.commands import Put
-from quorate.kv.protocol.commands import Write as StoreWrite
-from quorate.kv.server import service as services
-from quorate.kv.server.expiry import ExpiryTracker
-from quorate.kv.server.service import KvService
-from quorate.kv.store.snapshot import snapshot
-from quorate.kv.store.state_machine import LEASE, KvStateMachine
+from quorate.servers.consensus.paxos.peer import PaxosPeer
+from quorate.servers.consensus.paxos.settings import PaxosSettings
+from quorate.servers.consensus.terms import Term
+from quorate.servers.kv.protocol.commands import Put
+from quorate.servers.kv.protocol.commands import Write as StoreWrite
+from quorate.servers.kv.server import service as services
+from quorate.servers.kv.server.expiry import ExpiryTracker
+from quorate.servers.kv.server.service import KvService
+from quorate.servers.kv.store.snapshot import snapshot
+from quorate.servers.kv.store.state_machine import LEASE, KvStateMachine
 
 _LEASED: Final = {"heartbeat": 20 * MILLISECOND, "election_timeout": 160 * MILLISECOND, "lease": 160 * MILLISECOND}
 _UNLEASED: Final = {"lease": 0}
@@ -130,7 +130,7 @@ def _free_at_restart(self: PaxosPeer, *arguments: Any, **named: Any) -> None:
 def _drain_untimed(self: Group) -> Any:
     if self._queued_reads:
         keys, self._queued_reads = self._queued_reads, []
-        from quorate.consensus.paxos.group import _Reads
+        from quorate.servers.consensus.paxos.group import _Reads
 
         self.peer.read(_Reads(self._owner.env.now(), keys))
     return self.peer.drain()
@@ -210,7 +210,7 @@ def _settled_at_once(self: Journal, done: Done) -> None:
 
 
 def _hand_over_keeping_the_lease(self: PaxosLeader) -> None:
-    from quorate.consensus.paxos.messages import Lead
+    from quorate.servers.consensus.paxos.messages import Lead
 
     if not self._queue and self.progress(self.transfer_target) == self._acceptor.log.last:
         self._outbox.send(self.transfer_target, Lead(self.ballot))

@@ -8,16 +8,16 @@ from tests.mutation.bugs import Bug, Catalog, Patch
 
 from lab.simulation.registry.run import SIMULATION
 from quorate.common.time_units import SECOND
-from quorate.kv.protocol.rows import EXPECT, RowOperation
-from quorate.kv.server import service as services
-from quorate.kv.server.barrier import ReadBarrier
-from quorate.kv.store.snapshot import snapshot
-from quorate.kv.store.state_machine import KvStateMachine
-from quorate.kv.store.tables import Tables
-from quorate.registry.curator.bridge import CuratorBridge
-from quorate.registry.health import monitor
-from quorate.registry.state.replica import CatalogReplica, Done, Plan, _Commit
-from quorate.registry.state.transaction import Transaction
+from quorate.servers.kv.protocol.rows import EXPECT, RowOperation
+from quorate.servers.kv.server import service as services
+from quorate.servers.kv.server.barrier import ReadBarrier
+from quorate.servers.kv.store.snapshot import snapshot
+from quorate.servers.kv.store.state_machine import KvStateMachine
+from quorate.servers.kv.store.tables import Tables
+from quorate.servers.registry.curator.bridge import CuratorBridge
+from quorate.servers.registry.health import monitor
+from quorate.servers.registry.state.replica import CatalogReplica, Done, Plan, _Commit
+from quorate.servers.registry.state.transaction import Transaction
 
 _hold = Tables.hold
 _bind_session = Transaction.bind_session

@@ -18,27 +18,27 @@ from lab.simulation.sentinel.options import (
 )
 from lab.simulation.sentinel.run import SIMULATION
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.sentinel.monitor import persistence
-from quorate.sentinel.monitor.agreement.group import Agreement
-from quorate.sentinel.monitor.election import Election
-from quorate.sentinel.monitor.epochs import Epochs
-from quorate.sentinel.monitor.failover import Failover
-from quorate.sentinel.monitor.hello_handler import HelloHandler
-from quorate.sentinel.monitor.info_handler import InfoHandler
-from quorate.sentinel.monitor.instances import FORCE_FAILOVER, MASTER, Master, RedisReplica
-from quorate.sentinel.monitor.persistence import Persistence, SaveCallback
-from quorate.sentinel.monitor.replicas import data_guard
-from quorate.sentinel.monitor.strict import orders
-from quorate.sentinel.monitor.strict.health import Findings
-from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, Position, SetMember
-from quorate.sentinel.monitor.strict.leader import Leader
-from quorate.sentinel.monitor.strict.servers import Servers
-from quorate.sentinel.monitor.strict.session import Session
-from quorate.sentinel.monitor.strict.succession import NoSuccessor, Successor
-from quorate.sentinel.monitor.switchover import Switchover
-from quorate.sentinel.monitor.tilt import Tilt
-from quorate.sentinel.protocol.info_parser import ParsedInfo
-from quorate.sentinel.protocol.master_health import Blocker
+from quorate.servers.sentinel.monitor import persistence
+from quorate.servers.sentinel.monitor.agreement.group import Agreement
+from quorate.servers.sentinel.monitor.election import Election
+from quorate.servers.sentinel.monitor.epochs import Epochs
+from quorate.servers.sentinel.monitor.failover import Failover
+from quorate.servers.sentinel.monitor.hello_handler import HelloHandler
+from quorate.servers.sentinel.monitor.info_handler import InfoHandler
+from quorate.servers.sentinel.monitor.instances import FORCE_FAILOVER, MASTER, Master, RedisReplica
+from quorate.servers.sentinel.monitor.persistence import Persistence, SaveCallback
+from quorate.servers.sentinel.monitor.replicas import data_guard
+from quorate.servers.sentinel.monitor.strict import orders
+from quorate.servers.sentinel.monitor.strict.health import Findings
+from quorate.servers.sentinel.monitor.strict.in_sync_set import InSyncSet, Position, SetMember
+from quorate.servers.sentinel.monitor.strict.leader import Leader
+from quorate.servers.sentinel.monitor.strict.servers import Servers
+from quorate.servers.sentinel.monitor.strict.session import Session
+from quorate.servers.sentinel.monitor.strict.succession import NoSuccessor, Successor
+from quorate.servers.sentinel.monitor.switchover import Switchover
+from quorate.servers.sentinel.monitor.tilt import Tilt
+from quorate.servers.sentinel.protocol.info_parser import ParsedInfo
+from quorate.servers.sentinel.protocol.master_health import Blocker
 
 _record = persistence.record
 _heard = HelloHandler.process

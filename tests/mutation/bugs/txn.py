@@ -79,7 +79,7 @@ def _kv_decide_without_waiting(
     self: KvLog, record: DecisionRecord, attached_writes: KvWrites | None = None
 ) -> Flow[DecisionRecord]:
     """Send the write without waiting for the response."""
-    from quorate.kv.client.records import put, version_is
+    from quorate.clients.kv.records import put, version_is
 
     conditions = [version_is(self.key(record.gtid), 0)]
     writes = [put(self.key(record.gtid), record.pack())]
@@ -166,7 +166,7 @@ def _committed_if_not_listed(self: XaParticipant, branch: Branch) -> Flow[Outcom
 
 
 def _forget_without_horizon(self: KvLog, gtids: Sequence[Gtid], horizon: float) -> Flow[None]:
-    from quorate.kv.client.records import delete
+    from quorate.clients.kv.records import delete
 
     yield from self._call("forget", self._store.commit, [], [delete(self._settled_key(gtid)) for gtid in gtids])
 

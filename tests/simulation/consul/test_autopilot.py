@@ -10,8 +10,8 @@ import pytest
 from tests.support.matrices import few_or_many
 from tests.support.virtual_cluster import Server, VirtualCluster
 
-from quorate.consul.endpoints.acl.token_store import ANONYMOUS_ID
-from quorate.net.http.message import Response
+from quorate.common.net.http.message import Response
+from quorate.servers.consul.endpoints.acl.token_store import ANONYMOUS_ID
 
 SETTINGS = "operator/autopilot/configuration"
 

@@ -24,9 +24,9 @@ import dns.message
 import pytest
 
 from lab.simulation.system.kernel import Kernel
-from quorate.consul.acl.rights import PER_RESOURCE, PUBLIC, Right
-from quorate.consul.http.router import Endpoint, Router
-from quorate.eureka.endpoints import EurekaEndpoints
+from quorate.servers.consul.acl.rights import PER_RESOURCE, PUBLIC, Right
+from quorate.servers.consul.http.router import Endpoint, Router
+from quorate.servers.eureka.endpoints import EurekaEndpoints
 
 pytestmark = pytest.mark.patches
 

@@ -8,8 +8,8 @@ from tests.support.virtual_cluster import Server, VirtualCluster
 from tests.support.virtual_consul import MEMBERS
 from tests.support.virtual_servers import VirtualServers
 
-from quorate.consul.acl.resolver import AclResolver
-from quorate.net.http.message import Response
+from quorate.common.net.http.message import Response
+from quorate.servers.consul.acl.resolver import AclResolver
 
 pytestmark = pytest.mark.slow
 

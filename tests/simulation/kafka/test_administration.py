@@ -30,9 +30,9 @@ from tests.unit.kafka.cluster_operations import (
 
 from quorate.common.disk import Truncate
 from quorate.common.time_units import SECOND
-from quorate.kafka.metadata.image import BROKER, TOPIC
-from quorate.kafka.protocol import Api, Message
-from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
+from quorate.servers.kafka.metadata.image import BROKER, TOPIC
+from quorate.servers.kafka.protocol import Api, Message
+from quorate.servers.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
 
 pytestmark = pytest.mark.slow
 
@@ -345,8 +345,8 @@ def walk(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> C
 
     A move takes many steps, and a broker that was down gets a snapshot of the metadata.
     """
-    monkeypatch.setattr("quorate.kafka.replication.log_dirs._CHUNK_BYTES", 100)
-    monkeypatch.setattr("quorate.kafka.controller.metadata_fetch.KEPT_BYTES", 600)
+    monkeypatch.setattr("quorate.servers.kafka.replication.log_dirs._CHUNK_BYTES", 100)
+    monkeypatch.setattr("quorate.servers.kafka.controller.metadata_fetch.KEPT_BYTES", 600)
     caplog.set_level(logging.INFO, log.name)
 
     def run(seed: int) -> None:

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 from tests.support.kafka_logs import START_MS, LogBench, batch
 
-from quorate.kafka.log.integrity.checkpointer import checkpoint
-from quorate.kafka.log.retention import delete_old_segments
-from quorate.kafka.log.settings import LogConfig
-from quorate.kafka.log.volume import Task
-from quorate.kafka.protocol.batches import BatchHeader, batches, set_log_fields
+from quorate.servers.kafka.log.integrity.checkpointer import checkpoint
+from quorate.servers.kafka.log.retention import delete_old_segments
+from quorate.servers.kafka.log.settings import LogConfig
+from quorate.servers.kafka.log.volume import Task
+from quorate.servers.kafka.protocol.batches import BatchHeader, batches, set_log_fields
 
 pytestmark = pytest.mark.slow
 
@@ -244,8 +244,8 @@ REGRESSION_SEEDS = (1128, 1725, 3862, 900409)
 )
 def test_log_matches_the_model(seeds: Iterable[int], monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("partition", "scanner"):
-        monkeypatch.setattr(f"quorate.kafka.log.{module}.RECENT", 6)
-    monkeypatch.setattr("quorate.kafka.log.files.log_files.UNSAVED", 3)
+        monkeypatch.setattr(f"quorate.servers.kafka.log.{module}.RECENT", 6)
+    monkeypatch.setattr("quorate.servers.kafka.log.files.log_files.UNSAVED", 3)
     for seed in seeds:
         walk = Walk(seed)
         try:

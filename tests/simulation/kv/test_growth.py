@@ -14,16 +14,16 @@ from tests.unit.kv.machines import commit, restored
 from tests.unit.kv.test_watches import Reader, expected_changes, put
 
 from lab.simulation.paxos.digest import digest_of
-from quorate.consensus.paxos.group import Group
-from quorate.consensus.paxos.host import Host
-from quorate.consensus.paxos.messages import Event
-from quorate.kv.protocol import commands
-from quorate.kv.protocol.items import StoredItem, StoredLease
-from quorate.kv.server.watches import Watches
-from quorate.kv.store import mvcc
-from quorate.kv.store.mvcc import KeyIndex, MvccStore
-from quorate.kv.store.snapshot import Restorer, snapshot
-from quorate.kv.store.state_machine import KvStateMachine
+from quorate.servers.consensus.paxos.group import Group
+from quorate.servers.consensus.paxos.host import Host
+from quorate.servers.consensus.paxos.messages import Event
+from quorate.servers.kv.protocol import commands
+from quorate.servers.kv.protocol.items import StoredItem, StoredLease
+from quorate.servers.kv.server.watches import Watches
+from quorate.servers.kv.store import mvcc
+from quorate.servers.kv.store.mvcc import KeyIndex, MvccStore
+from quorate.servers.kv.store.snapshot import Restorer, snapshot
+from quorate.servers.kv.store.state_machine import KvStateMachine
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from tests.unit.kv.intents import commit, finish, prepare, put, restored
 
 from lab.simulation.paxos.digest import digest_of
-from quorate.kv.protocol.commands import (
+from quorate.servers.kv.protocol.commands import (
     ABSENT,
     DELETE,
     DELETE_RANGE,
@@ -22,9 +22,9 @@ from quorate.kv.protocol.commands import (
     Condition,
     Write,
 )
-from quorate.kv.protocol.results import Result
-from quorate.kv.store import intents
-from quorate.kv.store.state_machine import KvStateMachine
+from quorate.servers.kv.protocol.results import Result
+from quorate.servers.kv.store import intents
+from quorate.servers.kv.store.state_machine import KvStateMachine
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,8 @@ from tests.unit.kv.machines import KEYS, apply_one, commit, copy
 
 from lab.simulation.paxos.digest import digest_of
 from quorate.errors import RemoteProtocolError
-from quorate.kv.protocol import commands, validation
-from quorate.kv.protocol.commands import (
+from quorate.servers.kv.protocol import commands, validation
+from quorate.servers.kv.protocol.commands import (
     ABSENT,
     CONFLICT,
     DELETE,
@@ -26,7 +26,7 @@ from quorate.kv.protocol.commands import (
     Write,
     pack_command,
 )
-from quorate.kv.store.state_machine import KvStateMachine
+from quorate.servers.kv.store.state_machine import KvStateMachine
 
 pytestmark = pytest.mark.slow
 

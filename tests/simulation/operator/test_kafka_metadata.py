@@ -11,8 +11,8 @@ from tests.support.random_operator.kafka import Quorum
 from tests.support.random_operator.kafka_roles import KafkaRoles
 from tests.support.random_operator.virtual import VirtualSystem
 
-from quorate.kafka.metadata.checkpoint import BOOTSTRAP
-from quorate.kafka.quorum.kraft_import import FOLDER
+from quorate.servers.kafka.metadata.checkpoint import BOOTSTRAP
+from quorate.servers.kafka.quorum.kraft_import import FOLDER
 
 pytestmark = pytest.mark.slow
 

@@ -10,11 +10,11 @@ from lab.simulation.paxos import world as worlds
 from lab.simulation.paxos.world import AcceptorPromises, Image, World
 from quorate.common.disk import Sync, Write
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.admission import REVOKED
-from quorate.consensus.paxos.host import JOINING, Host, HostSettings
-from quorate.consensus.paxos.members import DIRECTORY, PEER, PaxosMember, pack
-from quorate.kv.protocol import commands
+from quorate.servers.consensus.paxos import wire
+from quorate.servers.consensus.paxos.admission import REVOKED
+from quorate.servers.consensus.paxos.host import JOINING, Host, HostSettings
+from quorate.servers.consensus.paxos.members import DIRECTORY, PEER, PaxosMember, pack
+from quorate.servers.kv.protocol import commands
 
 TIMEOUT = 100 * MILLISECOND
 _OPTIONS = {"heartbeat": TIMEOUT // 4, "election_timeout": TIMEOUT, "lease": 0, "delay": MILLISECOND, "split": 0.0}

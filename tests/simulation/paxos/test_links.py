@@ -9,9 +9,9 @@ from tests.unit.simulation.worlds import TwoMachines
 from lab.simulation.engine.machine import Machine, SimulatedEnvironment
 from quorate.common.environment import Connection
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.handshake import Handshake
-from quorate.consensus.paxos.links import Links
+from quorate.servers.consensus.paxos import wire
+from quorate.servers.consensus.paxos.handshake import Handshake
+from quorate.servers.consensus.paxos.links import Links
 
 pytestmark = pytest.mark.slow
 

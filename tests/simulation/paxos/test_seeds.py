@@ -53,10 +53,10 @@ def test_eager_groups_keep_invariants(seeds: range) -> None:
 @few_or_many("seeds", range(1, 3), range(3, 9))
 def test_catch_up_in_the_smallest_steps_keeps_invariants(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
     """The simulation's entries are too small to be split otherwise, so no fault would fall between two steps."""
-    monkeypatch.setattr("quorate.consensus.paxos.leader._SYNC_BYTES", 1)
-    monkeypatch.setattr("quorate.consensus.paxos.host._FRAME_BYTES", 1)
-    monkeypatch.setattr("quorate.consensus.paxos.group._APPLY_BYTES", 1)
-    monkeypatch.setattr("quorate.kv.store.mvcc._RECLAIM_CHANGES", 1)
+    monkeypatch.setattr("quorate.servers.consensus.paxos.leader._SYNC_BYTES", 1)
+    monkeypatch.setattr("quorate.servers.consensus.paxos.host._FRAME_BYTES", 1)
+    monkeypatch.setattr("quorate.servers.consensus.paxos.group._APPLY_BYTES", 1)
+    monkeypatch.setattr("quorate.servers.kv.store.mvcc._RECLAIM_CHANGES", 1)
     for seed in seeds:
         assert not SIMULATION.run(seed).failure, f"seed {seed}"
 

@@ -8,9 +8,9 @@ from lab.simulation.sentinel import options
 from lab.simulation.sentinel.redis import RedisServer
 from lab.simulation.sentinel.world import FIRST_SERVER, MASTER, World
 from quorate.common.time_units import MICROSECOND, MILLISECOND, SECOND
-from quorate.sentinel.monitor.instances import Master
-from quorate.sentinel.monitor.monitor import Monitor
-from quorate.sentinel.protocol.resp import Value
+from quorate.servers.sentinel.monitor.instances import Master
+from quorate.servers.sentinel.monitor.monitor import Monitor
+from quorate.servers.sentinel.protocol.resp import Value
 
 FAULT_FREE = {
     "sentinels": 3,

@@ -11,9 +11,9 @@ from tests.simulation.sentinel.scenario import FIRST, Scenario
 from lab.simulation.sentinel.world import MASTER, SentinelIncarnation
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import StorageError, UsageError
-from quorate.sentinel.config.agreement_state import VALUE_MAX, AgreementState
-from quorate.sentinel.monitor.agreement.group import Agreement
-from quorate.sentinel.monitor.agreement.replica import KEPT_ENTRIES
+from quorate.servers.sentinel.config.agreement_state import VALUE_MAX, AgreementState
+from quorate.servers.sentinel.monitor.agreement.group import Agreement
+from quorate.servers.sentinel.monitor.agreement.replica import KEPT_ENTRIES
 
 
 class Voter:

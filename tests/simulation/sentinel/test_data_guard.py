@@ -9,7 +9,7 @@ from lab.simulation.sentinel.options import ADDRESS_REUSED
 from lab.simulation.sentinel.persistence import RedisDisk
 from lab.simulation.sentinel.run import SIMULATION
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.sentinel.monitor.instances import DataOrigin
+from quorate.servers.sentinel.monitor.instances import DataOrigin
 
 SECOND_SERVER, THIRD_SERVER = FIRST + 1, FIRST + 2
 FOREIGN = {b"foreign": b"1"}

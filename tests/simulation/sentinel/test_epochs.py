@@ -4,9 +4,9 @@ import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.sentinel.monitor.election import EPOCH_LEAP
-from quorate.sentinel.monitor.epochs import highest_epoch
-from quorate.sentinel.timings import FORCED_VOTE_TIMEOUT
+from quorate.servers.sentinel.monitor.election import EPOCH_LEAP
+from quorate.servers.sentinel.monitor.epochs import highest_epoch
+from quorate.servers.sentinel.timings import FORCED_VOTE_TIMEOUT
 
 pytestmark = pytest.mark.slow
 

@@ -4,8 +4,8 @@ import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.sentinel.monitor.instances import FORCE_FAILOVER, RECONF_SLAVES
-from quorate.sentinel.protocol.resp import CommandError
+from quorate.servers.sentinel.monitor.instances import FORCE_FAILOVER, RECONF_SLAVES
+from quorate.servers.sentinel.protocol.resp import CommandError
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,8 @@ from tests.support.matrices import sliced
 
 from lab.simulation.sentinel.client import RedisCall
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.sentinel.monitor.instances import Promotion
-from quorate.sentinel.protocol.resp import command
+from quorate.servers.sentinel.monitor.instances import Promotion
+from quorate.servers.sentinel.protocol.resp import command
 
 STALL_MS = 5000
 

@@ -15,8 +15,8 @@ from lab.simulation.sentinel.run import SIMULATION
 from lab.simulation.sentinel.world import MASTER
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import StorageError
-from quorate.sentinel.protocol.master_health import MasterHealth, parse_health
-from quorate.sentinel.protocol.resp import ReplyError
+from quorate.servers.sentinel.protocol.master_health import MasterHealth, parse_health
+from quorate.servers.sentinel.protocol.resp import ReplyError
 
 pytestmark = pytest.mark.slow
 

@@ -3,10 +3,10 @@
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
-from quorate.sentinel.commands.sentinel_set import set_options
-from quorate.sentinel.monitor.instances import Following
-from quorate.sentinel.monitor.replicas.selection import candidates
-from quorate.sentinel.protocol.resp import ReplyError
+from quorate.servers.sentinel.commands.sentinel_set import set_options
+from quorate.servers.sentinel.monitor.instances import Following
+from quorate.servers.sentinel.monitor.replicas.selection import candidates
+from quorate.servers.sentinel.protocol.resp import ReplyError
 
 pytestmark = pytest.mark.slow
 

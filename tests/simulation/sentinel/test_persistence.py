@@ -6,7 +6,7 @@ import pytest
 from tests.simulation.sentinel.scenario import Scenario
 
 from quorate.errors import StorageError
-from quorate.sentinel.monitor.hello import HelloPublisher
+from quorate.servers.sentinel.monitor.hello import HelloPublisher
 
 
 def raise_epoch(scenario: Scenario, epoch: int) -> None:

@@ -5,7 +5,7 @@ from tests.simulation.sentinel.scenario import FIRST, Scenario
 
 from lab.simulation.sentinel.world import address_of, name_of
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.sentinel.monitor.instances import S_DOWN
+from quorate.servers.sentinel.monitor.instances import S_DOWN
 
 pytestmark = pytest.mark.slow
 

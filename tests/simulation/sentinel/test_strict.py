@@ -6,10 +6,10 @@ from tests.simulation.sentinel.scenario import FIRST, Scenario
 from lab.simulation.sentinel.acl import User
 from lab.simulation.sentinel.world import MASTER
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.sentinel.config.agreement_state import VALUE_MAX
-from quorate.sentinel.monitor.instances import O_DOWN
-from quorate.sentinel.monitor.strict.in_sync_set import REPLICAS_MAX, InSyncSet, Position, SetMember
-from quorate.sentinel.protocol.resp import ReplyError
+from quorate.servers.sentinel.config.agreement_state import VALUE_MAX
+from quorate.servers.sentinel.monitor.instances import O_DOWN
+from quorate.servers.sentinel.monitor.strict.in_sync_set import REPLICAS_MAX, InSyncSet, Position, SetMember
+from quorate.servers.sentinel.protocol.resp import ReplyError
 
 
 class Strict(Scenario):

@@ -9,8 +9,8 @@ from tests.simulation.sentinel.test_strict import Strict
 
 from lab.simulation.sentinel.world import MASTER
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.sentinel.monitor.monitor import NOT_SAVED
-from quorate.sentinel.protocol.resp import ReplyError
+from quorate.servers.sentinel.monitor.monitor import NOT_SAVED
+from quorate.servers.sentinel.protocol.resp import ReplyError
 
 pytestmark = pytest.mark.slow
 

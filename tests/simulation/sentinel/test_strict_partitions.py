@@ -21,7 +21,7 @@ from tests.simulation.sentinel.test_strict_liveness import block
 from lab.simulation.sentinel.client import RedisCall
 from lab.simulation.sentinel.redis import RedisServer
 from quorate.common.time_units import SECOND
-from quorate.sentinel.protocol.resp import Value, command
+from quorate.servers.sentinel.protocol.resp import Value, command
 
 SENTINELS, MASTER, REPLICAS = "Lab", "M", "xy"
 """L is the first leader, a and b are the other sentinels, M is the first master, and x and y are its replicas."""

@@ -7,7 +7,7 @@ from tests.simulation.sentinel.scenario import FIRST, Scenario
 from tests.support.matrices import sliced
 
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.sentinel.protocol.rdb_versions import can_load_rdb
+from quorate.servers.sentinel.protocol.rdb_versions import can_load_rdb
 
 pytestmark = pytest.mark.slow
 

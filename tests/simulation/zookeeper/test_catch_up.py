@@ -7,10 +7,10 @@ from tests.simulation.zookeeper.test_recovery import clients
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.zookeeper.workload import ZooKeeperWorkload
 from quorate.common.time_units import SECOND
-from quorate.consensus.zab.messages import ZabEntry
-from quorate.consensus.zab.replica import ServiceEvent
-from quorate.zookeeper.server import member
-from quorate.zookeeper.server.member import ZooKeeperMember
+from quorate.servers.consensus.zab.messages import ZabEntry
+from quorate.servers.consensus.zab.replica import ServiceEvent
+from quorate.servers.zookeeper.server import member
+from quorate.servers.zookeeper.server.member import ZooKeeperMember
 
 
 def test_learner_applies_its_history_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,8 +9,8 @@ from lab.simulation.zookeeper.member import CLIENT_PORT, address_of
 from quorate.cluster.services.zookeeper import SERVICE
 from quorate.cluster.verdict import verdict_of
 from quorate.common.health import Health
+from quorate.common.net.oneshot import OneShot
 from quorate.common.time_units import SECOND
-from quorate.net.oneshot import OneShot
 
 
 def evidence(ensemble: Ensemble, sid: int) -> Health | None:

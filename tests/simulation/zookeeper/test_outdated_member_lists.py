@@ -5,12 +5,12 @@ from tests.simulation.zookeeper.test_restore_crashes import StandaloneServer
 from tests.unit.zookeeper.persistence.data_dir import FOLDER, apply, create
 
 from quorate.common.disk import Write
-from quorate.consensus.zab.configuration import Configuration, parse
-from quorate.zookeeper.persistence.member_list_file import MemberListFile, ServedList
-from quorate.zookeeper.persistence.recovery import ACCEPTED_EPOCH, CURRENT_EPOCH, epoch_operations
-from quorate.zookeeper.persistence.snapshot import snapshot_file
-from quorate.zookeeper.server.membership import MembershipError
-from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.servers.consensus.zab.configuration import Configuration, parse
+from quorate.servers.zookeeper.persistence.member_list_file import MemberListFile, ServedList
+from quorate.servers.zookeeper.persistence.recovery import ACCEPTED_EPOCH, CURRENT_EPOCH, epoch_operations
+from quorate.servers.zookeeper.persistence.snapshot import snapshot_file
+from quorate.servers.zookeeper.server.membership import MembershipError
+from quorate.servers.zookeeper.tree.data_tree import DataTree
 
 ALONE = b"server.1=a:2888:3888\nversion=0"
 THREE = b"server.1=a:2888:3888\nserver.2=b:2888:3888\nserver.3=c:2888:3888\nversion=0"

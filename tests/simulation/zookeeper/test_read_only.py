@@ -6,10 +6,10 @@ from lab.checkers.history import NEVER, Operation
 from lab.simulation.zookeeper.client import ZooKeeperClient
 from quorate.common.disk import Write
 from quorate.common.time_units import SECOND
-from quorate.consensus.zab.messages import State, first_zxid
-from quorate.zookeeper.persistence.recovery import snapshot_paths
-from quorate.zookeeper.persistence.snapshot import snapshot_file
-from quorate.zookeeper.protocol.constants import CONFIG_NODE, Code
+from quorate.servers.consensus.zab.messages import State, first_zxid
+from quorate.servers.zookeeper.persistence.recovery import snapshot_paths
+from quorate.servers.zookeeper.persistence.snapshot import snapshot_file
+from quorate.servers.zookeeper.protocol.constants import CONFIG_NODE, Code
 
 
 def _ensemble() -> Ensemble:

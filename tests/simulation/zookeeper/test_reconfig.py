@@ -9,12 +9,12 @@ from tests.simulation.zookeeper.fault_free import quiet
 from lab.simulation.engine.run import Run
 from lab.simulation.zookeeper.member import CLIENT_PORT, address_of
 from lab.simulation.zookeeper.roster import SUPER_USER, server_line
+from quorate.clients.zookeeper import Client, Reply, requests
 from quorate.common.disk import Remove, Write
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consensus.zab.configuration import Address, PeerType, ServerSpec
-from quorate.consensus.zab.messages import State
-from quorate.zookeeper.client import Client, Reply, requests
-from quorate.zookeeper.protocol.constants import Code
+from quorate.servers.consensus.zab.configuration import Address, PeerType, ServerSpec
+from quorate.servers.consensus.zab.messages import State
+from quorate.servers.zookeeper.protocol.constants import Code
 
 
 class Ensemble:

@@ -13,20 +13,20 @@ from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.scheduler import RandomStream
 from quorate.common.disk import Sync, Write
+from quorate.common.net.http.message import Pending, Request
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consensus.superblock import Superblock
-from quorate.net.http.message import Pending, Request
 from quorate.runtime.process.usage import host_environment, usage
-from quorate.zookeeper.admin.commands import COMMAND_URL, AdminCommands
-from quorate.zookeeper.admin.member_status import MemberStatus
-from quorate.zookeeper.admin.privileged_commands import PrivilegedCommands
-from quorate.zookeeper.config.member_config import MemberConfig
-from quorate.zookeeper.persistence.member_list_file import MemberListFile
-from quorate.zookeeper.persistence.snapshot import snapshot_file
-from quorate.zookeeper.persistence.store import Store, StoreSettings
-from quorate.zookeeper.persistence.superblock import HistorySuperblock
-from quorate.zookeeper.server.member import ZooKeeperMember
-from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.servers.consensus.superblock import Superblock
+from quorate.servers.zookeeper.admin.commands import COMMAND_URL, AdminCommands
+from quorate.servers.zookeeper.admin.member_status import MemberStatus
+from quorate.servers.zookeeper.admin.privileged_commands import PrivilegedCommands
+from quorate.servers.zookeeper.config.member_config import MemberConfig
+from quorate.servers.zookeeper.persistence.member_list_file import MemberListFile
+from quorate.servers.zookeeper.persistence.snapshot import snapshot_file
+from quorate.servers.zookeeper.persistence.store import Store, StoreSettings
+from quorate.servers.zookeeper.persistence.superblock import HistorySuperblock
+from quorate.servers.zookeeper.server.member import ZooKeeperMember
+from quorate.servers.zookeeper.tree.data_tree import DataTree
 
 pytestmark = pytest.mark.slow
 

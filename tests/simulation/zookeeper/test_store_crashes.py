@@ -19,12 +19,12 @@ from lab.simulation.engine.machine import SimulatedEnvironment
 from lab.simulation.engine.scheduler import RandomStream
 from quorate.common.disk import Done, Write
 from quorate.common.time_units import MICROSECOND, MILLISECOND
-from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import StorageError
-from quorate.zookeeper.persistence.recovery import Recovery
-from quorate.zookeeper.persistence.store import Store, StoreSettings
-from quorate.zookeeper.persistence.txn_log import HEADER, SECTOR
-from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.servers.consensus.zab.messages import ZabEntry
+from quorate.servers.zookeeper.persistence.recovery import Recovery
+from quorate.servers.zookeeper.persistence.store import Store, StoreSettings
+from quorate.servers.zookeeper.persistence.txn_log import HEADER, SECTOR
+from quorate.servers.zookeeper.tree.data_tree import DataTree
 
 pytestmark = pytest.mark.slow
 

@@ -13,12 +13,12 @@ from tests.unit.zookeeper.tree_history import (
     random_step,
 )
 
-from quorate.zookeeper.persistence.snapshot import (
+from quorate.servers.zookeeper.persistence.snapshot import (
     load_snapshot_file,
     snapshot_file,
 )
-from quorate.zookeeper.tree.data_tree import DataTree
-from quorate.zookeeper.tree.quota import stats_path
+from quorate.servers.zookeeper.tree.data_tree import DataTree
+from quorate.servers.zookeeper.tree.quota import stats_path
 
 pytestmark = pytest.mark.slow
 

@@ -16,10 +16,10 @@ from lab.simulation.zookeeper.member import CLIENT_PORT, address_of
 from lab.simulation.zookeeper.workload import ZooKeeperWorkload
 from lab.simulation.zookeeper.world import MemberIncarnation, World
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.zookeeper.persistence import term_file
-from quorate.zookeeper.persistence.term_file import PATH
-from quorate.zookeeper.persistence.txn_log import FOLDER
-from quorate.zookeeper.server.history_guard import HistoryGuard
+from quorate.servers.zookeeper.persistence import term_file
+from quorate.servers.zookeeper.persistence.term_file import PATH
+from quorate.servers.zookeeper.persistence.txn_log import FOLDER
+from quorate.servers.zookeeper.server.history_guard import HistoryGuard
 
 Image = list[dict[str, Any]]
 

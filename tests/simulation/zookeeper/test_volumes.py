@@ -12,9 +12,9 @@ from lab.simulation.zookeeper.world import MemberIncarnation
 from quorate.common.disk import Sync, Write
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import QuorateError
-from quorate.zookeeper.persistence import set_aside
-from quorate.zookeeper.persistence.recovery import INITIALIZE
-from quorate.zookeeper.persistence.txn_log import FOLDER
+from quorate.servers.zookeeper.persistence import set_aside
+from quorate.servers.zookeeper.persistence.recovery import INITIALIZE
+from quorate.servers.zookeeper.persistence.txn_log import FOLDER
 
 ALL = (1, 2, 3)
 LOG, DATA = 0, 1

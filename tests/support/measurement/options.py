@@ -12,10 +12,10 @@ from pathlib import Path
 
 from tests.support.measurement.recorder import toml_keys
 
-from quorate.kafka.config import definitions, parser, security
-from quorate.kafka.config.supported import SUPPORTED_SETTINGS, has_effect
-from quorate.sentinel.config import directives, sentinel_directives
-from quorate.zookeeper.config import tls
+from quorate.servers.kafka.config import definitions, parser, security
+from quorate.servers.kafka.config.supported import SUPPORTED_SETTINGS, has_effect
+from quorate.servers.sentinel.config import directives, sentinel_directives
+from quorate.servers.zookeeper.config import tls
 
 DOCS = Path(__file__).parents[3] / "docs"
 

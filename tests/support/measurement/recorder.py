@@ -61,8 +61,8 @@ class Recorder:
             "quorate.runtime.disk.file_disk": {"FileDisk.discard": self._operation},
             "quorate.common.properties": {"parse": self._properties},
             "quorate.common.toml": {"Table.__init__": self._table},
-            "quorate.sentinel.config.file": {"_Line.__new__": self._directive},
-            "quorate.kafka.config.definitions": {"check_topic": self._topic},
+            "quorate.servers.sentinel.config.file": {"_Line.__new__": self._directive},
+            "quorate.servers.kafka.config.definitions": {"check_topic": self._topic},
             "quorate.cli.main": {"_report": self._error},
         }
         """Hooks by module and function. Each is called with the result and the arguments after the function returns."""

@@ -60,7 +60,7 @@ def line_report(measurement: Measurement) -> Iterator[str]:
     total, executed = Counter[str](), Counter[str]()
     for file in sources():
         _, statements, _, missing, _ = analysis.analysis2(str(PACKAGE / file))
-        for part in (file.partition("/")[0] if "/" in file else "(top level)", "all"):
+        for part in (file.removeprefix("servers/").partition("/")[0] if "/" in file else "(top level)", "all"):
             total[part] += len(statements)
             executed[part] += len(statements) - len(missing)
     yield f"Statements executed by {measurement.processes} real processes:"

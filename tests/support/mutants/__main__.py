@@ -23,17 +23,19 @@ from tests.support.mutants.operators import KINDS, SWITCH_MODULE, Mutant, instru
 from tests.support.mutants.runner import Result, Runner
 
 SAFETY_CODE = """
-    consensus
-    kafka/replication kafka/log kafka/coordinator
+    servers/consensus
+    servers/kafka/replication servers/kafka/log servers/kafka/coordinator
     transactions/protocol transactions/logs transactions/database_log
-    sentinel/monitor
-    registry/state
-    consul/acl consul/endpoints/acl consul/agent/token_cache.py consul/agent/tokens.py consul/http/router.py
-    consul/catalog/listing.py consul/catalog/blocking_queries.py consul/endpoints/txn
-    kafka/apis/authorization kafka/apis/admin/acls.py kafka/controller/acls.py kafka/metadata/acls.py
-    kafka/security/authorizer.py
-    sentinel/commands/acl.py sentinel/server/acl.py sentinel/server/users.py
-    zookeeper/protocol/acl.py zookeeper/server/auth.py zookeeper/tree/permissions.py
+    servers/sentinel/monitor
+    servers/registry/state
+    servers/consul/acl servers/consul/endpoints/acl servers/consul/agent/token_cache.py servers/consul/agent/tokens.py
+    servers/consul/http/router.py
+    servers/consul/catalog/listing.py servers/consul/catalog/blocking_queries.py servers/consul/endpoints/txn
+    servers/kafka/apis/authorization servers/kafka/apis/admin/acls.py servers/kafka/controller/acls.py
+    servers/kafka/metadata/acls.py
+    servers/kafka/security/authorizer.py
+    servers/sentinel/commands/acl.py servers/sentinel/server/acl.py servers/sentinel/server/users.py
+    servers/zookeeper/protocol/acl.py servers/zookeeper/server/auth.py servers/zookeeper/tree/permissions.py
 """
 TIERS = ("tests/integration", "tests/simulation", "tests/unit")
 SELECTION = ("-m", "not soak and not compat", "--ignore=tests/integration/harness")

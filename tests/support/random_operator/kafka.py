@@ -20,8 +20,8 @@ from tests.support.processes import SMALL_JAVA
 from tests.support.random_operator.servers import ATTEMPT_S, HOST, Servers
 from tests.support.random_operator.system import System
 
-from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
-from quorate.kafka.protocol.batches import Record, batches, build
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
+from quorate.servers.kafka.protocol.batches import Record, batches, build
 
 _REPLICATED, _SINGLE = "replicated", "unreplicated"
 """The topics with the records. The second has one partition for each of the first members."""

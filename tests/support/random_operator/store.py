@@ -9,8 +9,8 @@ from tests.support import corruption
 from tests.support.random_operator.servers import ATTEMPT_S, Servers
 from tests.support.random_operator.system import System
 
+from quorate.clients.kv.sync import Client
 from quorate.errors import QuorateError
-from quorate.kv.client.sync import Client
 
 _LINK_BYTES_PER_S = 1 << 20
 _BALLAST = bytes(1 << 18)

@@ -10,7 +10,7 @@ from tests.support.random_operator.system import System
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body
 
 from quorate.common.jute import Reader, pack_string
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 _SNAP_COUNT = 10
 _SETTINGS = ("tickTime=500", "initLimit=20", "syncLimit=20", "4lw.commands.whitelist=*", "admin.enableServer=false")

@@ -12,7 +12,7 @@ from lab.checkers.zookeeper import Replay, check, differences
 from lab.checkers.zookeeper.order import zxid_of
 from lab.simulation.zookeeper import options as swarm
 from lab.simulation.zookeeper.run import Run
-from quorate.zookeeper.protocol.txns import Create, CreateSession, Error, SetData, Txn, unpack_txn
+from quorate.servers.zookeeper.protocol.txns import Create, CreateSession, Error, SetData, Txn, unpack_txn
 
 pytestmark = pytest.mark.slow
 

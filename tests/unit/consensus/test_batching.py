@@ -4,8 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.batching import FULL, HELD_MAX, LINGER_MIN, SIBLINGS, Batching
-from quorate.consensus.contract import NEVER
+from quorate.servers.consensus.batching import FULL, HELD_MAX, LINGER_MIN, SIBLINGS, Batching
+from quorate.servers.consensus.contract import NEVER
 
 START = 1000 * MILLISECOND
 

@@ -5,8 +5,8 @@ from collections.abc import Iterable
 from tests.support.clock import Clock
 
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.contract import NEVER
-from quorate.consensus.driver import Driver
+from quorate.servers.consensus.contract import NEVER
+from quorate.servers.consensus.driver import Driver
 
 
 class Recorder(Driver):

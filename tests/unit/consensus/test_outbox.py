@@ -2,8 +2,8 @@
 
 import pytest
 
-from quorate.consensus.contract import Outbox
-from quorate.consensus.zab.messages import Ping
+from quorate.servers.consensus.contract import Outbox
+from quorate.servers.consensus.zab.messages import Ping
 
 PROMISE = Ping(1)
 OTHER = Ping(2)

@@ -6,8 +6,8 @@ import pytest
 from tests.support.clock import Clock
 from tests.unit.consensus.paxos.harness import ManualDisk, after_power_loss
 
-from quorate.consensus.superblock import FILE, Superblock, read
 from quorate.errors import CorruptionError
+from quorate.servers.consensus.superblock import FILE, Superblock, read
 
 
 def stored(member: int, body: bytes) -> ManualDisk:

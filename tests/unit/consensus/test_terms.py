@@ -2,8 +2,8 @@
 
 import pytest
 
-from quorate.consensus.terms import TERMS_MAX, Position, Term, TermHistory, Terms, appended
 from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.terms import TERMS_MAX, Position, Term, TermHistory, Terms, appended
 
 FIRST = Term(1, 0xA, 1, 0, (1, 2, 3))
 SECOND = Term(11, 0xB, 2, 0, (2, 3))

@@ -17,6 +17,7 @@ from quorate.console.router import _SECTIONS
 from quorate.faults import protocols
 
 PACKAGE = Path(console.__file__).parent
+MODULES = [*PACKAGE.rglob("*.py"), PACKAGE.parent / "servers/node/consul/local_catalog.py"]
 TEMPLATES = sorted(PACKAGE.glob("templates/*.html"))
 NAMES = {"", "Quorate", "Kafka", "ZooKeeper", "Consul", "Eureka", "ACL", "ID", "PID", "UTC", "zxid", "EN", "English"}
 """The words that are the same in both languages."""
@@ -69,7 +70,7 @@ def in_tables() -> Iterator[str]:
 
 
 def test_no_translation_is_missing_or_unused() -> None:
-    used = IN_VARIABLES.union(in_tables(), *map(in_python, PACKAGE.rglob("*.py")), *map(in_template, TEMPLATES))
+    used = IN_VARIABLES.union(in_tables(), *map(in_python, MODULES), *map(in_template, TEMPLATES))
     missing, unused = used - NAMES - set(chinese()), set(chinese()) - used
     assert not missing | unused, f"missing: {sorted(missing)}, unused: {sorted(unused)}"
 

@@ -4,12 +4,12 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
+from quorate.cluster.inspection.kafka import Group, GroupOffset
 from quorate.console.history import Plots
 from quorate.console.query import Query, url
 from quorate.console.values import display_of, visible
 from quorate.console.views.kafka import total_lag
 from quorate.errors import UsageError
-from quorate.inspection.kafka import Group, GroupOffset
 
 pytestmark = pytest.mark.slow
 

@@ -10,10 +10,16 @@ from tests.support.tokens import put_tokens
 from tests.support.virtual_consul import Exchange, VirtualConsul
 from tests.support.virtual_servers import VirtualServers
 
-from quorate.consul.acl.resolver import HIDDEN, MANAGEMENT, AclResolver, Authorizer
-from quorate.consul.endpoints.acl import token_store
-from quorate.consul.endpoints.acl.token_store import ANONYMOUS_ID, GLOBAL_MANAGEMENT_ID, POLICIES, TOKENS, TokenStore
-from quorate.registry.state.replica import Plan
+from quorate.servers.consul.acl.resolver import HIDDEN, MANAGEMENT, AclResolver, Authorizer
+from quorate.servers.consul.endpoints.acl import token_store
+from quorate.servers.consul.endpoints.acl.token_store import (
+    ANONYMOUS_ID,
+    GLOBAL_MANAGEMENT_ID,
+    POLICIES,
+    TOKENS,
+    TokenStore,
+)
+from quorate.servers.registry.state.replica import Plan
 
 pytestmark = pytest.mark.slow
 

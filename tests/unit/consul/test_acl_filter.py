@@ -6,9 +6,9 @@ from unittest.mock import patch
 import pytest
 from tests.support.virtual_agents import Cluster
 
-from quorate.consul.acl.resolver import AclResolver, Authorizer
-from quorate.consul.acl.rules import Rules
-from quorate.consul.catalog import query_params
+from quorate.servers.consul.acl.resolver import AclResolver, Authorizer
+from quorate.servers.consul.acl.rules import Rules
+from quorate.servers.consul.catalog import query_params
 
 pytestmark = pytest.mark.slow
 

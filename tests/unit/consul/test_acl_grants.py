@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from quorate.consul.acl.resolver import ZERO_TIME
-from quorate.consul.acl.rules import Rule, Rules
-from quorate.consul.endpoints.acl.expiration import format_time, parse_expiration
-from quorate.consul.endpoints.acl.grants import identity_rules, identity_services, parse_grants
-from quorate.consul.errors import HttpError
-from quorate.consul.http.go_json import Fields
+from quorate.servers.consul.acl.resolver import ZERO_TIME
+from quorate.servers.consul.acl.rules import Rule, Rules
+from quorate.servers.consul.endpoints.acl.expiration import format_time, parse_expiration
+from quorate.servers.consul.endpoints.acl.grants import identity_rules, identity_services, parse_grants
+from quorate.servers.consul.protocol.errors import HttpError
+from quorate.servers.consul.protocol.go_json import Fields
 
 NOW_MS = 1_800_000_000_000
 

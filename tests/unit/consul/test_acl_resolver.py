@@ -4,10 +4,10 @@ from base64 import b64encode
 
 import pytest
 
-from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver, Authorizer, token_of
-from quorate.consul.acl.rules import Rules, parse
-from quorate.consul.errors import NO_LEADER, HttpError
-from quorate.net.http.message import Request, Response
+from quorate.common.net.http.message import Request, Response
+from quorate.servers.consul.acl.resolver import ACLS_DISABLED, AclResolver, Authorizer, token_of
+from quorate.servers.consul.acl.rules import Rules, parse
+from quorate.servers.consul.protocol.errors import NO_LEADER, HttpError
 
 
 def resolver() -> AclResolver:

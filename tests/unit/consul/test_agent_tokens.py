@@ -3,14 +3,14 @@
 import pytest
 from tests.support.virtual_agents import Agent, VirtualWorld
 
-from quorate.consul.acl.resolver import Authorizer
-from quorate.consul.acl.rules import Rules, parse
-from quorate.consul.agent.journal import Journal
-from quorate.consul.agent.tokens import AgentTokens
-from quorate.consul.config import AgentConfig
-from quorate.consul.config.model import AclConfig
-from quorate.consul.errors import HttpError
-from quorate.net.http.message import Pending, Request, Response
+from quorate.common.net.http.message import Pending, Request, Response
+from quorate.servers.consul.acl.resolver import Authorizer
+from quorate.servers.consul.acl.rules import Rules, parse
+from quorate.servers.consul.agent.journal import Journal
+from quorate.servers.consul.agent.tokens import AgentTokens
+from quorate.servers.consul.config import AgentConfig
+from quorate.servers.consul.config.model import AclConfig
+from quorate.servers.consul.protocol.errors import HttpError
 
 pytestmark = pytest.mark.slow
 

@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 from tests.support.virtual_consul import VirtualConsul
 from tests.support.virtual_servers import VirtualServers
 
-from quorate.consul.http import body_cache
-from quorate.consul.http.body_cache import BodyCache
-from quorate.consul.kv import json as kv_json
-from quorate.consul.kv.json import item_json, items_body
-from quorate.kv.protocol.items import StoredItem, StoredLease
+from quorate.servers.consul.http import body_cache
+from quorate.servers.consul.http.body_cache import BodyCache
+from quorate.servers.consul.kv import json as kv_json
+from quorate.servers.consul.kv.json import item_json, items_body
+from quorate.servers.kv.protocol.items import StoredItem, StoredLease
 
 pytestmark = pytest.mark.slow
 

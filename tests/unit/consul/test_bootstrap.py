@@ -13,14 +13,14 @@ from lab.simulation.engine.network import Network, NetworkConditions
 from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from lab.simulation.engine.trace import Trace
 from quorate.common.environment import BaseHandler, Connection
+from quorate.common.net.http.message import Request, Response
+from quorate.common.net.http.server import HttpServer
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consul.server import state as records
-from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
-from quorate.consul.server.server_membership import ServerMembership
-from quorate.consul.server.state import Contact, State, Status, Voters
 from quorate.errors import CorruptionError
-from quorate.net.http.message import Request, Response
-from quorate.net.http.server import HttpServer
+from quorate.servers.consul.server import state as records
+from quorate.servers.consul.server.multiplexer import Channel, Multiplexer, Route
+from quorate.servers.consul.server.server_membership import ServerMembership
+from quorate.servers.consul.server.state import Contact, State, Status, Voters
 
 SERVER_PORT, AGENT_PORT = 8300, 8301
 ALL = -1

@@ -4,12 +4,12 @@ import dns.message
 import pytest
 from tests.support.virtual_servers import VirtualServers
 
-from quorate.consul.acl.resolver import ACLS_DISABLED
-from quorate.consul.dns.protocol import Lookup
-from quorate.consul.dns.server import DnsServer
-from quorate.consul.dns.settings import DnsSettings
-from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
-from quorate.registry.state.records import Instance, Node
+from quorate.servers.consul.acl.resolver import ACLS_DISABLED
+from quorate.servers.consul.dns.protocol import Lookup
+from quorate.servers.consul.dns.server import DnsServer
+from quorate.servers.consul.dns.settings import DnsSettings
+from quorate.servers.consul.endpoints.query.prepared_queries import QueryEndpoints
+from quorate.servers.registry.state.records import Instance, Node
 
 pytestmark = pytest.mark.slow
 

@@ -5,9 +5,9 @@ from tests.support.clock import Clock
 from tests.support.fake_connection import FakeConnection
 
 from quorate.common.time_units import MILLISECOND
-from quorate.consul.dns.frontend import Respond
-from quorate.consul.dns.tcp import CONNECTIONS_MAX, IDLE_TIMEOUT, QUERIES_PER_TURN, DnsTcpServer
 from quorate.runtime.net.stream import WRITE_HIGH_WATER
+from quorate.servers.consul.dns.frontend import Respond
+from quorate.servers.consul.dns.tcp import CONNECTIONS_MAX, IDLE_TIMEOUT, QUERIES_PER_TURN, DnsTcpServer
 
 pytestmark = pytest.mark.slow
 

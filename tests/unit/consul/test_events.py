@@ -3,7 +3,7 @@
 import pytest
 from tests.support.virtual_agents import Agent, Cluster
 
-from quorate.consul.endpoints.event import KEPT_MAX
+from quorate.servers.consul.endpoints.event import KEPT_MAX
 
 pytestmark = pytest.mark.slow
 

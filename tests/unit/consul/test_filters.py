@@ -7,9 +7,9 @@ import pytest
 from tests.support import soaking
 
 from quorate.common.regex import Regex, RegexError
-from quorate.consul.catalog.filters import DEPTH_MAX, LENGTH_MAX, compile_filter
-from quorate.consul.catalog.selectors import INSTANCE
-from quorate.consul.errors import HttpError
+from quorate.servers.consul.catalog.filters import DEPTH_MAX, LENGTH_MAX, compile_filter
+from quorate.servers.consul.catalog.selectors import INSTANCE
+from quorate.servers.consul.protocol.errors import HttpError
 
 pytestmark = pytest.mark.slow
 

@@ -3,9 +3,9 @@
 import pytest
 from tests.support.virtual_consul import VirtualConsul
 
-from quorate.consul.catalog import topics
-from quorate.registry.state.catalog import Catalog
-from quorate.registry.state.records import CRITICAL, PASSING, Check, Instance, Node, Record
+from quorate.servers.consul.catalog import topics
+from quorate.servers.registry.state.catalog import Catalog
+from quorate.servers.registry.state.records import CRITICAL, PASSING, Check, Instance, Node, Record
 
 
 def put(catalog: Catalog, record: Record) -> None:

@@ -5,12 +5,12 @@ tests/compat compares individual responses with Consul's.
 
 import pytest
 
-from quorate.consul.catalog.definitions import decode_definition, parse_agent_check, parse_service
-from quorate.consul.catalog.json import health_json
-from quorate.consul.dns.names import Question, question
-from quorate.consul.errors import HttpError
-from quorate.registry.state.hosts import implied_node, node_name
-from quorate.registry.state.records import Instance, Node, pack, unpack_instance
+from quorate.servers.consul.catalog.definitions import decode_definition, parse_agent_check, parse_service
+from quorate.servers.consul.catalog.json import health_json
+from quorate.servers.consul.dns.names import Question, question
+from quorate.servers.consul.protocol.errors import HttpError
+from quorate.servers.registry.state.hosts import implied_node, node_name
+from quorate.servers.registry.state.records import Instance, Node, pack, unpack_instance
 
 pytestmark = pytest.mark.slow
 

@@ -8,16 +8,16 @@ from typing import Any
 import pytest
 from tests.support.virtual_agents import PORT, Agent, Cluster, Server
 
-from quorate.consul.acl.resolver import AclResolver
-from quorate.consul.agent.journal import FOLDER
-from quorate.consul.config.model import AclConfig
-from quorate.consul.dns import protocol as dns
-from quorate.consul.dns.frontend import UPSTREAM_TIMEOUT
-from quorate.consul.http.parameters import NODE_HEADER
-from quorate.consul.rpc import protocol
-from quorate.net.backlog import UNREAD_MAX
-from quorate.registry.state import transaction
-from quorate.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Key, Node, pack
+from quorate.common.net.backlog import UNREAD_MAX
+from quorate.servers.consul.acl.resolver import AclResolver
+from quorate.servers.consul.agent.journal import FOLDER
+from quorate.servers.consul.config.model import AclConfig
+from quorate.servers.consul.dns import protocol as dns
+from quorate.servers.consul.dns.frontend import UPSTREAM_TIMEOUT
+from quorate.servers.consul.http.parameters import NODE_HEADER
+from quorate.servers.consul.rpc import protocol
+from quorate.servers.registry.state import transaction
+from quorate.servers.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Key, Node, pack
 
 pytestmark = pytest.mark.slow
 

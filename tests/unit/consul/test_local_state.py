@@ -12,24 +12,24 @@ from lab.simulation.engine.disk.device import VirtualDisk
 from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.common.disk import Write
+from quorate.common.net.http.message import Pending, Request, Response
 from quorate.common.time_units import MILLISECOND
-from quorate.consul.acl.resolver import AclResolver, Authorizer
-from quorate.consul.acl.rules import Rules, parse
-from quorate.consul.agent.aliases import AliasChecks
-from quorate.consul.agent.definitions import parse_definitions
-from quorate.consul.agent.endpoints.routes import agent_endpoints
-from quorate.consul.agent.health import LocalHealth
-from quorate.consul.agent.journal import FOLDER, PATH, Journal
-from quorate.consul.agent.reload import merge_reloaded
-from quorate.consul.agent.state import LocalState
-from quorate.consul.agent.takeover import read_consul_data
-from quorate.consul.agent.tokens import AgentTokens
-from quorate.consul.config.model import AclConfig, AgentConfig, Definition, TlsConfig
-from quorate.consul.errors import HttpError
-from quorate.consul.http.router import Router
 from quorate.errors import ConfigError, CorruptionError
-from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.state.records import ALIAS, CRITICAL, PASSING, SCRIPT, TCP, TTL, WARNING, Check, Instance
+from quorate.servers.consul.acl.resolver import AclResolver, Authorizer
+from quorate.servers.consul.acl.rules import Rules, parse
+from quorate.servers.consul.agent.aliases import AliasChecks
+from quorate.servers.consul.agent.definitions import parse_definitions
+from quorate.servers.consul.agent.endpoints.routes import agent_endpoints
+from quorate.servers.consul.agent.health import LocalHealth
+from quorate.servers.consul.agent.journal import FOLDER, PATH, Journal
+from quorate.servers.consul.agent.reload import merge_reloaded
+from quorate.servers.consul.agent.state import LocalState
+from quorate.servers.consul.agent.takeover import read_consul_data
+from quorate.servers.consul.agent.tokens import AgentTokens
+from quorate.servers.consul.config.model import AclConfig, AgentConfig, Definition, TlsConfig
+from quorate.servers.consul.http.router import Router
+from quorate.servers.consul.protocol.errors import HttpError
+from quorate.servers.registry.state.records import ALIAS, CRITICAL, PASSING, SCRIPT, TCP, TTL, WARNING, Check, Instance
 
 CONFIG = AgentConfig("a", "00000000-0000-0000-0000-00000000000a")
 HEARTBEAT = Check("beat", "Beat", kind=TTL, ttl_ms=10_000)

@@ -6,14 +6,14 @@ from typing import Any
 import pytest
 from tests.support.virtual_agents import Agent, Cluster, Host
 
-from quorate.consul.acl.resolver import AclResolver, token_of
-from quorate.consul.agent.state import ServiceDefinition
-from quorate.consul.catalog.definitions import decode_definition, parse_service
-from quorate.consul.config.model import AclConfig
-from quorate.consul.endpoints.acl.token_store import TOKENS
-from quorate.consul.errors import HttpError
-from quorate.consul.kv.json import NO_LEASE, known_lease_of
-from quorate.net.http.message import Pending, Request, Response
+from quorate.common.net.http.message import Pending, Request, Response
+from quorate.servers.consul.acl.resolver import AclResolver, token_of
+from quorate.servers.consul.agent.state import ServiceDefinition
+from quorate.servers.consul.catalog.definitions import decode_definition, parse_service
+from quorate.servers.consul.config.model import AclConfig
+from quorate.servers.consul.endpoints.acl.token_store import TOKENS
+from quorate.servers.consul.kv.json import NO_LEASE, known_lease_of
+from quorate.servers.consul.protocol.errors import HttpError
 
 pytestmark = pytest.mark.slow
 

@@ -9,20 +9,21 @@ import pytest
 from tests.support import virtual_agents
 
 from lab.simulation.registry.instances import register
+from quorate.clients.zookeeper import requests
+from quorate.common.net.backlog import Backlog
+from quorate.common.net.http.message import Pending, Request, Response
 from quorate.common.time_units import SECOND
-from quorate.consul.acl.resolver import ACLS_DISABLED
-from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
-from quorate.consul.endpoints.registry_routes import endpoints
-from quorate.consul.http.router import Router
-from quorate.eureka.endpoints import EurekaEndpoints
-from quorate.eureka.instance_info import DATA_CENTER_CLASS
-from quorate.eureka.settings import EurekaSettings
-from quorate.net.backlog import Backlog
-from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.curator import bridge
-from quorate.registry.state.hosts import host_of_node, node_name
-from quorate.registry.state.records import (
+from quorate.servers.consul.acl.resolver import ACLS_DISABLED
+from quorate.servers.consul.catalog.backend import CatalogBackend
+from quorate.servers.consul.endpoints.query.prepared_queries import QueryEndpoints
+from quorate.servers.consul.endpoints.registry_routes import endpoints
+from quorate.servers.consul.http.router import Router
+from quorate.servers.eureka.endpoints import EurekaEndpoints
+from quorate.servers.eureka.instance_info import DATA_CENTER_CLASS
+from quorate.servers.eureka.settings import EurekaSettings
+from quorate.servers.registry.curator import bridge
+from quorate.servers.registry.state.hosts import host_of_node, node_name
+from quorate.servers.registry.state.records import (
     CRITICAL,
     OUT_OF_SERVICE,
     PASSING,
@@ -33,9 +34,8 @@ from quorate.registry.state.records import (
     Instance,
     Node,
 )
-from quorate.zookeeper.client import requests
-from quorate.zookeeper.protocol.acl import AclEntry, intern_acl
-from quorate.zookeeper.protocol.constants import ALL, READ
+from quorate.servers.zookeeper.protocol.acl import AclEntry, intern_acl
+from quorate.servers.zookeeper.protocol.constants import ALL, READ
 
 pytestmark = pytest.mark.slow
 

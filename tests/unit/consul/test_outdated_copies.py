@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 from tests.support.virtual_servers import VirtualServers
 
-from quorate.consul.acl.resolver import AclResolver
+from quorate.servers.consul.acl.resolver import AclResolver
 
 NODE = {"Node": "n", "Address": "10.9.9.9", "Service": {"Service": "web"}}
 ROOT = "token=root"

@@ -8,11 +8,11 @@ import dns.message
 import pytest
 from tests.support.virtual_agents import Cluster
 
-from quorate.consul.acl.resolver import AclResolver
-from quorate.consul.config.model import AclConfig
-from quorate.consul.dns import protocol
-from quorate.consul.errors import HttpError
-from quorate.net.http.message import Request
+from quorate.common.net.http.message import Request
+from quorate.servers.consul.acl.resolver import AclResolver
+from quorate.servers.consul.config.model import AclConfig
+from quorate.servers.consul.dns import protocol
+from quorate.servers.consul.protocol.errors import HttpError
 
 pytestmark = pytest.mark.slow
 

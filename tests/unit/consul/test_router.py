@@ -7,13 +7,13 @@ import pytest
 from tests.support.virtual_consul import Exchange, VirtualConsul
 
 from quorate.common.environment import Environment
-from quorate.consul.acl.rights import PER_RESOURCE
-from quorate.consul.errors import HttpError
-from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
-from quorate.consul.http.responses import json_response
-from quorate.consul.http.router import Endpoint
-from quorate.kv.server.barrier import HOLD_TIMEOUT
-from quorate.net.http.message import Pending, Request, Response
+from quorate.common.net.http.message import Pending, Request, Response
+from quorate.servers.consul.acl.rights import PER_RESOURCE
+from quorate.servers.consul.http.blocking_query import BlockingQuery, QueryResult
+from quorate.servers.consul.http.responses import json_response
+from quorate.servers.consul.http.router import Endpoint
+from quorate.servers.consul.protocol.errors import HttpError
+from quorate.servers.kv.server.barrier import HOLD_TIMEOUT
 
 pytestmark = pytest.mark.slow
 

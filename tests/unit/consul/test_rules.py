@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from quorate.consul.acl.rules import Rules, parse
+from quorate.servers.consul.acl.rules import Rules, parse
 
 pytestmark = pytest.mark.slow
 

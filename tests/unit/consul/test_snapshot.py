@@ -9,13 +9,13 @@ from tests.support.virtual_consul import HTTP
 from tests.support.virtual_servers import VirtualServers
 
 from lab.simulation.paxos.digest import digest_of
-from quorate.consul.endpoints.snapshot import archive
-from quorate.consul.rpc.agent_membership import AgentMembership
-from quorate.consul.rpc.member import AgentMember
-from quorate.kv.protocol.commands import STAGED_ROW
-from quorate.kv.protocol.rows import Row, pack_row
-from quorate.kv.store.backup import SKIPPED
-from quorate.registry.state.records import Instance, pack
+from quorate.servers.consul.endpoints.snapshot import archive
+from quorate.servers.consul.rpc.agent_membership import AgentMembership
+from quorate.servers.consul.rpc.member import AgentMember
+from quorate.servers.kv.protocol.commands import STAGED_ROW
+from quorate.servers.kv.protocol.rows import Row, pack_row
+from quorate.servers.kv.store.backup import SKIPPED
+from quorate.servers.registry.state.records import Instance, pack
 
 NODE = {"Node": "n", "Address": "10.9.9.9", "Check": {"CheckID": "serfHealth", "Status": "passing"}}
 

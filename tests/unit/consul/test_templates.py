@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from tests.support.virtual_servers import VirtualServers
 
-from quorate.consul.endpoints.query.templates import TemplateError, render
+from quorate.servers.consul.endpoints.query.templates import TemplateError, render
 
 pytestmark = pytest.mark.slow
 

@@ -5,11 +5,11 @@ from typing import Any
 import pytest
 from tests.support.virtual_agents import Agent, Call, Cluster, VirtualWorld
 
-from quorate.consul.acl.resolver import AclResolver
-from quorate.consul.agent import token_cache
-from quorate.consul.config import AgentConfig
-from quorate.consul.config.model import AclConfig
-from quorate.net.http.message import Pending, Request
+from quorate.common.net.http.message import Pending, Request
+from quorate.servers.consul.acl.resolver import AclResolver
+from quorate.servers.consul.agent import token_cache
+from quorate.servers.consul.config import AgentConfig
+from quorate.servers.consul.config.model import AclConfig
 
 pytestmark = pytest.mark.slow
 

@@ -8,14 +8,14 @@ import dns.reversename
 import pytest
 from tests.support.virtual_servers import VirtualServers
 
-from quorate.consul.acl.resolver import ACLS_DISABLED
-from quorate.consul.dns.protocol import Lookup
-from quorate.consul.dns.server import DnsServer
-from quorate.consul.dns.settings import DnsSettings
-from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
-from quorate.kv.protocol.items import StoredItem, StoredLease
-from quorate.kv.store.mvcc import MvccStore
-from quorate.registry.state.records import Instance, Node
+from quorate.servers.consul.acl.resolver import ACLS_DISABLED
+from quorate.servers.consul.dns.protocol import Lookup
+from quorate.servers.consul.dns.server import DnsServer
+from quorate.servers.consul.dns.settings import DnsSettings
+from quorate.servers.consul.endpoints.query.prepared_queries import QueryEndpoints
+from quorate.servers.kv.protocol.items import StoredItem, StoredLease
+from quorate.servers.kv.store.mvcc import MvccStore
+from quorate.servers.registry.state.records import Instance, Node
 
 pytestmark = pytest.mark.slow
 

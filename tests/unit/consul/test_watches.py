@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 from tests.support.virtual_agents import Cluster
 
-from quorate.consul.agent.watches import Watches
-from quorate.consul.config import load
-from quorate.consul.config.model import WatchConfig
 from quorate.errors import ConfigError
+from quorate.servers.consul.agent.watches import Watches
+from quorate.servers.consul.config import load
+from quorate.servers.consul.config.model import WatchConfig
 
 pytestmark = pytest.mark.slow
 

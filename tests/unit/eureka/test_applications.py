@@ -13,14 +13,14 @@ import pytest
 from tests.support.kafka_logs import VirtualTime
 
 from lab.simulation.engine.scheduler import Scheduler
-from quorate.eureka import listing
-from quorate.eureka.applications import Applications, _EncodedInstance
-from quorate.eureka.listing import JSON, XML, Format
-from quorate.eureka.xml_codec import parse
-from quorate.net.backlog import Backlog
-from quorate.registry.state.catalog import Catalog
-from quorate.registry.state.records import OUT_OF_SERVICE, Instance, Key
-from quorate.registry.timings import DELTA_RETENTION
+from quorate.common.net.backlog import Backlog
+from quorate.servers.eureka import listing
+from quorate.servers.eureka.applications import Applications, _EncodedInstance
+from quorate.servers.eureka.listing import JSON, XML, Format
+from quorate.servers.eureka.xml_codec import parse
+from quorate.servers.registry.state.catalog import Catalog
+from quorate.servers.registry.state.records import OUT_OF_SERVICE, Instance, Key
+from quorate.servers.registry.timings import DELTA_RETENTION
 
 pytestmark = pytest.mark.slow
 

@@ -5,15 +5,15 @@ import json
 from tests.support.virtual_servers import VirtualServers
 
 from lab.simulation.registry.instances import register
-from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.kv.backend import KvBackend
-from quorate.eureka.applications import Applications
-from quorate.eureka.leases import Leases
-from quorate.eureka.peers import Peers
-from quorate.eureka.settings import Peer
-from quorate.net.http.message import Request, Response
-from quorate.net.http.server import HttpServer
-from quorate.registry.state.records import Instance
+from quorate.common.net.http.message import Request, Response
+from quorate.common.net.http.server import HttpServer
+from quorate.servers.consul.catalog.backend import CatalogBackend
+from quorate.servers.consul.kv.backend import KvBackend
+from quorate.servers.eureka.applications import Applications
+from quorate.servers.eureka.leases import Leases
+from quorate.servers.eureka.peers import Peers
+from quorate.servers.eureka.settings import Peer
+from quorate.servers.registry.state.records import Instance
 
 PORT = 8761
 

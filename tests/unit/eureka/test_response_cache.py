@@ -4,16 +4,16 @@ import pytest
 from tests.support.virtual_servers import VirtualServers
 
 from lab.simulation.registry.instances import register
-from quorate.consul.acl.resolver import ACLS_DISABLED
-from quorate.consul.acl.rights import PER_RESOURCE
-from quorate.consul.http.router import Endpoint, Router
-from quorate.eureka.endpoints import EurekaEndpoints
-from quorate.eureka.listing import JSON, Format
-from quorate.eureka.response_cache import BYTES_MAX, UPDATE_INTERVAL, ResponseCache
-from quorate.eureka.settings import EurekaSettings
-from quorate.net.backlog import Backlog
-from quorate.net.http.message import Response
-from quorate.registry.state.records import Instance
+from quorate.common.net.backlog import Backlog
+from quorate.common.net.http.message import Response
+from quorate.servers.consul.acl.resolver import ACLS_DISABLED
+from quorate.servers.consul.acl.rights import PER_RESOURCE
+from quorate.servers.consul.http.router import Endpoint, Router
+from quorate.servers.eureka.endpoints import EurekaEndpoints
+from quorate.servers.eureka.listing import JSON, Format
+from quorate.servers.eureka.response_cache import BYTES_MAX, UPDATE_INTERVAL, ResponseCache
+from quorate.servers.eureka.settings import EurekaSettings
+from quorate.servers.registry.state.records import Instance
 
 pytestmark = pytest.mark.slow
 

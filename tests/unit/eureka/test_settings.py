@@ -2,9 +2,9 @@
 
 import pytest
 
-from quorate.consul.config import load
 from quorate.errors import ConfigError
-from quorate.eureka.settings import Peer, peer_of
+from quorate.servers.consul.config import load
+from quorate.servers.eureka.settings import Peer, peer_of
 
 pytestmark = pytest.mark.slow
 

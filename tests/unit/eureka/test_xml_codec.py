@@ -6,10 +6,10 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from quorate.eureka.instance_info import instance_info
-from quorate.eureka.statuses import SOURCE
-from quorate.eureka.xml_codec import CLASS, DEPTH_MAX, ENABLED, TEXT, element, parse
-from quorate.registry.state.records import Instance
+from quorate.servers.eureka.instance_info import instance_info
+from quorate.servers.eureka.statuses import SOURCE
+from quorate.servers.eureka.xml_codec import CLASS, DEPTH_MAX, ENABLED, TEXT, element, parse
+from quorate.servers.registry.state.records import Instance
 
 pytestmark = pytest.mark.slow
 

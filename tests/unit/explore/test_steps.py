@@ -15,7 +15,7 @@ from quorate.faults.capture import CAPTURE_MAX, Capture, Execution, Prepared
 from quorate.faults.protocols.postgres import PostgresAdapter
 from quorate.faults.protocols.postgres_wire import message
 from quorate.faults.protocols.redis import RedisAdapter
-from quorate.sentinel.protocol.resp import command
+from quorate.servers.sentinel.protocol.resp import command
 
 
 def shown(service: str, capture: Capture, fault: str = "") -> tuple[str, str]:

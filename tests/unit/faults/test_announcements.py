@@ -7,9 +7,9 @@ import pytest
 
 from quorate.errors import RemoteProtocolError
 from quorate.faults.announcements import kafka, sentinel
-from quorate.kafka.protocol import Api, Message, RequestHeader, decode_response, encode_request, encode_response
-from quorate.kafka.protocol.apis import NEVER, VERSIONS
-from quorate.sentinel.protocol.resp import Push, command, encode
+from quorate.servers.kafka.protocol import Api, Message, RequestHeader, decode_response, encode_request, encode_response
+from quorate.servers.kafka.protocol.apis import NEVER, VERSIONS
+from quorate.servers.sentinel.protocol.resp import Push, command, encode
 
 BROKER = {"host": "upstream", "port": 9092}
 

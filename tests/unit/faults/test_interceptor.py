@@ -18,10 +18,10 @@ from quorate.faults.kinds import KINDS
 from quorate.faults.protocols import consul, http, kafka, zookeeper
 from quorate.faults.request_log import LoggedRequest, LogWriter
 from quorate.faults.rule_book import RuleBook
-from quorate.kafka.protocol import Api, encode_request, encode_response
 from quorate.runtime.net.asyncio_environment import Interception
 from quorate.runtime.net.stream import WRITE_HIGH_WATER
-from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.servers.kafka.protocol import Api, encode_request, encode_response
+from quorate.servers.zookeeper.protocol.constants import Code, Op
 
 HANDSHAKE = pack(">iiqiqi16s", 44, 0, 0, 1000, 0, 16, b"")
 GREETING = pack(">iiiqi16s", 36, 0, 1000, 7, 16, b"")

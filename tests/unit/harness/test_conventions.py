@@ -11,20 +11,26 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize(
     ("files", "message"),
     [
-        ({"kv/a.py": 'def f(a):\n    """Do.\n\n    Args:\n        b: B.\n    """'}, "f has no parameter b"),
-        ({"kv/a.py": 'class C:\n    """A.\n\n    Args:\n        b: B.\n    """'}, "C has no parameter b"),
-        ({"kv/a.py": "def f():\n    import random"}, "only the types Random and UUID"),
-        ({"kv/a.py": "from uuid import uuid4"}, "only the types Random and UUID"),
+        ({"servers/kv/a.py": 'def f(a):\n    """Do.\n\n    Args:\n        b: B.\n    """'}, "f has no parameter b"),
+        ({"servers/kv/a.py": 'class C:\n    """A.\n\n    Args:\n        b: B.\n    """'}, "C has no parameter b"),
+        ({"servers/kv/a.py": "def f():\n    import random"}, "only the types Random and UUID"),
+        ({"servers/kv/a.py": "from uuid import uuid4"}, "only the types Random and UUID"),
         ({"node/a.py": "os.fsync(1)"}, "os.fsync is not portable"),
         ({"node/a.py": "from socket import SOCK_CLOEXEC"}, "socket.SOCK_CLOEXEC is not portable"),
         ({"node/a.py": 'open(f"/proc/{pid}/stat")'}, "macOS has no /proc/"),
-        ({"kv/a.py": "_SECOND = 10**9"}, "_SECOND defines a unit of time again"),
-        ({"kv/a.py": "WAIT_MS: Final = 5"}, "WAIT_MS has a unit in its name"),
-        ({"kv/a.py": "A, PAUSE_SECONDS_MAX = 1, 2"}, "PAUSE_SECONDS_MAX has a unit in its name"),
-        ({"kv/a.py": "datetime.now()"}, "must not read the clock"),
-        ({"kv/a.py": "class Client: ...", "kv/b.py": "class Client: ..."}, "kv has 2 classes named Client"),
-        ({"kv/a.py": "class Member: ...", "kafka/a.py": "class Member: ..."}, "quorate has 2 classes named Member"),
-        ({f"kv/m{number}.py": "" for number in range(26)}, "the folder has 26 modules"),
+        ({"servers/kv/a.py": "_SECOND = 10**9"}, "_SECOND defines a unit of time again"),
+        ({"servers/kv/a.py": "WAIT_MS: Final = 5"}, "WAIT_MS has a unit in its name"),
+        ({"servers/kv/a.py": "A, PAUSE_SECONDS_MAX = 1, 2"}, "PAUSE_SECONDS_MAX has a unit in its name"),
+        ({"servers/kv/a.py": "datetime.now()"}, "must not read the clock"),
+        (
+            {"servers/kv/a.py": "class Client: ...", "servers/kv/b.py": "class Client: ..."},
+            "kv has 2 classes named Client",
+        ),
+        (
+            {"servers/kv/a.py": "class Member: ...", "kafka/a.py": "class Member: ..."},
+            "quorate has 2 classes named Member",
+        ),
+        ({f"servers/kv/m{number}.py": "" for number in range(26)}, "the folder has 26 modules"),
     ],
 )
 def test_a_violation_is_reported(
@@ -60,9 +66,9 @@ def test_a_method_in_the_api_reference_describes_its_parameters(
     monkeypatch.chdir(tmp_path)
     base = f"class Base:\n    def put(self, a, b, *c):\n        {docstring!r}\n"
     files = {
-        conventions.API_REFERENCE / "kv.md": f"::: quorate.kv{options}\n",
-        conventions.PACKAGE / "kv/__init__.py": "from quorate.kv.a import Client\n__all__ = ['Client']",
-        conventions.PACKAGE / "kv/a.py": base + "class Client(Base):\n    'A client.'",
+        conventions.API_REFERENCE / "kv.md": f"::: quorate.servers.kv{options}\n",
+        conventions.PACKAGE / "servers/kv/__init__.py": "from quorate.servers.kv.a import Client\n__all__ = ['Client']",
+        conventions.PACKAGE / "servers/kv/a.py": base + "class Client(Base):\n    'A client.'",
     }
     for path, text in files.items():
         path.parent.mkdir(parents=True, exist_ok=True)

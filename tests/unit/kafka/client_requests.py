@@ -4,8 +4,8 @@ from typing import Any
 
 from tests.support.kafka_nodes import Client, Nodes
 
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.protocol.batches import Record, batches, build, records
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.protocol.batches import Record, batches, build, records
 
 
 def batch(*values: str, **header: Any) -> bytes:

@@ -6,15 +6,15 @@ from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import create, fetch, leader_of, produce, values
 
 from quorate.common.disk import Write
-from quorate.kafka.controller.features import SAFE_DOWNGRADE, UPGRADE
-from quorate.kafka.controller.result_builder import ELR_FEATURE
-from quorate.kafka.log.file_names import METADATA_POSITION, REJOINED, parse_folder
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.metadata.partition_state import PartitionState
-from quorate.kafka.protocol import Api
-from quorate.kafka.protocol.batches import Record, build
-from quorate.kafka.quorum.kraft_import import FOLDER
-from quorate.kafka.quorum.metadata_copy import COPY
+from quorate.servers.kafka.controller.features import SAFE_DOWNGRADE, UPGRADE
+from quorate.servers.kafka.controller.result_builder import ELR_FEATURE
+from quorate.servers.kafka.log.file_names import METADATA_POSITION, REJOINED, parse_folder
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.metadata.partition_state import PartitionState
+from quorate.servers.kafka.protocol import Api
+from quorate.servers.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.quorum.kraft_import import FOLDER
+from quorate.servers.kafka.quorum.metadata_copy import COPY
 
 SHORT_INTERVALS: dict[str, Any] = {
     "log_initial_task_delay_ms": 500,

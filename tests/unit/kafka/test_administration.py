@@ -22,12 +22,12 @@ from tests.unit.kafka.cluster_operations import (
 )
 from tests.unit.kafka.coordinator.transaction.transactional_client import Producer
 
-from quorate.kafka.controller import metadata_fetch
-from quorate.kafka.controller.result_builder import MIN_ISR
-from quorate.kafka.metadata.image import BROKER, TOPIC
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, build
-from quorate.kafka.replication.log_dirs import ReplicaMove
+from quorate.servers.kafka.controller import metadata_fetch
+from quorate.servers.kafka.controller.result_builder import MIN_ISR
+from quorate.servers.kafka.metadata.image import BROKER, TOPIC
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.protocol.batches import TRANSACTIONAL, Record, build
+from quorate.servers.kafka.replication.log_dirs import ReplicaMove
 
 pytestmark = pytest.mark.slow
 

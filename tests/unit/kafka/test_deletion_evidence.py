@@ -27,11 +27,11 @@ from tests.unit.kafka.cluster_operations import (
 
 from quorate.common.disk import Write
 from quorate.errors import UsageError
-from quorate.kafka.controller import metadata_fetch
-from quorate.kafka.log.loader import pack_topic_id
-from quorate.kafka.metadata.image import BROKER, TOPIC
-from quorate.kafka.protocol import Api, ErrorCode
-from quorate.kafka.quorum import member
+from quorate.servers.kafka.controller import metadata_fetch
+from quorate.servers.kafka.log.loader import pack_topic_id
+from quorate.servers.kafka.metadata.image import BROKER, TOPIC
+from quorate.servers.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.quorum import member
 
 METADATA = f"data/{member.FOLDER}"
 

@@ -9,7 +9,7 @@ from tests.unit.kafka.client_requests import batch, begin_produce, create, fetch
 
 from lab.simulation.engine.disk import device
 from quorate.errors import TooManyOpenFilesError
-from quorate.kafka.protocol import Api
+from quorate.servers.kafka.protocol import Api
 
 pytestmark = pytest.mark.slow
 

@@ -11,22 +11,22 @@ from tests.support.kafka_logs import START_MS, LogBench, batch
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.coordinator.group.group_requests import commit, committed, coordinator, create
 
-from quorate.kafka.apis.metadata import MetadataApis
-from quorate.kafka.controller import alter_partition
-from quorate.kafka.coordinator import loader
-from quorate.kafka.coordinator.group import shard
-from quorate.kafka.coordinator.group.consumer.topics import TopicResolver
-from quorate.kafka.coordinator.turn_queue import TurnQueue
-from quorate.kafka.log import directory
-from quorate.kafka.log.checkpoints import pack_offsets, unpack_offsets
-from quorate.kafka.log.cleaner import cleaner
-from quorate.kafka.log.file_names import HIGH_WATERMARKS, RECOVERY_POINTS, START_OFFSETS, TOPIC_IDS
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.metadata.image import MetadataDelta, MetadataImage, TopicImage
-from quorate.kafka.protocol import Api
-from quorate.kafka.protocol.batches import Record, build
-from quorate.kafka.protocol.record_loops import STEP
-from quorate.kafka.replication import replica_manager
+from quorate.servers.kafka.apis.metadata import MetadataApis
+from quorate.servers.kafka.controller import alter_partition
+from quorate.servers.kafka.coordinator import loader
+from quorate.servers.kafka.coordinator.group import shard
+from quorate.servers.kafka.coordinator.group.consumer.topics import TopicResolver
+from quorate.servers.kafka.coordinator.turn_queue import TurnQueue
+from quorate.servers.kafka.log import directory
+from quorate.servers.kafka.log.checkpoints import pack_offsets, unpack_offsets
+from quorate.servers.kafka.log.cleaner import cleaner
+from quorate.servers.kafka.log.file_names import HIGH_WATERMARKS, RECOVERY_POINTS, START_OFFSETS, TOPIC_IDS
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.metadata.image import MetadataDelta, MetadataImage, TopicImage
+from quorate.servers.kafka.protocol import Api
+from quorate.servers.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.protocol.record_loops import STEP
+from quorate.servers.kafka.replication import replica_manager
 
 pytestmark = pytest.mark.slow
 
@@ -194,7 +194,7 @@ def test_a_page_of_partitions_checks_each_placement_once(spy: Spy) -> None:
 
 def test_a_regular_expression_is_matched_only_with_new_topics(monkeypatch: pytest.MonkeyPatch) -> None:
     image, matched = MetadataImage("c"), Mock(wraps=lambda name: name.startswith("a"))
-    monkeypatch.setattr("quorate.kafka.coordinator.group.consumer.topics.matcher", lambda regex: matched)
+    monkeypatch.setattr("quorate.servers.kafka.coordinator.group.consumer.topics.matcher", lambda regex: matched)
     resolver = TopicResolver(image)
 
     def change(created: str, deleted: str) -> None:

@@ -11,10 +11,10 @@ from tests.unit.kafka.cluster_operations import create_filled_topic, partition_s
 from quorate.cluster.services.kafka import SERVICE
 from quorate.cluster.verdict import NOT_SERVING, SERVING, Verdict, verdict_of
 from quorate.common.health import Health
+from quorate.common.net.oneshot import OneShot
 from quorate.common.time_units import SECOND
-from quorate.kafka.protocol import Api
-from quorate.kafka.storage_format import FormatPlan
-from quorate.net.oneshot import OneShot
+from quorate.servers.kafka.protocol import Api
+from quorate.servers.kafka.storage_format import FormatPlan
 
 pytestmark = pytest.mark.slow
 

@@ -18,10 +18,10 @@ from tests.unit.kafka.cluster_operations import (
     start_cluster,
 )
 
-from quorate.kafka.controller import metadata_fetch
-from quorate.kafka.log.file_names import LOG, METADATA_POSITION, REJOINED
-from quorate.kafka.metadata.position import unpack_position_file
-from quorate.kafka.quorum import member
+from quorate.servers.kafka.controller import metadata_fetch
+from quorate.servers.kafka.log.file_names import LOG, METADATA_POSITION, REJOINED
+from quorate.servers.kafka.metadata.position import unpack_position_file
+from quorate.servers.kafka.quorum import member
 
 ALL = (1, 2, 3)
 METADATA = f"data/{member.FOLDER}"

@@ -16,9 +16,9 @@ from tests.unit.kafka.cluster_operations import (
     start_cluster,
 )
 
-from quorate.kafka.controller import metadata_fetch
-from quorate.kafka.log.file_names import DAMAGED, LOG, METADATA, STRAY, path_of
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.controller import metadata_fetch
+from quorate.servers.kafka.log.file_names import DAMAGED, LOG, METADATA, STRAY, path_of
+from quorate.servers.kafka.protocol import Api, ErrorCode
 
 pytestmark = pytest.mark.slow
 

@@ -18,7 +18,7 @@ from tests.unit.kafka.cluster_operations import (
 )
 
 from lab.simulation.engine.disk.files import VirtualFiles
-from quorate.kafka.log.file_names import LOG
+from quorate.servers.kafka.log.file_names import LOG
 
 
 def stored(volumes: Iterable[VirtualFiles], marker: str = LOG) -> set[str]:

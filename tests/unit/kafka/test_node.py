@@ -4,8 +4,8 @@ import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, fetch, leader_of, produce, values
 
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.replication.replica_manager import ReplicaManager
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.replication.replica_manager import ReplicaManager
 
 pytestmark = pytest.mark.slow
 

@@ -22,9 +22,9 @@ from tests.unit.kafka.test_histories import ALL, METADATA, assert_refuses, asser
 from tests.unit.kafka.test_lost_records import problems
 
 from quorate.common.disk import Write
-from quorate.kafka.log.file_names import HIGH_WATERMARKS, LOG, path_of
-from quorate.kafka.metadata.image import NO_LEADER, TOPIC
-from quorate.kafka.storage_format import FormatPlan
+from quorate.servers.kafka.log.file_names import HIGH_WATERMARKS, LOG, path_of
+from quorate.servers.kafka.metadata.image import NO_LEADER, TOPIC
+from quorate.servers.kafka.storage_format import FormatPlan
 
 pytestmark = pytest.mark.slow
 EVERYTHING = [*RECORDS, "new"]

@@ -7,13 +7,13 @@ from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, one_node, produce, set_quota
 from tests.unit.kafka.controller.metadata_bench import Metadata, registration
 
-from quorate.consensus.paxos.snapshots import PIECE_MAX
-from quorate.kafka.controller import brokers, configs, quotas_and_credentials, reassignment
-from quorate.kafka.metadata.image import BROKER, TOPIC
-from quorate.kafka.metadata.snapshot import restore, snapshot
-from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.kafka.protocol.batches import CONTROL
-from quorate.kafka.quorum.member import ControllerMember
+from quorate.servers.consensus.paxos.snapshots import PIECE_MAX
+from quorate.servers.kafka.controller import brokers, configs, quotas_and_credentials, reassignment
+from quorate.servers.kafka.metadata.image import BROKER, TOPIC
+from quorate.servers.kafka.metadata.snapshot import restore, snapshot
+from quorate.servers.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.servers.kafka.protocol.batches import CONTROL
+from quorate.servers.kafka.quorum.member import ControllerMember
 
 
 def change(type_: int, resource: str, name: str, value: str, operation: int = configs.SET) -> Message:

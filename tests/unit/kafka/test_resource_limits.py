@@ -18,13 +18,13 @@ from tests.unit.kafka.client_requests import (
 from tests.unit.kafka.controller.metadata_bench import Metadata
 from tests.unit.kafka.coordinator.group.group_requests import coordinator
 
-from quorate.kafka.apis import fetch_session
-from quorate.kafka.controller import topics
-from quorate.kafka.network.purgatory import Purgatory
-from quorate.kafka.network.request import Request
-from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message, batches
-from quorate.kafka.protocol.batches import Record, build, read_batch, records
-from quorate.kafka.protocol.compression import GZIP
+from quorate.servers.kafka.apis import fetch_session
+from quorate.servers.kafka.controller import topics
+from quorate.servers.kafka.network.purgatory import Purgatory
+from quorate.servers.kafka.network.request import Request
+from quorate.servers.kafka.protocol import Api, ErrorCode, KafkaError, Message, batches
+from quorate.servers.kafka.protocol.batches import Record, build, read_batch, records
+from quorate.servers.kafka.protocol.compression import GZIP
 
 pytestmark = pytest.mark.slow
 
@@ -65,7 +65,7 @@ def test_topics_without_partitions_count_against_the_limit(
     api: Api, version: int, message: Message, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in ("produce", "fetch.request"):
-        monkeypatch.setattr(f"quorate.kafka.protocol.{module}.PARTITIONS_MAX", 3)
+        monkeypatch.setattr(f"quorate.servers.kafka.protocol.{module}.PARTITIONS_MAX", 3)
     assert dropped(api, version, message)
 
 
@@ -181,7 +181,7 @@ def test_duplicate_partition_gets_one_response(api: Api, version: int) -> None:
 
 @pytest.mark.patches
 def test_long_produce_yields_to_other_work_and_keeps_its_order(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.kafka.apis.produce.SLICE", 0)
+    monkeypatch.setattr("quorate.servers.kafka.apis.produce.SLICE", 0)
     nodes, client = one_node(*"tuv")
     broker = nodes.nodes[1].broker
     assert broker is not None

@@ -6,13 +6,13 @@ from tests.unit.kafka.client_requests import create
 
 from quorate.common.disk import Write
 from quorate.common.time_units import SECOND
-from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR
-from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER
-from quorate.kafka.metadata.records import pack_entry
-from quorate.kafka.protocol import Api, ErrorCode
-from quorate.kafka.protocol.batches import Record, build
-from quorate.kafka.quorum import kraft_import
-from quorate.kafka.storage_format import FormatPlan
+from quorate.servers.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR
+from quorate.servers.kafka.metadata.image import BROKER, BROKER_LOGGER
+from quorate.servers.kafka.metadata.records import pack_entry
+from quorate.servers.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.quorum import kraft_import
+from quorate.servers.kafka.storage_format import FormatPlan
 
 pytestmark = pytest.mark.slow
 
@@ -88,7 +88,7 @@ def test_stopped_broker_registers_at_once_after_a_controller_failover() -> None:
 def test_every_controller_serves_its_own_loggers() -> None:
     nodes = started()
     for node in (1, 2, 3):
-        change = {"name": "quorate.kafka.node", "config_operation": 0, "value": "DEBUG"}
+        change = {"name": "quorate.servers.kafka.node", "config_operation": 0, "value": "DEBUG"}
         rows = [{"resource_type": BROKER_LOGGER, "resource_name": str(node), "configs": [change]}]
         response = Client(nodes, node, CONTROLLER_PORT).request(
             Api.INCREMENTAL_ALTER_CONFIGS, 1, resources=rows, validate_only=True

@@ -8,8 +8,8 @@ from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, leader_of, produce
 from tests.unit.kafka.cluster_operations import RECORDS, create_filled_topic, log_of, partition_state, read_records
 
-from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC
+from quorate.servers.kafka.protocol import Api, ErrorCode
 
 pytestmark = pytest.mark.slow
 

@@ -17,8 +17,8 @@ from tests.unit.kafka.cluster_operations import (
 from tests.unit.kafka.coordinator.group.group_requests import commit, committed, coordinator
 
 from quorate.common.environment import Environment
-from quorate.kafka.controller.cluster_clock import UNKNOWN, ClusterClock
-from quorate.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.controller.cluster_clock import UNKNOWN, ClusterClock
+from quorate.servers.kafka.protocol.batches import Record, build
 
 DAY_MS = 86_400_000
 WEEK = {"retention.ms": str(7 * DAY_MS)}

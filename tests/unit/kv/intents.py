@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from quorate.kv.protocol import commands, validation
-from quorate.kv.protocol.commands import (
+from quorate.servers.kv.protocol import commands, validation
+from quorate.servers.kv.protocol.commands import (
     COMMIT,
     FINISH,
     PREPARE,
@@ -14,9 +14,9 @@ from quorate.kv.protocol.commands import (
     commit_body,
     pack_command,
 )
-from quorate.kv.protocol.results import Result, unpack_result
-from quorate.kv.store.snapshot import Restorer, snapshot
-from quorate.kv.store.state_machine import KvStateMachine
+from quorate.servers.kv.protocol.results import Result, unpack_result
+from quorate.servers.kv.store.snapshot import Restorer, snapshot
+from quorate.servers.kv.store.state_machine import KvStateMachine
 
 DECISION = b"quorate/txn/shop/d/q.shop.1"
 MINUTE_MS = 60_000

@@ -2,16 +2,16 @@
 
 from collections.abc import Sequence
 
-from quorate.kv.protocol import commands, validation
-from quorate.kv.protocol.commands import (
+from quorate.servers.kv.protocol import commands, validation
+from quorate.servers.kv.protocol.commands import (
     COMMIT,
     Condition,
     Write,
     pack_command,
 )
-from quorate.kv.protocol.results import Result, unpack_result
-from quorate.kv.store.snapshot import Restorer, snapshot
-from quorate.kv.store.state_machine import KvStateMachine
+from quorate.servers.kv.protocol.results import Result, unpack_result
+from quorate.servers.kv.store.snapshot import Restorer, snapshot
+from quorate.servers.kv.store.state_machine import KvStateMachine
 
 KEYS = [b"a", b"b", b"ba", b"c", b"d\xff"]
 

@@ -9,10 +9,10 @@ from tests.support.clock import Clock
 from tests.support.fake_connection import FakeConnection
 
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.kv.protocol import wire
-from quorate.kv.server.connections import STALL_TIMEOUT
-from quorate.kv.server.server import KvServer
-from quorate.kv.server.service import KvService
+from quorate.servers.kv.protocol import wire
+from quorate.servers.kv.server.connections import STALL_TIMEOUT
+from quorate.servers.kv.server.server import KvServer
+from quorate.servers.kv.server.service import KvService
 
 LATE = 2 * STALL_TIMEOUT // MILLISECOND
 STATUS = wire.request(1, wire.STATUS, b"")

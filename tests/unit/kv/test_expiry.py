@@ -1,9 +1,9 @@
 """The leader's expiry of leases, sessions and lock delays."""
 
 from quorate.common.time_units import MILLISECOND
-from quorate.kv.protocol import commands
-from quorate.kv.server.expiry import ExpiryTracker
-from quorate.kv.store.state_machine import KvStateMachine
+from quorate.servers.kv.protocol import commands
+from quorate.servers.kv.server.expiry import ExpiryTracker
+from quorate.servers.kv.store.state_machine import KvStateMachine
 
 
 def machine_with(ttl_ms: int) -> tuple[KvStateMachine, int, int]:

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from quorate.kv.server.fair_queue import TURN_TIME, WAITING_MAX, FairQueue
+from quorate.servers.kv.server.fair_queue import TURN_TIME, WAITING_MAX, FairQueue
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,8 @@ from tests.unit.kv.intents import DECISION, MINUTE_MS, commit, do, finish, prepa
 
 from lab.simulation.paxos.digest import digest_of
 from quorate.errors import CorruptionError, RemoteProtocolError
-from quorate.kv.protocol import commands, validation
-from quorate.kv.protocol.commands import (
+from quorate.servers.kv.protocol import commands, validation
+from quorate.servers.kv.protocol.commands import (
     ABORTED,
     ABSENT,
     ABSENT_OR_MODIFIED,
@@ -46,10 +46,10 @@ from quorate.kv.protocol.commands import (
     commit_body,
     pack_command,
 )
-from quorate.kv.protocol.results import unpack_result
-from quorate.kv.store import intents
-from quorate.kv.store.snapshot import Restorer, snapshot
-from quorate.kv.store.state_machine import KvStateMachine
+from quorate.servers.kv.protocol.results import unpack_result
+from quorate.servers.kv.store import intents
+from quorate.servers.kv.store.snapshot import Restorer, snapshot
+from quorate.servers.kv.store.state_machine import KvStateMachine
 
 T1, T2 = b"q.shop.1/kv", b"q.shop.2/kv"
 

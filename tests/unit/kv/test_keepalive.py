@@ -5,10 +5,10 @@ from typing import cast
 
 from tests.unit.kv.virtual_time import run
 
-from quorate.kv.client.errors import DeadlineExceededError
-from quorate.kv.client.keepalive import KeepAlive
-from quorate.kv.client.routing import Router
-from quorate.kv.protocol import commands, wire
+from quorate.clients.kv.errors import DeadlineExceededError
+from quorate.clients.kv.keepalive import KeepAlive
+from quorate.clients.kv.routing import Router
+from quorate.servers.kv.protocol import commands, wire
 
 
 class FakeRouter:

@@ -5,11 +5,11 @@ import asyncio
 import pytest
 from tests.unit.kv.virtual_time import run
 
-from quorate.kv.client.errors import DeadlineExceededError, LockedError
-from quorate.kv.client.requests import Requests
-from quorate.kv.client.routing import Router
-from quorate.kv.protocol import commands
-from quorate.kv.protocol.results import Locker, Result
+from quorate.clients.kv.errors import DeadlineExceededError, LockedError
+from quorate.clients.kv.requests import Requests
+from quorate.clients.kv.routing import Router
+from quorate.servers.kv.protocol import commands
+from quorate.servers.kv.protocol.results import Locker, Result
 
 LATENCY_S = 0.1
 

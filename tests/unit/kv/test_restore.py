@@ -5,10 +5,10 @@ from tests.unit.kv.machines import apply_one, commit, copy
 
 from lab.simulation.paxos.digest import digest_of
 from quorate.errors import RemoteProtocolError
-from quorate.kv.protocol import commands, rows
-from quorate.kv.protocol.commands import ACQUIRE, PUT, RESERVED, STAGED_ITEM, Write
-from quorate.kv.protocol.items import StoredItem, pack_item
-from quorate.kv.store.state_machine import DELAY, KvStateMachine, Timed
+from quorate.servers.kv.protocol import commands, rows
+from quorate.servers.kv.protocol.commands import ACQUIRE, PUT, RESERVED, STAGED_ITEM, Write
+from quorate.servers.kv.protocol.items import StoredItem, pack_item
+from quorate.servers.kv.store.state_machine import DELAY, KvStateMachine, Timed
 
 REVISION, SESSION = 1000, commands.SESSION_CHOSEN
 

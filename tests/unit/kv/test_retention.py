@@ -5,12 +5,12 @@ from random import Random
 
 import pytest
 
-from quorate.kv.protocol.items import StoredItem
-from quorate.kv.server.retention import compaction_due
-from quorate.kv.server.watches import Watch, Watches
-from quorate.kv.store.mvcc import MvccStore
-from quorate.kv.store.snapshot import Restorer, snapshot
-from quorate.kv.store.state_machine import KvStateMachine
+from quorate.servers.kv.protocol.items import StoredItem
+from quorate.servers.kv.server.retention import compaction_due
+from quorate.servers.kv.server.watches import Watch, Watches
+from quorate.servers.kv.store.mvcc import MvccStore
+from quorate.servers.kv.store.snapshot import Restorer, snapshot
+from quorate.servers.kv.store.state_machine import KvStateMachine
 
 pytestmark = pytest.mark.slow
 

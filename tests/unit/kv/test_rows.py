@@ -5,9 +5,9 @@ from tests.unit.kv.machines import apply_one, copy
 
 from lab.simulation.paxos.digest import digest_of
 from quorate.errors import RemoteProtocolError
-from quorate.kv.protocol import commands
-from quorate.kv.protocol.results import Result
-from quorate.kv.protocol.rows import (
+from quorate.servers.kv.protocol import commands
+from quorate.servers.kv.protocol.results import Result
+from quorate.servers.kv.protocol.rows import (
     DELETE,
     EXPECT,
     EXPECT_RENEWALS,
@@ -17,7 +17,7 @@ from quorate.kv.protocol.rows import (
     change_rows_body,
     lease_row,
 )
-from quorate.kv.store.state_machine import KvStateMachine
+from quorate.servers.kv.store.state_machine import KvStateMachine
 
 
 def change(machine: KvStateMachine, *operations: RowOperation, kind: int = 0, body: bytes = b"") -> Result:

@@ -10,8 +10,8 @@ from tests.unit.kv.machines import KEYS, apply_one, commit, copy, restored
 
 from lab.simulation.paxos.digest import digest_of
 from quorate.errors import CorruptionError, RemoteProtocolError
-from quorate.kv.protocol import commands, items, validation
-from quorate.kv.protocol.commands import (
+from quorate.servers.kv.protocol import commands, items, validation
+from quorate.servers.kv.protocol.commands import (
     ABSENT,
     ACQUIRE,
     COMMIT,
@@ -31,10 +31,10 @@ from quorate.kv.protocol.commands import (
     Write,
     pack_command,
 )
-from quorate.kv.protocol.items import StoredItem
-from quorate.kv.protocol.results import Result, unpack_result
-from quorate.kv.store.snapshot import Restorer, snapshot
-from quorate.kv.store.state_machine import REPLIES_MAX, KvStateMachine
+from quorate.servers.kv.protocol.items import StoredItem
+from quorate.servers.kv.protocol.results import Result, unpack_result
+from quorate.servers.kv.store.snapshot import Restorer, snapshot
+from quorate.servers.kv.store.state_machine import REPLIES_MAX, KvStateMachine
 
 
 def put(

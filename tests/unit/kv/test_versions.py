@@ -5,9 +5,9 @@ from tests.support.virtual_consul import MEMBERS, VirtualConsul
 from tests.unit.kv.machines import commit
 
 from quorate.errors import RemoteProtocolError, StorageError
-from quorate.kv.protocol import validation, wire
-from quorate.kv.protocol.commands import COUNTS, DELETE_RANGE, HEAD, Write
-from quorate.kv.server.server import RequestHandler
+from quorate.servers.kv.protocol import validation, wire
+from quorate.servers.kv.protocol.commands import COUNTS, DELETE_RANGE, HEAD, Write
+from quorate.servers.kv.server.server import RequestHandler
 
 
 def test_write_of_kind_3_is_rejected_in_a_request_and_in_the_log() -> None:

@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 from tests.support.virtual_consul import VirtualConsul
 from tests.unit.kv.machines import commit
 
-from quorate.kv.protocol import commands
-from quorate.kv.protocol.items import StoredItem
-from quorate.kv.server.watches import Watch, Watches
-from quorate.kv.store.mvcc import MvccStore
+from quorate.servers.kv.protocol import commands
+from quorate.servers.kv.protocol.items import StoredItem
+from quorate.servers.kv.server.watches import Watch, Watches
+from quorate.servers.kv.store.mvcc import MvccStore
 
 KEYS = [b"a", b"b", b"c", b"d"]
 

@@ -5,8 +5,8 @@ from itertools import groupby
 
 from tests.support.clock import Clock
 
+from quorate.common.net.backlog import Backlog
 from quorate.common.time_units import MILLISECOND
-from quorate.net.backlog import Backlog
 
 
 def test_every_long_step_is_followed_by_a_pause() -> None:

@@ -2,7 +2,7 @@
 
 from tests.support.clock import Clock
 
-from quorate.net.time_slicing import TimeSlicer, in_steps
+from quorate.common.net.time_slicing import TimeSlicer, in_steps
 
 
 class Server:

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from quorate.node.sentinel.state_file import StateFile
 from quorate.runtime.process import syscalls
 from quorate.runtime.process.worker import Worker
-from quorate.sentinel.config.file import ConfigFile
+from quorate.servers.node.sentinel.state_file import StateFile
+from quorate.servers.sentinel.config.file import ConfigFile
 
 
 def test_loaded_state_is_made_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

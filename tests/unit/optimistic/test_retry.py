@@ -9,8 +9,8 @@ import pytest
 from kazoo.exceptions import BadVersionError, NoNodeError
 from redis import WatchError
 
+from quorate.clients.kv import ConflictError
 from quorate.errors import UsageError
-from quorate.kv.client import ConflictError
 from quorate.optimistic import RetriesExhaustedError, Retry, is_conflict, retry
 from quorate.transactions import InDoubtError, VotedNoError
 

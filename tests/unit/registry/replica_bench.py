@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING, cast
 
 from tests.support.clock import Clock
 
-from quorate.kv.protocol import commands, wire
-from quorate.kv.protocol.results import pack_done, pack_error
-from quorate.kv.protocol.rows import RowOperation, change_rows_of
-from quorate.kv.server.barrier import ReadBarrier
-from quorate.kv.store.tables import RowChange, Tables
-from quorate.registry.state.records import Record
-from quorate.registry.state.replica import CatalogReplica, Plan
-from quorate.registry.state.transaction import Transaction
+from quorate.servers.kv.protocol import commands, wire
+from quorate.servers.kv.protocol.results import pack_done, pack_error
+from quorate.servers.kv.protocol.rows import RowOperation, change_rows_of
+from quorate.servers.kv.server.barrier import ReadBarrier
+from quorate.servers.kv.store.tables import RowChange, Tables
+from quorate.servers.registry.state.records import Record
+from quorate.servers.registry.state.replica import CatalogReplica, Plan
+from quorate.servers.registry.state.transaction import Transaction
 
 if TYPE_CHECKING:
-    from quorate.kv.server.forwarder import Forwarder
-    from quorate.kv.server.service import KvService
+    from quorate.servers.kv.server.forwarder import Forwarder
+    from quorate.servers.kv.server.service import KvService
 
 
 class Bench:

@@ -4,7 +4,7 @@ import pytest
 from tests.support.virtual_agents import Cluster
 
 from lab.simulation.zookeeper.member import CLIENT_PORT
-from quorate.zookeeper.client import Client, requests
+from quorate.clients.zookeeper import Client, requests
 
 ZNODE = b'{"id":"one","address":"10.0.0.2","port":80}'
 

@@ -1,9 +1,9 @@
 """The catalog's lookups, indexes and notifications."""
 
-from quorate.registry.state.catalog import Catalog
-from quorate.registry.state.hosts import implied_node
-from quorate.registry.state.records import Instance, Node
-from quorate.registry.state.rows import MEMBERS, Table
+from quorate.servers.registry.state.catalog import Catalog
+from quorate.servers.registry.state.hosts import implied_node
+from quorate.servers.registry.state.records import Instance, Node
+from quorate.servers.registry.state.rows import MEMBERS, Table
 
 HOST = "addr-10-0-0-5"
 WEB, DB = Instance("web", "w", HOST, tags=("b",), created=2), Instance("db", "w", "other", created=2)

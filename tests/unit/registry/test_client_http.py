@@ -2,9 +2,9 @@
 
 import pytest
 
+from quorate.clients.registry.http import Response, decode_response, encode_request, parse_addresses
+from quorate.common.net.http.client import ClientProtocol
 from quorate.errors import RemoteProtocolError, UsageError
-from quorate.net.http.client import ClientProtocol
-from quorate.registry.client.http import Response, decode_response, encode_request, parse_addresses
 
 REQUEST = b"PUT /v1/x HTTP/1.1\r\nHost: a:1\r\nConnection: close\r\nContent-Length: 2\r\n\r\nhi"
 

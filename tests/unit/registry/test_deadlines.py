@@ -8,7 +8,7 @@ import pytest
 
 from quorate.common.environment import Environment
 from quorate.common.time_units import SECOND
-from quorate.registry.health.deadlines import Deadlines
+from quorate.servers.registry.health.deadlines import Deadlines
 
 
 class Clock:

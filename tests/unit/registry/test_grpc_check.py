@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from quorate.common.time_units import SECOND
-from quorate.registry.health.grpc import GrpcCheck
+from quorate.servers.registry.health.grpc import GrpcCheck
 
 
 def frame(kind: int, flags: int, stream: int, body: bytes = b"") -> bytes:

@@ -7,14 +7,14 @@ from tests.support.virtual_consul import MEMBERS
 from tests.support.virtual_servers import VirtualServers
 
 from lab.simulation.registry.instances import register
+from quorate.common.net.backlog import Backlog
 from quorate.common.time_units import SECOND
-from quorate.consul.acl.resolver import ACLS_DISABLED
-from quorate.consul.acl.rights import PER_RESOURCE
-from quorate.consul.http.router import Endpoint, Router
-from quorate.eureka.endpoints import EurekaEndpoints
-from quorate.eureka.settings import EurekaSettings
-from quorate.net.backlog import Backlog
-from quorate.registry.state.records import CRITICAL, PASSING, TTL, Check, Instance
+from quorate.servers.consul.acl.resolver import ACLS_DISABLED
+from quorate.servers.consul.acl.rights import PER_RESOURCE
+from quorate.servers.consul.http.router import Endpoint, Router
+from quorate.servers.eureka.endpoints import EurekaEndpoints
+from quorate.servers.eureka.settings import EurekaSettings
+from quorate.servers.registry.state.records import CRITICAL, PASSING, TTL, Check, Instance
 
 TTL_S = 10
 WEB = Instance("web", "web", "host", checks=(Check("ttl", status=PASSING, kind=TTL, ttl_ms=TTL_S * 1000),))

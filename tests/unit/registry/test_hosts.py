@@ -2,8 +2,8 @@
 
 import pytest
 
-from quorate.registry.state.hosts import canonical_host, host_of_node, implied_node, node_name, unless_implied
-from quorate.registry.state.records import Check, Node
+from quorate.servers.registry.state.hosts import canonical_host, host_of_node, implied_node, node_name, unless_implied
+from quorate.servers.registry.state.records import Check, Node
 
 
 @pytest.mark.parametrize(

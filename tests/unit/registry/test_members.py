@@ -3,9 +3,9 @@
 import pytest
 from tests.unit.registry.replica_bench import Bench
 
-from quorate.kv.protocol import wire
-from quorate.registry.state.members import Members
-from quorate.registry.state.records import Instance, Node, Record
+from quorate.servers.kv.protocol import wire
+from quorate.servers.registry.state.members import Members
+from quorate.servers.registry.state.records import Instance, Node, Record
 
 ADDRESSES = {"a": "10.0.0.1:8500", "b": "127.0.0.2:8500", "c": "[2001:db8:0::1]:8500"}
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.registry.state.records import (
+from quorate.servers.registry.state.records import (
     CRITICAL,
     PASSING,
     TTL,

@@ -3,13 +3,13 @@
 import pytest
 from tests.unit.registry.replica_bench import Bench, setting
 
-from quorate.kv.protocol import commands, wire
-from quorate.kv.protocol.rows import PUT, RENEW, RowOperation
-from quorate.kv.server.forwarder import OUTCOME_UNKNOWN
-from quorate.registry.state.records import Check, Instance, Key, Node, pack
-from quorate.registry.state.replica import UNAVAILABLE, Plan
-from quorate.registry.state.rows import MEMBERS, Table, record_parents, record_row
-from quorate.registry.state.transaction import EditRejectedError, Transaction
+from quorate.servers.kv.protocol import commands, wire
+from quorate.servers.kv.protocol.rows import PUT, RENEW, RowOperation
+from quorate.servers.kv.server.forwarder import OUTCOME_UNKNOWN
+from quorate.servers.registry.state.records import Check, Instance, Key, Node, pack
+from quorate.servers.registry.state.replica import UNAVAILABLE, Plan
+from quorate.servers.registry.state.rows import MEMBERS, Table, record_parents, record_row
+from quorate.servers.registry.state.transaction import EditRejectedError, Transaction
 
 WEB, DB = Instance("web", "w", "n"), Instance("db", "d", "m")
 COUNTERS = Table("counters")

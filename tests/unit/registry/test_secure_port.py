@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from quorate.consul.catalog.json import service_json
-from quorate.eureka.instance_info import DATA_CENTER_CLASS, instance_info
-from quorate.eureka.registrations import parse_instance
-from quorate.registry.state.records import Instance
+from quorate.servers.consul.catalog.json import service_json
+from quorate.servers.eureka.instance_info import DATA_CENTER_CLASS, instance_info
+from quorate.servers.eureka.registrations import parse_instance
+from quorate.servers.registry.state.records import Instance
 
 
 def port(number: int, enabled: bool) -> dict[str, Any]:

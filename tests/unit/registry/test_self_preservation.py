@@ -1,7 +1,7 @@
 """Self-preservation limits how many leases may expire when heartbeats stop."""
 
 from quorate.common.time_units import SECOND
-from quorate.registry.health.self_preservation import SelfPreservation
+from quorate.servers.registry.health.self_preservation import SelfPreservation
 
 
 class Clock:

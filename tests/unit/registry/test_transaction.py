@@ -6,8 +6,8 @@ from functools import partial
 import pytest
 from tests.unit.registry.replica_bench import Bench, setting
 
-from quorate.kv.protocol.rows import lease_row
-from quorate.registry.state.records import (
+from quorate.servers.kv.protocol.rows import lease_row
+from quorate.servers.registry.state.records import (
     CRITICAL,
     CURATOR,
     EUREKA,
@@ -21,9 +21,9 @@ from quorate.registry.state.records import (
     Node,
     node_key,
 )
-from quorate.registry.state.replica import Plan
-from quorate.registry.state.rows import Table
-from quorate.registry.state.transaction import Transaction
+from quorate.servers.registry.state.replica import Plan
+from quorate.servers.registry.state.rows import Table
+from quorate.servers.registry.state.transaction import Transaction
 
 CHECK = Check("c", status=PASSING)
 NODE, WEB, DB = Node("n", address="10.0.0.1"), Instance("web", "w", "n", checks=(CHECK,)), Instance("db", "d", "m")

@@ -4,11 +4,11 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from quorate.registry.curator.tree_cache import ChildData, TreeCache
-from quorate.zookeeper.client import Reply, requests
-from quorate.zookeeper.client.requests import Request, Stat, WatchedEvent
-from quorate.zookeeper.client.session import Done
-from quorate.zookeeper.protocol.constants import Code, Event, KeeperState, Op
+from quorate.clients.zookeeper import Reply, requests
+from quorate.clients.zookeeper.requests import Request, Stat, WatchedEvent
+from quorate.clients.zookeeper.session import Done
+from quorate.servers.registry.curator.tree_cache import ChildData, TreeCache
+from quorate.servers.zookeeper.protocol.constants import Code, Event, KeeperState, Op
 
 PATH = "/tree/a"
 STAT = Stat(*[0] * len(Stat._fields))

@@ -11,8 +11,8 @@ import pytest
 import trustme
 from tests.support.processes import wait_until
 
+from quorate.common.security.tls_settings import REQUIRED, PemFiles
 from quorate.runtime.tls.context import PemSource, Tls, accepting, connecting
-from quorate.security.tls_settings import REQUIRED, PemFiles
 
 AUTHORITY = trustme.CA()
 

@@ -25,16 +25,16 @@ from tests.unit.sentinel.client_bench import Bench
 from tests.unit.zookeeper.server import test_throttling as zookeeper
 
 from quorate.common.health import KAFKA_REQUEST
-from quorate.kafka.metadata.acls import READ
-from quorate.kafka.network import dispatch, socket_server
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.protocol.messages import schemas_of
-from quorate.kafka.protocol.schema import Field
-from quorate.kv.protocol import wire
-from quorate.sentinel.protocol.resp import ReplyError
-from quorate.sentinel.server.command_table import ALL
-from quorate.zookeeper.config.sasl import Logins
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.kafka.metadata.acls import READ
+from quorate.servers.kafka.network import dispatch, socket_server
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.protocol.messages import schemas_of
+from quorate.servers.kafka.protocol.schema import Field
+from quorate.servers.kv.protocol import wire
+from quorate.servers.sentinel.protocol.resp import ReplyError
+from quorate.servers.sentinel.server.command_table import ALL
+from quorate.servers.zookeeper.config.sasl import Logins
+from quorate.servers.zookeeper.protocol.constants import Op
 
 
 def calls_of(work: Callable[[], object]) -> int:
@@ -173,7 +173,7 @@ def test_status_probe_examines_partitions_only_for_a_client_with_rights(port: in
     for client, examinations in ((Client(nodes, 1, port), 0), (logged_in(nodes, "root", "r"), 1)):
         # The client cannot decode the response to a request that it has not encoded.
         with (
-            patch("quorate.kafka.node.partition_problems", return_value=[]) as examine,
+            patch("quorate.servers.kafka.node.partition_problems", return_value=[]) as examine,
             patch.object(client, "received") as received,
         ):
             client.send(len(KAFKA_REQUEST).to_bytes(4) + KAFKA_REQUEST)

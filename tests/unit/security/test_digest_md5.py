@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from quorate.security.digest_md5 import DigestClient, DigestServer, Service
+from quorate.common.security.digest_md5 import DigestClient, DigestServer, Service
 
 pytestmark = pytest.mark.slow
 

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 
 import pytest
 
+from quorate.common.security import jaas
 from quorate.errors import ConfigError
-from quorate.security import jaas
 
 pytestmark = pytest.mark.slow
 

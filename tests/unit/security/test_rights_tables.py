@@ -3,11 +3,11 @@
 from tests.unit.kafka.security.test_authorizer import ALICE, acl, authorizer
 from tests.unit.sentinel.client_bench import Bench
 
-from quorate.kafka.metadata.acls import DENY, READ, TOPIC, AclTable
-from quorate.zookeeper.config.sasl import BUILT_IN
-from quorate.zookeeper.protocol.acl import AclEntry, Id
-from quorate.zookeeper.server.auth import expansion
-from quorate.zookeeper.tree.permissions import _address, is_ip_range, permitted
+from quorate.servers.kafka.metadata.acls import DENY, READ, TOPIC, AclTable
+from quorate.servers.zookeeper.config.sasl import BUILT_IN
+from quorate.servers.zookeeper.protocol.acl import AclEntry, Id
+from quorate.servers.zookeeper.server.auth import expansion
+from quorate.servers.zookeeper.tree.permissions import _address, is_ip_range, permitted
 
 
 def test_kafka_indexes_are_built_on_demand_and_keep_nothing_of_a_deleted_entry() -> None:

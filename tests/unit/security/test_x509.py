@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from quorate.security.x509 import is_name, subject
+from quorate.common.security.x509 import is_name, subject
 
 pytestmark = pytest.mark.slow
 

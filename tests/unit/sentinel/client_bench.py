@@ -3,15 +3,15 @@
 from tests.support.clock import Clock
 
 from quorate.common.disk import File
-from quorate.sentinel.commands import dispatch
-from quorate.sentinel.config.model import MasterConfig, SentinelConfig
-from quorate.sentinel.monitor.monitor import Monitor
-from quorate.sentinel.monitor.persistence import SaveCallback
-from quorate.sentinel.monitor.services import ProcessCallbacks
-from quorate.sentinel.protocol.resp import ReplyParser, Value, command
-from quorate.sentinel.server.connection import Client, SentinelServer
-from quorate.sentinel.server.process import ServerProcess
-from quorate.sentinel.server.pubsub import Channels
+from quorate.servers.sentinel.commands import dispatch
+from quorate.servers.sentinel.config.model import MasterConfig, SentinelConfig
+from quorate.servers.sentinel.monitor.monitor import Monitor
+from quorate.servers.sentinel.monitor.persistence import SaveCallback
+from quorate.servers.sentinel.monitor.services import ProcessCallbacks
+from quorate.servers.sentinel.protocol.resp import ReplyParser, Value, command
+from quorate.servers.sentinel.server.connection import Client, SentinelServer
+from quorate.servers.sentinel.server.process import ServerProcess
+from quorate.servers.sentinel.server.pubsub import Channels
 
 
 class FakeConnection:

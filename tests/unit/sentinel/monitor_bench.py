@@ -13,13 +13,13 @@ from quorate.common.disk import File
 from quorate.common.environment import Handler
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
-from quorate.sentinel.config.model import Address, KnownSentinel, MasterConfig, SentinelConfig
-from quorate.sentinel.monitor.instances import Instance, Master, RedisReplica, Sentinel
-from quorate.sentinel.monitor.monitor import Monitor
-from quorate.sentinel.monitor.persistence import SaveCallback
-from quorate.sentinel.monitor.services import ProcessCallbacks
-from quorate.sentinel.protocol.requests import RequestParser
-from quorate.sentinel.protocol.resp import ReplyError, Value, encode
+from quorate.servers.sentinel.config.model import Address, KnownSentinel, MasterConfig, SentinelConfig
+from quorate.servers.sentinel.monitor.instances import Instance, Master, RedisReplica, Sentinel
+from quorate.servers.sentinel.monitor.monitor import Monitor
+from quorate.servers.sentinel.monitor.persistence import SaveCallback
+from quorate.servers.sentinel.monitor.services import ProcessCallbacks
+from quorate.servers.sentinel.protocol.requests import RequestParser
+from quorate.servers.sentinel.protocol.resp import ReplyError, Value, encode
 
 ME = "f" * 40
 """The id of the sentinel under test."""

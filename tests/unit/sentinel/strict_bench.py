@@ -7,13 +7,13 @@ from typing import Any, Self
 
 from tests.unit.sentinel.monitor_bench import HISTORY, ME, Bench, Server, Socket, Voter
 
-from quorate.sentinel.config.agreement_state import AgreementState, Snapshot
-from quorate.sentinel.config.model import STRICT_USER, KnownSentinel
-from quorate.sentinel.monitor.agreement.group import Agreement
-from quorate.sentinel.monitor.agreement.replica import voter_of
-from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, Position, SetMember
-from quorate.sentinel.monitor.strict.mode import StrictMode
-from quorate.sentinel.protocol.resp import Value
+from quorate.servers.sentinel.config.agreement_state import AgreementState, Snapshot
+from quorate.servers.sentinel.config.model import STRICT_USER, KnownSentinel
+from quorate.servers.sentinel.monitor.agreement.group import Agreement
+from quorate.servers.sentinel.monitor.agreement.replica import voter_of
+from quorate.servers.sentinel.monitor.strict.in_sync_set import InSyncSet, Position, SetMember
+from quorate.servers.sentinel.monitor.strict.mode import StrictMode
+from quorate.servers.sentinel.protocol.resp import Value
 
 GROUP = 0xABC
 STEPS = {

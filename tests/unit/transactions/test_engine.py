@@ -13,9 +13,9 @@ from tests.support.limits import TIMEOUT_S
 from tests.unit.transactions.coordinators import Async, Pair, Sync
 from tests.unit.transactions.memory import Memory, MemoryLog, Store
 
+from quorate.clients.kv.transaction import AsyncTransaction
 from quorate.common.time_units import MINUTE
 from quorate.errors import UsageError
-from quorate.kv.client.transaction import AsyncTransaction
 from quorate.transactions import Branch, Transaction, Vote
 from quorate.transactions.drivers.session import BranchOptions
 from quorate.transactions.errors import AbortedError, ConnectionBrokenError

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 
 import pytest
 
+from quorate.clients.zookeeper import Reply
 from quorate.transactions.drivers.ensemble import Ensemble, EnsembleError, Rejection, check, describe_rejection
-from quorate.zookeeper.client import Reply
 
 UNKNOWN_ERROR = -999
 """An error code from a newer server version."""

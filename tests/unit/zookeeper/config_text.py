@@ -1,7 +1,7 @@
 """Parses a zoo.cfg from a string, without real files."""
 
-from quorate.zookeeper.config import parser
-from quorate.zookeeper.config.member_config import MemberConfig
+from quorate.servers.zookeeper.config import parser
+from quorate.servers.zookeeper.config.member_config import MemberConfig
 
 
 def read(text: str, myid: str | None = None, **files: str) -> MemberConfig:

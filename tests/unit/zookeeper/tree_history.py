@@ -4,9 +4,9 @@ from random import Random
 
 from tests.support.fields import fields_of
 
-from quorate.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, intern_acl
-from quorate.zookeeper.protocol.constants import CONTAINER_OWNER, Code, Op
-from quorate.zookeeper.protocol.txns import (
+from quorate.servers.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, intern_acl
+from quorate.servers.zookeeper.protocol.constants import CONTAINER_OWNER, Code, Op
+from quorate.servers.zookeeper.protocol.txns import (
     CloseSession,
     Create,
     CreateSession,
@@ -18,10 +18,10 @@ from quorate.zookeeper.protocol.txns import (
     SetData,
     Txn,
 )
-from quorate.zookeeper.tree.data_node import DataNode
-from quorate.zookeeper.tree.data_tree import DataTree, TxnResult
-from quorate.zookeeper.tree.digest import node_digest
-from quorate.zookeeper.tree.quota import limits_path, stats_path
+from quorate.servers.zookeeper.tree.data_node import DataNode
+from quorate.servers.zookeeper.tree.data_tree import DataTree, TxnResult
+from quorate.servers.zookeeper.tree.digest import node_digest
+from quorate.servers.zookeeper.tree.quota import limits_path, stats_path
 
 SESSION = 0x100000000000001
 OTHER = 0x100000000000002

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 
 from quorate import __version__
 from quorate.cli import logs, output
-from quorate.consul.config import flags, load
 from quorate.errors import ConfigError, QuorateError, UsageError
 from quorate.runtime.disk.secret_files import hide_arguments, restrict_umask
+from quorate.servers.consul.config import flags, load
 
 CONSUL_VERSION = "1.8.7"
 """The version of Consul that Quorate is compared with."""
@@ -62,7 +62,7 @@ def _agent(argv: Sequence[str]) -> int:
     logs.configure(config.log_level, None)
     restrict_umask()
     # Imported late, so that configuration errors are reported without loading the agent.
-    from quorate.node.consul import log_output, process
+    from quorate.servers.node.consul import log_output, process
 
     log_output.configure(config.log)
     for warning in config.warnings:

@@ -19,6 +19,7 @@ from quorate.cli import duration, interrupts, output, up_options
 from quorate.cli.commands.run import report
 from quorate.cluster.description import ClusterDescription, Producer
 from quorate.cluster.services import mysql
+from quorate.cluster.uniform.producer import UniformCluster
 from quorate.errors import QuorateError, UsageError
 from quorate.explore import known_findings
 from quorate.explore.recorded import archive
@@ -31,7 +32,6 @@ from quorate.explore.search import Options, Search
 from quorate.explore.selection import Selection
 from quorate.explore.verdict.findings import Result, Verdict
 from quorate.runtime.process import syscalls
-from quorate.uniform_cluster.producer import UniformCluster
 
 _INCOMPLETE: Final = 3
 _NOISY_LOGGERS: Final = ("mail.log", "quorate.faults.forwarder")

@@ -8,7 +8,7 @@ from typing import Any
 
 from quorate.cli import connection, output
 from quorate.cli.connection import number
-from quorate.inspection.kafka import Group, KafkaClient, ResetTarget
+from quorate.cluster.inspection.kafka import Group, KafkaClient, ResetTarget
 
 
 def _shift(text: str) -> int:

@@ -12,15 +12,15 @@ from quorate.cli import logs, strict_config
 from quorate.common import properties
 from quorate.common.settings import IgnoredSettings, Setting, from_properties
 from quorate.errors import ConfigError, UsageError
-from quorate.kafka.config import parser as serverfile
-from quorate.kafka.config import zookeeper_mode
-from quorate.kafka.config.server import ScramUser, ServerConfig
-from quorate.kafka.config.zookeeper_mode import ZooKeeperSettings
 from quorate.runtime.disk.secret_files import hide_arguments, serve_privately
 from quorate.runtime.net import container
+from quorate.servers.kafka.config import parser as serverfile
+from quorate.servers.kafka.config import zookeeper_mode
+from quorate.servers.kafka.config.server import ScramUser, ServerConfig
+from quorate.servers.kafka.config.zookeeper_mode import ZooKeeperSettings
 
 if TYPE_CHECKING:
-    from quorate.kafka.config.variables import ImageSettings
+    from quorate.servers.kafka.config.variables import ImageSettings
 
 _SECRET = re.compile(r"password|secret|jaas\.config|\.key$")
 """Matches the keys whose values must not appear in the process list."""
@@ -71,7 +71,7 @@ class _Source:
         self.cluster_id = ""
         self.scram_users: list[ScramUser] = []
         if arguments.file is None:
-            from quorate.kafka.config import variables
+            from quorate.servers.kafka.config import variables
 
             self._image = variables.read(os.environ, overrides, ignored)
             self.settings = self._image.settings
@@ -79,8 +79,8 @@ class _Source:
         else:
             self.settings = [*from_properties(properties.read(arguments.file), arguments.file), *overrides]
             if arguments.first_start:
-                from quorate.kafka.config import variables
-                from quorate.node.kafka import first_start
+                from quorate.servers.kafka.config import variables
+                from quorate.servers.node.kafka import first_start
 
                 first = first_start.read(arguments.first_start)
                 self.cluster_id, self.scram_users = first.cluster_id, first.scram_users
@@ -111,8 +111,8 @@ class _Source:
         image = self._image
         if image is None:
             return
-        from quorate.kafka.config.variables import DEFAULT_CLUSTER_ID
-        from quorate.node.kafka import directories
+        from quorate.servers.kafka.config.variables import DEFAULT_CLUSTER_ID
+        from quorate.servers.node.kafka import directories
 
         found = directories.survey(config)
         cluster_id = image.cluster_id or found.cluster_id or DEFAULT_CLUSTER_ID
@@ -143,7 +143,7 @@ def _run_with_zookeeper(
         ignored.add(settings.connect, "the broker chooses the cluster id, so the configured one has no effect")
     node_id = settings.generated_id if settings.broker_id is None else settings.broker_id
     config = source.build(settings.kraft_settings(node_id), ignored)
-    from quorate.node.kafka import zookeeper_mode
+    from quorate.servers.node.kafka import zookeeper_mode
 
     stored_id = zookeeper_mode.stored_id(config)
     if settings.broker_id is None and stored_id is not None:
@@ -157,12 +157,12 @@ def _run_with_zookeeper(
 
 
 def _restore_copied_folder(config: ServerConfig) -> None:
-    from quorate.kafka.quorum.kraft_import import FOLDER
-    from quorate.kafka.quorum.metadata_copy import COPY
+    from quorate.servers.kafka.quorum.kraft_import import FOLDER
+    from quorate.servers.kafka.quorum.metadata_copy import COPY
 
     if config.is_only_voter and os.path.exists(f"{config.metadata_dir}/{FOLDER}/{COPY}"):
         # Imported on demand, to keep start-up fast.
-        from quorate.node.maintenance.restore_kafka import restore_copied_folder
+        from quorate.servers.node.maintenance.restore_kafka import restore_copied_folder
 
         if summary := restore_copied_folder(config):
             logging.getLogger(__name__).warning("%s", summary)
@@ -179,11 +179,11 @@ def run(arguments: argparse.Namespace) -> int:
     _announce(arguments, config)
     # Imported late, so that configuration errors are reported without loading the server.
     if arguments.export:
-        from quorate.node.kafka.export import export
+        from quorate.servers.node.kafka.export import export
 
         sys.stdout.write(f"{export(config)}\n")
         return 0
-    from quorate.node.kafka import process
+    from quorate.servers.node.kafka import process
 
     try:
         source.format(config)

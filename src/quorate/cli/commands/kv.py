@@ -11,12 +11,12 @@ from collections.abc import Iterable
 from typing import Any
 
 from quorate.cli import output, running_cluster, tls
+from quorate.clients.kv import records
+from quorate.clients.kv.errors import ConflictError
+from quorate.clients.kv.records import Event, Item
+from quorate.clients.kv.sync import Client
 from quorate.errors import QuorateError, UsageError
-from quorate.kv.client import records
-from quorate.kv.client.errors import ConflictError
-from quorate.kv.client.records import Event, Item
-from quorate.kv.client.sync import Client
-from quorate.kv.protocol.commands import Condition, Write
+from quorate.servers.kv.protocol.commands import Condition, Write
 
 ENVIRONMENT = "QUORATE_KV"
 

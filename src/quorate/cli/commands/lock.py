@@ -16,11 +16,11 @@ from typing import Final
 
 from quorate.cli import duration, interrupts
 from quorate.cli.commands.registry import client_options, connection_arguments
+from quorate.clients.registry.aio import Client
+from quorate.clients.registry.errors import RegistryError
+from quorate.clients.registry.locks import Lock
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
-from quorate.registry.client.aio import Client
-from quorate.registry.client.errors import RegistryError
-from quorate.registry.client.locks import Lock
 from quorate.runtime.process import pdeathsig
 
 GRACE: Final = 5 * SECOND

@@ -16,8 +16,8 @@ from quorate.common import properties
 from quorate.common.address import is_host_port
 from quorate.common.settings import from_properties
 from quorate.errors import UsageError
-from quorate.kv.protocol.coordinator_auth import coordinators_key
 from quorate.runtime.disk.secret_files import make_key, read_keys
+from quorate.servers.kv.protocol.coordinator_auth import coordinators_key
 
 _STORE_ONLY = ("file", "http")
 _ZOOKEEPER_ONLY = ("address", "tls", "user", "password_file", "mechanism", "secure_client", "observer")
@@ -114,7 +114,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _move(file: str) -> str:
-    from quorate.node.maintenance.store_directory import move
+    from quorate.servers.node.maintenance.store_directory import move
 
     return move(file)
 
@@ -122,11 +122,11 @@ def _move(file: str) -> str:
 def _force(file: str | None) -> str:
     names = os.environ if file is None else [each.key for each in from_properties(properties.read(file), file)]
     if any(name == "process.roles" or name.endswith("_PROCESS_ROLES") for name in names):
-        from quorate.node.maintenance.forced_voters import force_controller
+        from quorate.servers.node.maintenance.forced_voters import force_controller
 
         return force_controller(file)
-    from quorate.node.maintenance.forced_members import force
-    from quorate.zookeeper.config import environment
+    from quorate.servers.node.maintenance.forced_members import force
+    from quorate.servers.zookeeper.config import environment
 
     return force(environment.load(file))
 

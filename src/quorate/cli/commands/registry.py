@@ -13,10 +13,10 @@ from dataclasses import asdict
 from typing import Any
 
 from quorate.cli import duration, output, running_cluster, tls
+from quorate.clients.registry import aio
+from quorate.clients.registry.records import ServiceInstance
+from quorate.clients.registry.sync import Client
 from quorate.errors import QuorateError, UsageError
-from quorate.registry.client import aio
-from quorate.registry.client.records import ServiceInstance
-from quorate.registry.client.sync import Client
 from quorate.runtime.disk.secret_files import describe_access_error, hide_arguments
 
 ENVIRONMENT, TOKEN = "QUORATE_HTTP", "CONSUL_HTTP_TOKEN"

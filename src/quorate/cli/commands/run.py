@@ -24,9 +24,9 @@ from quorate.cli import interrupts, logs, output, run_variables, up_options
 from quorate.cluster import discovery, messages, unsupported_requests
 from quorate.cluster.control_client import ControlClient
 from quorate.cluster.description import ClusterDescription
+from quorate.cluster.inspection.errors import AlreadyExistsError
 from quorate.common.text_table import printable
 from quorate.errors import QuorateError, UsageError
-from quorate.inspection.errors import AlreadyExistsError
 from quorate.runtime.process import host_names, pdeathsig, syscalls
 from quorate.testing.kafka import KafkaService
 from quorate.testing.supervisor_process import SupervisorProcess

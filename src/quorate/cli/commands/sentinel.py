@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from quorate.cli import logs, redis_logs, strict_config
 from quorate.errors import QuorateError, UsageError
 from quorate.runtime.disk.secret_files import hide_arguments, serve_privately
-from quorate.sentinel.config import file as conffile
-from quorate.sentinel.config.model import SentinelConfig
-from quorate.sentinel.protocol.split_args import quoted
+from quorate.servers.sentinel.config import file as conffile
+from quorate.servers.sentinel.config.model import SentinelConfig
+from quorate.servers.sentinel.protocol.split_args import quoted
 
 _LOG_LEVEL = "--log-level"
 _STRICT = "--strict-config"
@@ -51,7 +51,7 @@ def run(arguments: argparse.Namespace) -> int:
     for warning in config.warnings:
         log.warning("%s", warning)
     # Imported late, so that configuration errors are reported without loading the server.
-    from quorate.node.sentinel import process
+    from quorate.servers.node.sentinel import process
 
     with _PidFile(config):
         try:

@@ -26,8 +26,8 @@ from quorate.common.address import join_host_port
 from quorate.common.health import Health
 from quorate.common.text_table import printable, table
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consensus.zab.configuration import parse_address
 from quorate.errors import UsageError
+from quorate.servers.consensus.zab.configuration import parse_address
 
 if TYPE_CHECKING:
     import ssl
@@ -119,8 +119,8 @@ def _try_clients(
     tried = [member for member in members if member.port and verdicts[member.service.name].green]
     if not tried:
         return
-    from quorate.inspection.client_path import ClientTarget, try_clients
-    from quorate.inspection.errors import AccessDeniedError
+    from quorate.cluster.inspection.client_path import ClientTarget, try_clients
+    from quorate.cluster.inspection.errors import AccessDeniedError
 
     targets = []
     master_password = next((one.credentials.get("password", "") for one in members if one.service.name == "redis"), "")

@@ -12,10 +12,10 @@ from typing import Any, Final
 
 from quorate.cli import connection, output
 from quorate.cli.connection import RECORD_MAX_BYTES, number, pair
+from quorate.cluster.inspection.errors import AlreadyExistsError, NotFoundError
+from quorate.cluster.inspection.kafka import KafkaClient, NewRecord, Record, Topic
 from quorate.errors import UsageError
-from quorate.inspection.errors import AlreadyExistsError, NotFoundError
-from quorate.inspection.kafka import KafkaClient, NewRecord, Record, Topic
-from quorate.kafka.protocol.compression import NAMES
+from quorate.servers.kafka.protocol.compression import NAMES
 
 _INT_MAX: Final = (1 << 31) - 1
 

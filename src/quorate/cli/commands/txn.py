@@ -135,9 +135,9 @@ def _list(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
 
 
 def _list_store(arguments: argparse.Namespace) -> int:
+    from quorate.clients.kv.aio import Client
     from quorate.cluster import discovery
-    from quorate.inspection.transactions import StoreBranch, store_branches
-    from quorate.kv.client.aio import Client
+    from quorate.cluster.inspection.transactions import StoreBranch, store_branches
 
     try:
         cluster = discovery.find(arguments.data_dir)
@@ -249,7 +249,7 @@ def _serve(config: Config, arguments: argparse.Namespace) -> int:
     logs.configure(arguments.log_level, None)
     warn_of_passwords(config.file)
     # Imported late, so that usage errors are reported without loading the server.
-    from quorate.node.transactions import process
+    from quorate.servers.node.transactions import process
 
     return process.run(config, None if arguments.http is None else split_host_port(arguments.http))
 

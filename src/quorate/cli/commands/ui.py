@@ -12,6 +12,12 @@ from typing import Final, NamedTuple
 from quorate.cli import logs, output, running_cluster, tls
 from quorate.cli.commands.registry import TOKEN, TOKEN_FILE, token_of
 from quorate.cluster import console_launcher, discovery
+from quorate.cluster.inspection.addresses import split_addresses
+from quorate.cluster.inspection.consul import ConsulInspector
+from quorate.cluster.inspection.kafka import KafkaClient, Login, read_client_properties
+from quorate.cluster.inspection.kv import KvInspector
+from quorate.cluster.inspection.sentinel import SentinelInspector
+from quorate.cluster.inspection.zookeeper import ZooKeeperClient
 from quorate.cluster.services import HOST, SERVICES
 from quorate.common.address import is_host_port, is_loopback, split_host_port
 from quorate.common.time_units import SECOND
@@ -19,12 +25,6 @@ from quorate.console.server import ConsoleServer
 from quorate.console.sources import Sources
 from quorate.demos.page import lessons
 from quorate.errors import UsageError
-from quorate.inspection.addresses import split_addresses
-from quorate.inspection.consul import ConsulInspector
-from quorate.inspection.kafka import KafkaClient, Login, read_client_properties
-from quorate.inspection.kv import KvInspector
-from quorate.inspection.sentinel import SentinelInspector
-from quorate.inspection.zookeeper import ZooKeeperClient
 from quorate.runtime import loop
 from quorate.runtime.disk.secret_files import describe_access_error
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment

@@ -9,10 +9,10 @@ from dataclasses import asdict
 from typing import Any, Final
 
 from quorate.cli import connection, output
+from quorate.clients.zookeeper.session import MAX_BUFFER
+from quorate.cluster.inspection.errors import AccessDeniedError, AlreadyExistsError, NotFoundError
+from quorate.cluster.inspection.zookeeper import Znode, ZooKeeperClient
 from quorate.errors import UsageError
-from quorate.inspection.errors import AccessDeniedError, AlreadyExistsError, NotFoundError
-from quorate.inspection.zookeeper import Znode, ZooKeeperClient
-from quorate.zookeeper.client.session import MAX_BUFFER
 
 _VERSION_MAX: Final = (1 << 31) - 1
 _VALUE_HELP: Final = "the data, or - to read it from standard input"

@@ -5,7 +5,7 @@ import logging
 
 from quorate.cli import logs, strict_config
 from quorate.runtime.disk.secret_files import serve_privately
-from quorate.zookeeper.config import environment
+from quorate.servers.zookeeper.config import environment
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -29,6 +29,6 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.file is None:
         log.info("configured by %s; the data is in %s", config.file, config.data_dir)
     # Imported late, so that configuration errors are reported without loading the server.
-    from quorate.node.zookeeper import process
+    from quorate.servers.node.zookeeper import process
 
     return process.run(config)

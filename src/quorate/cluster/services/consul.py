@@ -110,7 +110,7 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
 
 
 def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
-    from quorate.consensus.paxos.messages import round_of
+    from quorate.servers.consensus.paxos.messages import round_of
 
     found = _report(responses)
     return Progress([round_of(found["ballot"])], {"log": int(found["applied"])})

@@ -284,8 +284,8 @@ def _health(responses: Sequence[bytes]) -> Health:
 
 def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
     # Imported here, so that Kafka's protocol is loaded only if the console shows brokers.
-    from quorate.kafka.protocol.apis import Api
-    from quorate.kafka.protocol.messages import decode_response
+    from quorate.servers.kafka.protocol.apis import Api
+    from quorate.servers.kafka.protocol.messages import decode_response
 
     frames = _frames(responses[0])
     quorum = decode_response(Api.DESCRIBE_QUORUM, 0, frames[2][4:])[1]["topics"][0]["partitions"][0]

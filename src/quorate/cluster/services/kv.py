@@ -111,7 +111,7 @@ def _advertised(responses: Sequence[bytes]) -> str:
 
 
 def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
-    from quorate.consensus.paxos.messages import round_of
+    from quorate.servers.consensus.paxos.messages import round_of
 
     found = json.loads(_status_text(responses))
     return Progress([round_of(found["ballot"])], {"log": int(found["applied"])})

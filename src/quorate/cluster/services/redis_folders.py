@@ -1,7 +1,7 @@
 """Reads the folders of Redis servers to decide which server may start as the master (decision 51).
 
 When a replica syncs, it discards any data that its master does not have. The last master therefore stays the master,
-unless it has lost its data while another server still has some. Both ``uniform_cluster`` and ``compose`` describe their
+unless it has lost its data while another server still has some. Both ``uniform`` and ``compose`` describe their
 servers to this module as a ``Group``.
 """
 

@@ -29,8 +29,8 @@ from quorate.cluster.services.table import (
 from quorate.common.health import Health
 
 if TYPE_CHECKING:
-    from quorate.sentinel.protocol.master_health import MasterHealth
-    from quorate.sentinel.protocol.resp import Value
+    from quorate.servers.sentinel.protocol.master_health import MasterHealth
+    from quorate.servers.sentinel.protocol.resp import Value
 
 MASTER = "mymaster"
 """The default of the setting ``master-name``, as in Redis's documentation."""
@@ -95,7 +95,7 @@ def port_directives(layout: MemberLayout, service: str, port: int, master_passwo
         directives["tls-auth-clients"] = "yes" if security.mutual else "no"
     for directive, owner in (("requirepass", service), (master_password, "redis")):
         if password := credentials(layout, owner).get("password"):
-            from quorate.sentinel.protocol.split_args import quoted
+            from quorate.servers.sentinel.protocol.split_args import quoted
 
             directives[directive] = quoted(password)
     return directives
@@ -118,7 +118,7 @@ LOGIN = ProbeLogin(_auth, lambda response: response.partition(b"\r\n")[2])
 
 def _directive(key: str, master: str) -> str:
     """Return the start of the line for a key of ``--set``, such as ``sentinel parallel-syncs mymaster``."""
-    from quorate.sentinel.config.sentinel_directives import line_start
+    from quorate.servers.sentinel.config.sentinel_directives import line_start
 
     return line_start(key, master)
 
@@ -216,7 +216,7 @@ def is_complete(response: bytes) -> bool:
 
 
 def _replies(response: bytes) -> "list[Value]":
-    from quorate.sentinel.protocol.resp import ProtocolError, ReplyParser
+    from quorate.servers.sentinel.protocol.resp import ProtocolError, ReplyParser
 
     try:
         return ReplyParser().feed(response)
@@ -230,7 +230,7 @@ def _has_both_replies(response: bytes) -> bool:
 
 def _health(response: bytes) -> "list[MasterHealth]":
     """Return the entries of SENTINEL HEALTH, which is the last reply. A redis-sentinel has none."""
-    from quorate.sentinel.protocol.master_health import parse_health
+    from quorate.servers.sentinel.protocol.master_health import parse_health
 
     return [one for reply in _replies(response)[1:] for one in parse_health(reply)]
 

@@ -11,6 +11,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Generic, NamedTuple, TypeVar
 
+from quorate.clients.kv.errors import ConflictError
+from quorate.clients.kv.records import Item
+from quorate.cluster.inspection.consul import ConsulKey
+from quorate.cluster.inspection.errors import AlreadyExistsError, InspectionError, NotFoundError, VersionMismatchError
+from quorate.cluster.inspection.zookeeper import Znode
 from quorate.console.forms import Form, Notice
 from quorate.console.forms.fields import data_of, editable
 from quorate.console.language import _, translatable
@@ -18,12 +23,7 @@ from quorate.console.query import Query, url
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context
 from quorate.errors import UsageError
-from quorate.inspection.consul import ConsulKey
-from quorate.inspection.errors import AlreadyExistsError, InspectionError, NotFoundError, VersionMismatchError
-from quorate.inspection.zookeeper import Znode
-from quorate.kv.client.errors import ConflictError
-from quorate.kv.client.records import Item
-from quorate.zookeeper.protocol.paths import parent_path
+from quorate.servers.zookeeper.protocol.paths import parent_path
 
 _Entry = TypeVar("_Entry")
 

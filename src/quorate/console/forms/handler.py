@@ -10,6 +10,9 @@ import os
 from typing import Final
 from urllib.parse import parse_qsl
 
+from quorate.clients.kv.errors import DeadlineExceededError, OutcomeUnknownError
+from quorate.clients.registry import errors as consul_errors
+from quorate.cluster.inspection.errors import AccessDeniedError, UnreachableError
 from quorate.common.time_units import SECOND
 from quorate.console.forms import Form, Notice, editor, kafka
 from quorate.console.language import _
@@ -17,9 +20,6 @@ from quorate.console.query import HEX, Query
 from quorate.console.sources import Sources
 from quorate.console.views import Context
 from quorate.errors import QuorateError, RemoteProtocolError, UsageError
-from quorate.inspection.errors import AccessDeniedError, UnreachableError
-from quorate.kv.client.errors import DeadlineExceededError, OutcomeUnknownError
-from quorate.registry.client import errors as consul_errors
 
 _FORMS: Final = kafka.FORMS | editor.FORMS
 _FIELDS_MAX: Final = 20

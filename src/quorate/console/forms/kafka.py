@@ -3,6 +3,8 @@
 import re
 from typing import Final, get_args
 
+from quorate.cluster.inspection.errors import NotFoundError
+from quorate.cluster.inspection.kafka import KafkaClient, NewRecord, OffsetReset, ResetTarget
 from quorate.console.forms import Form, Notice
 from quorate.console.forms.fields import data_of, pairs_of
 from quorate.console.language import _
@@ -10,8 +12,6 @@ from quorate.console.query import Query, natural, url
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context
 from quorate.errors import QuorateError, UsageError
-from quorate.inspection.errors import NotFoundError
-from quorate.inspection.kafka import KafkaClient, NewRecord, OffsetReset, ResetTarget
 
 _RESET: Final = re.compile(r"([\w.-]{1,249}):(\d{1,9}):(\d{0,18}):(\d{1,18})", re.ASCII)
 """An entry of a previewed plan: the topic, the partition, the previous offset if any, and the new one."""

@@ -4,13 +4,13 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from quorate.clients.registry.records import CRITICAL, PASSING, STATUSES, WARNING
+from quorate.cluster.inspection.errors import NotFoundError
+from quorate.cluster.inspection.service_model import InstanceInfo
 from quorate.console.language import _, counted
 from quorate.console.query import Query
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context, Summary, health
-from quorate.inspection.errors import NotFoundError
-from quorate.inspection.service_model import InstanceInfo
-from quorate.registry.client.records import CRITICAL, PASSING, STATUSES, WARNING
 
 _AT_ONCE: Final = 8
 _SEVERITY: Final = {status: rank for rank, status in enumerate(STATUSES)}

@@ -15,6 +15,8 @@ from typing import Final, NamedTuple, TypeVar
 
 from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError, ControlClient
+from quorate.cluster.inspection.errors import NotFoundError
+from quorate.common.net.http.message import Request, Response, json_response
 from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.console.experiments import MECHANISMS
 from quorate.console.explanation import Finding, explain
@@ -26,8 +28,6 @@ from quorate.console.writer import Writer
 from quorate.console.writer_targets import TARGETS, Target
 from quorate.errors import UsageError
 from quorate.faults import ACTIONS, FIELDS, SERVICES, protocols
-from quorate.inspection.errors import NotFoundError
-from quorate.net.http.message import Request, Response, json_response
 
 Result = TypeVar("Result")
 

@@ -5,12 +5,12 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final
 
+from quorate.cluster.inspection.errors import InspectionError, NotFoundError
+from quorate.cluster.inspection.kafka import Group, Record, Topic
 from quorate.console.language import _, counted
 from quorate.console.query import PAGE_SIZE, Query, natural
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context, Summary, health
-from quorate.inspection.errors import InspectionError, NotFoundError
-from quorate.inspection.kafka import Group, Record, Topic
 
 _BYTES_MAX: Final = 4 << 20
 """The limit on the total size of the records on one page. A single record may exceed it."""

@@ -1,11 +1,11 @@
 """The views of the key-value store's keys and their versions."""
 
+from quorate.cluster.inspection.errors import NotFoundError
+from quorate.cluster.inspection.transactions import store_branches
 from quorate.console.language import _, counted
 from quorate.console.query import PAGE_SIZE, Query
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context, Summary, health
-from quorate.inspection.errors import NotFoundError
-from quorate.inspection.transactions import store_branches
 
 
 async def summary(sources: Sources) -> Summary:

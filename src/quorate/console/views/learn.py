@@ -10,13 +10,13 @@ import time
 from typing import Final
 
 from quorate.cluster import console_launcher, launcher
+from quorate.cluster.inspection.errors import NotFoundError
+from quorate.common.net.http.message import Request, Response, json_response
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.console.language import LANGUAGE
 from quorate.console.query import Query
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context
-from quorate.inspection.errors import NotFoundError
-from quorate.net.http.message import Request, Response, json_response
 from quorate.runtime.process import pdeathsig
 
 _LEASE: Final = 5 * SECOND

@@ -6,6 +6,7 @@ from importlib import import_module
 from typing import Final
 
 from quorate.cluster.control_client import ControlClient
+from quorate.cluster.inspection.errors import AccessDeniedError
 from quorate.cluster.verdict import NOT_SERVING, SERVING
 from quorate.console.language import LANGUAGE, _, counted
 from quorate.console.members import MemberRow, MemberTable, probe_members
@@ -14,7 +15,6 @@ from quorate.console.sources import Sources
 from quorate.console.views import Context, Summary
 from quorate.console.views.faults import supervised
 from quorate.errors import QuorateError
-from quorate.inspection.errors import AccessDeniedError
 
 _TILES: Final = (
     ("kafka", "kafka", "Kafka", "kafka/topics"),

@@ -4,10 +4,10 @@ import asyncio
 import time
 from functools import partial
 
+from quorate.cluster.inspection.transactions import store_branches, survey_of
 from quorate.console.query import Query
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context
-from quorate.inspection.transactions import store_branches, survey_of
 
 
 async def transactions(sources: Sources, query: Query) -> Context:

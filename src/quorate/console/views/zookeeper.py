@@ -4,12 +4,12 @@ import asyncio
 from bisect import bisect_left
 from typing import Final
 
+from quorate.cluster.inspection.errors import AccessDeniedError, NotFoundError
+from quorate.cluster.inspection.zookeeper import ZooKeeperClient
 from quorate.console.language import _, counted
 from quorate.console.query import Query
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context, Summary, health
-from quorate.inspection.errors import AccessDeniedError, NotFoundError
-from quorate.inspection.zookeeper import ZooKeeperClient
 
 _LEVELS: Final = 4
 """The number of ancestors that the tree shows."""

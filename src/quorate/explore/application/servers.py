@@ -7,7 +7,10 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from quorate.clients.zookeeper.session import UnsentError
 from quorate.cluster.description import ClusterDescription
+from quorate.cluster.inspection.errors import AlreadyExistsError
+from quorate.cluster.inspection.mysql import admin_login
 from quorate.cluster.messages import MemberStatus
 from quorate.cluster.services.database import CLOCK_SHIFT
 from quorate.common.address import join_host_port, split_host_port
@@ -28,8 +31,6 @@ from quorate.explore.stores.store_set import PlacedStore, StoreSet
 from quorate.explore.stores.zookeeper import ZooKeeperStore
 from quorate.faults.http_recorder import HttpRecorder, HttpResponse
 from quorate.faults.proxy import Proxy
-from quorate.inspection.errors import AlreadyExistsError
-from quorate.inspection.mysql import admin_login
 from quorate.runtime.net.container import allocate_addresses
 from quorate.runtime.process import host_names
 from quorate.testing.kafka import KafkaService
@@ -39,7 +40,6 @@ from quorate.testing.supervisor_process import SupervisorProcess
 from quorate.testing.urls import SCHEMES, server_url
 from quorate.testing.variables import cluster_variables, rerouted, unresolved_names
 from quorate.testing.zookeeper import ZooKeeperService
-from quorate.zookeeper.client.session import UnsentError
 
 log = logging.getLogger(__name__)
 

@@ -4,11 +4,11 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
+from quorate.cluster.inspection.errors import NotFoundError
+from quorate.cluster.inspection.kafka import KafkaClient
 from quorate.faults.policy import Exchange
 from quorate.faults.protocols.zookeeper import ZooKeeperAdapter
 from quorate.faults.request import Request
-from quorate.inspection.errors import NotFoundError
-from quorate.inspection.kafka import KafkaClient
 from quorate.testing import kafka_admin
 
 

@@ -14,8 +14,8 @@ from quorate.explore.stores import messages
 from quorate.explore.verdict.findings import Event, ExperimentOutcome
 from quorate.faults.adapter import MALFORMED
 from quorate.faults.capture import CAPTURE_MAX, Capture
-from quorate.kafka.protocol import batches, decode_request, read_header
-from quorate.sentinel.protocol.resp import NullArray, ProtocolError, ReplyParser
+from quorate.servers.kafka.protocol import batches, decode_request, read_header
+from quorate.servers.sentinel.protocol.resp import NullArray, ProtocolError, ReplyParser
 
 _LENGTH_MAX: Final = 400
 _RECORDS_MAX: Final = 3

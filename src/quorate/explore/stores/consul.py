@@ -2,10 +2,10 @@
 
 from collections.abc import Mapping
 
+from quorate.cluster.inspection.consul import ConsulInspector, ConsulKey
 from quorate.explore import payloads
 from quorate.explore.data import DataEntry, EntryKind
 from quorate.explore.stores.store import Contents, Store, StoreBusyError
-from quorate.inspection.consul import ConsulInspector, ConsulKey
 
 
 def _content(key: ConsulKey) -> bytes:

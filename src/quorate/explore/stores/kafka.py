@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 from typing import Final
 
+from quorate.cluster.inspection.kafka import KafkaClient, Login, Record
 from quorate.explore import payloads
 from quorate.explore.data import DataEntry, EntryKind
 from quorate.explore.stores.store import Store, StoreError
-from quorate.inspection.kafka import KafkaClient, Login, Record
 
 _TRACING_HEADERS: Final = ("traceparent", "tracestate", "baggage", "b3", "x-b3-", "x-datadog-", "sentry-trace")
 """Headers that are not compared. A retry has a new tracing span, but it is still the same message."""

@@ -6,11 +6,11 @@ from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
+from quorate.cluster.inspection.sentinel import SentinelInspector
 from quorate.common.time_units import SECOND
 from quorate.explore import payloads
 from quorate.explore.data import DataEntry, EntryKind
 from quorate.explore.stores.store import Contents, Store
-from quorate.inspection.sentinel import SentinelInspector
 
 # Scripts are atomic, so the application cannot move a job between two keys while they are read.
 _READ: Final = """

@@ -5,11 +5,11 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
+from quorate.cluster.inspection.errors import NotFoundError
+from quorate.cluster.inspection.zookeeper import Znode, ZooKeeperClient
 from quorate.explore import payloads
 from quorate.explore.data import NEW_ID, DataEntry, EntryKind
 from quorate.explore.stores.store import Contents, Store
-from quorate.inspection.errors import NotFoundError
-from quorate.inspection.zookeeper import Znode, ZooKeeperClient
 
 _SEQUENCE_NUMBER: Final = re.compile(r"(?<!-[0-9a-f]{4}-[0-9a-f]{2})\d{10}(?=/|$)")
 """Ten digits at the end of a name, unless they are the end of a UUID."""

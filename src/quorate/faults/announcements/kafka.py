@@ -9,7 +9,7 @@ from typing import Final
 
 from quorate.errors import RemoteProtocolError
 from quorate.faults.forwarder import Rewriter, Route
-from quorate.kafka.protocol import (
+from quorate.servers.kafka.protocol import (
     Api,
     ErrorCode,
     Message,
@@ -20,7 +20,7 @@ from quorate.kafka.protocol import (
     encode_response,
     read_header,
 )
-from quorate.kafka.protocol.apis import NEVER, VERSIONS
+from quorate.servers.kafka.protocol.apis import NEVER, VERSIONS
 
 _FRAME_MAX: Final = 256 << 20
 """The size limit of a frame.

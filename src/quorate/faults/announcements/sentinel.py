@@ -4,8 +4,8 @@ from io import BytesIO
 from typing import Any
 
 from quorate.faults.forwarder import Rewriter, Route
-from quorate.sentinel.protocol.requests import RequestParser
-from quorate.sentinel.protocol.resp import ReplyParser, encode, to_bulk, to_text
+from quorate.servers.sentinel.protocol.requests import RequestParser
+from quorate.servers.sentinel.protocol.resp import ReplyParser, encode, to_bulk, to_text
 
 
 class SentinelRewriter(Rewriter):

@@ -4,11 +4,11 @@ import re
 from typing import Final
 from urllib.parse import quote, urlencode
 
-from quorate.consul.errors import HttpError
-from quorate.consul.http.go_json import Fields, decode, of_kind
+from quorate.common.net.http.fast_parser import target
 from quorate.faults.adapter import Protocol
 from quorate.faults.protocols.http_connection import ERRORS, Head, HttpConnection, HttpRequest
-from quorate.net.http.fast_parser import target
+from quorate.servers.consul.protocol.errors import HttpError
+from quorate.servers.consul.protocol.go_json import Fields, decode, of_kind
 
 OPERATIONS: Final = {method: method for method in ("GET", "PUT", "POST", "DELETE")}
 SELECTORS: Final = ("path", "key", "query", "client")

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from quorate.common.net.http.message import error_response
 from quorate.faults import NO_OP_PATH
 from quorate.faults.adapter import Adapter
 from quorate.faults.request import Request, RequestOutcome
-from quorate.net.http.message import error_response
 
 ERRORS: Final = ("400", "401", "403", "404", "408", "409", "413", "429", "500", "502", "503", "504")
 

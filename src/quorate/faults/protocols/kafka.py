@@ -9,10 +9,9 @@ from typing import Any, Final, NamedTuple
 from quorate.errors import UsageError
 from quorate.faults.adapter import Adapter, Protocol
 from quorate.faults.request import SUCCESS, Request, RequestOutcome
-from quorate.kafka.metadata.image import MetadataImage
-from quorate.kafka.network.error_response import error_response
-from quorate.kafka.network.network_client import SASL_CORRELATION_ID
-from quorate.kafka.protocol import (
+from quorate.servers.kafka.client.network_client import SASL_CORRELATION_ID
+from quorate.servers.kafka.metadata.image import MetadataImage
+from quorate.servers.kafka.protocol import (
     Api,
     ErrorCode,
     Message,
@@ -22,8 +21,9 @@ from quorate.kafka.protocol import (
     encode_response,
     read_header,
 )
-from quorate.kafka.protocol.messages import encode_request, schemas_of
-from quorate.kafka.protocol.schema import Field, schema
+from quorate.servers.kafka.protocol.error_response import error_response
+from quorate.servers.kafka.protocol.messages import encode_request, schemas_of
+from quorate.servers.kafka.protocol.schema import Field, schema
 
 OPERATIONS: Final = {api: api.name.title().replace("_", "") for api in Api}
 ERRORS: Final = [code.name for code in ErrorCode if code]

@@ -4,7 +4,7 @@ from typing import Final
 
 from quorate.faults.adapter import Adapter, Protocol
 from quorate.faults.request import SUCCESS, Request, RequestOutcome
-from quorate.kv.protocol import commands, wire
+from quorate.servers.kv.protocol import commands, wire
 
 OPERATIONS: Final = {
     (wire.GET, 0): "get",

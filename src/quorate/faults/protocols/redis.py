@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 from quorate.faults.adapter import Adapter, Protocol
 from quorate.faults.capture import CAPTURE_MAX, Capture
 from quorate.faults.request import Publication, Request, RequestOutcome
-from quorate.sentinel.protocol.resp import ProtocolError, ReplyParser, command, to_bulk, to_text
-from quorate.sentinel.protocol.split_args import words
+from quorate.servers.sentinel.protocol.resp import ProtocolError, ReplyParser, command, to_bulk, to_text
+from quorate.servers.sentinel.protocol.split_args import words
 
 _COMMANDS: Final[tuple[tuple[bool, slice | int, str], ...]] = (
     # Each row says whether the commands write, where their keys or channels are, and what the commands are called. A

@@ -5,8 +5,8 @@ from typing import Final
 
 from quorate.faults.adapter import Adapter, Protocol
 from quorate.faults.request import SUCCESS, Request, RequestOutcome
-from quorate.zookeeper.protocol.constants import HELPER_XID, Code, Op
-from quorate.zookeeper.protocol.requests import RequestError, read_multi, read_multi_read, read_path
+from quorate.servers.zookeeper.protocol.constants import HELPER_XID, Code, Op
+from quorate.servers.zookeeper.protocol.requests import RequestError, read_multi, read_multi_read, read_path
 
 _WITH_PATH: Final[dict[int, str]] = {
     **dict.fromkeys((Op.CREATE, Op.CREATE2, Op.CREATE_CONTAINER, Op.CREATE_TTL), "create"),

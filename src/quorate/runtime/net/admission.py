@@ -8,8 +8,8 @@ import resource
 from collections.abc import Callable
 from typing import Final
 
+from quorate.common.net.limits import AddressLimiter
 from quorate.common.time_units import SECOND
-from quorate.net.limits import AddressLimiter
 from quorate.runtime.process import file_limits
 
 _log = logging.getLogger(__name__)

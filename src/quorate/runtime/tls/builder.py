@@ -1,11 +1,11 @@
-"""Builds the SSL contexts of all servers from :class:`~quorate.security.tls_settings.TlsSettings`."""
+"""Builds the SSL contexts of all servers from :class:`~quorate.common.security.tls_settings.TlsSettings`."""
 
 import ssl
 from collections.abc import Callable, Sequence
 
+from quorate.common.security.tls_settings import SUITES_1_3, TLS_1_2, TLS_1_3, PemFiles, TlsSettings, openssl_suite
 from quorate.errors import UsageError
 from quorate.runtime.tls.context import PemSource, Source, Tls, accepting, connecting
-from quorate.security.tls_settings import SUITES_1_3, TLS_1_2, TLS_1_3, PemFiles, TlsSettings, openssl_suite
 
 _PREFERRED_1_3 = "TLS_AES_256_GCM_SHA384"
 """The TLS 1.3 cipher suite that OpenSSL prefers."""

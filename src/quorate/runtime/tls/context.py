@@ -13,9 +13,9 @@ from ipaddress import ip_address
 from typing import Any, Protocol
 
 from quorate.common.environment import Environment, Timer
+from quorate.common.security.tls_settings import NONE, OPTIONAL, REQUIRED, WEAK_CERTIFICATES, PemFiles
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
-from quorate.security.tls_settings import NONE, OPTIONAL, REQUIRED, WEAK_CERTIFICATES, PemFiles
 
 _log = logging.getLogger(__name__)
 

@@ -15,11 +15,11 @@ from hashlib import sha1
 from typing import NamedTuple
 
 from quorate.common.extras import importing
+from quorate.common.security.der import elements
+from quorate.common.security.tls_settings import PEM, StoreFile
 from quorate.errors import UsageError
 from quorate.runtime.process import syscalls
 from quorate.runtime.tls.context import load_error
-from quorate.security.der import elements
-from quorate.security.tls_settings import PEM, StoreFile
 
 _JKS_MAGIC = b"\xfe\xed\xfe\xed"
 _MAX_BYTES = 16 << 20

@@ -11,9 +11,9 @@ import re
 from collections.abc import Sequence
 from typing import Any, Protocol
 
+from quorate.clients.zookeeper import Reply
 from quorate.errors import QuorateError, UsageError
-from quorate.zookeeper.client import Reply
-from quorate.zookeeper.protocol.constants import Code
+from quorate.servers.zookeeper.protocol.constants import Code
 
 _PATH = re.compile(r"(/[^/\x00-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\uffff]+)+\Z")
 _FRAME_BYTES = 64

@@ -15,12 +15,12 @@ from typing import Any, Final, NamedTuple
 from quorate.common.address import join_host_port
 from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.network.client_rules import BrokerVersions, broker_versions, choose_version
-from quorate.kafka.network.sasl_client import ClientExchange, authenticate
-from quorate.kafka.protocol import Api, KafkaError, Message, decode_response, encode_request
-from quorate.kafka.protocol.frames import FrameReader
 from quorate.runtime.process import fork
 from quorate.runtime.tls.context import describe_ssl_error
+from quorate.servers.kafka.client.rules import BrokerVersions, broker_versions, choose_version
+from quorate.servers.kafka.client.sasl_client import ClientExchange, authenticate
+from quorate.servers.kafka.protocol import Api, KafkaError, Message, decode_response, encode_request
+from quorate.servers.kafka.protocol.frames import FrameReader
 from quorate.transactions.drivers import shut_down
 from quorate.transactions.drivers.session import BROKEN, IDLE, OPEN
 from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError

@@ -9,11 +9,11 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
+from quorate.clients.zookeeper import Reply, Stat
 from quorate.errors import UsageError
 from quorate.runtime.process import fork
+from quorate.servers.zookeeper.protocol.constants import Code
 from quorate.transactions.drivers.ensemble import EnsembleError, Operation, Request
-from quorate.zookeeper.client import Reply, Stat
-from quorate.zookeeper.protocol.constants import Code
 
 
 class KazooConnection:

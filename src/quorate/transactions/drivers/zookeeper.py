@@ -6,14 +6,14 @@ from contextlib import suppress
 from functools import partial
 from urllib.parse import unquote, urlsplit
 
+from quorate.clients.zookeeper import Reply, UnsentError, requests
+from quorate.clients.zookeeper.aio import AsyncClient
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.runtime.loop_thread import LoopThread
 from quorate.runtime.process import fork
+from quorate.servers.zookeeper.protocol.acl import OPEN_ACL, AclEntry
 from quorate.transactions.drivers.ensemble import EnsembleError, Operation, Request, check_path
-from quorate.zookeeper.client import Reply, UnsentError, requests
-from quorate.zookeeper.client.aio import AsyncClient
-from quorate.zookeeper.protocol.acl import OPEN_ACL, AclEntry
 
 SCHEME = "zookeeper://"
 _PORT = 2181

@@ -13,14 +13,14 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, ParamSpec, cast
 
+from quorate.clients.kv.aio import Client as AsyncClient
+from quorate.clients.kv.errors import ConflictError, LockedError
+from quorate.clients.kv.records import Item, delete, key_bytes, modified_at, put, version_is
+from quorate.clients.kv.sync import Client
 from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
-from quorate.kv.client.aio import Client as AsyncClient
-from quorate.kv.client.errors import ConflictError, LockedError
-from quorate.kv.client.records import Item, delete, key_bytes, modified_at, put, version_is
-from quorate.kv.client.sync import Client
-from quorate.kv.protocol import decisions
-from quorate.kv.protocol.commands import Condition, Write
+from quorate.servers.kv.protocol import decisions
+from quorate.servers.kv.protocol.commands import Condition, Write
 from quorate.transactions.errors import VotedNoError
 from quorate.transactions.gtid import Gtid, check_space
 from quorate.transactions.protocol.decision_log import Register, check_register, presumed_abort

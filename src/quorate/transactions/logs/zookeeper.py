@@ -39,6 +39,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from quorate.errors import RemoteProtocolError, UsageError
+from quorate.servers.zookeeper.protocol.constants import Code
 from quorate.transactions.drivers.ensemble import (
     Ensemble,
     EnsembleError,
@@ -61,7 +62,6 @@ from quorate.transactions.gtid import Gtid, check_space
 from quorate.transactions.protocol.decision_log import Register, check_register, presumed_abort
 from quorate.transactions.protocol.flow import Flow, call
 from quorate.transactions.protocol.records import DecisionRecord, merged, unpack
-from quorate.zookeeper.protocol.constants import Code
 
 ROOT = "/quorate/txn"
 REQUEST_MAX = 1_000_000

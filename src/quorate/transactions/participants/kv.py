@@ -15,14 +15,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from quorate.clients.kv.aio import Client as AsyncClient
+from quorate.clients.kv.coordinator import AsyncCoordinatorClient
+from quorate.clients.kv.errors import ConflictError, LockedError, RequestRejectedError
+from quorate.clients.kv.records import PreparedIntent
+from quorate.clients.kv.sync import Client
 from quorate.common.time_units import MINUTE, SECOND
 from quorate.errors import QuorateError, UsageError
-from quorate.kv.client.aio import Client as AsyncClient
-from quorate.kv.client.coordinator import AsyncCoordinatorClient
-from quorate.kv.client.errors import ConflictError, LockedError, RequestRejectedError
-from quorate.kv.client.records import PreparedIntent
-from quorate.kv.client.sync import Client
-from quorate.kv.protocol import commands
+from quorate.servers.kv.protocol import commands
 from quorate.transactions.errors import ConnectionBrokenError, UnknownBranchError, VotedNoError
 from quorate.transactions.gtid import check_name, parse
 from quorate.transactions.logs.kv import Arguments

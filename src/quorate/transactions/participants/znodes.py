@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from quorate.common.awaiting import Calls, must_await
+from quorate.servers.zookeeper.protocol.constants import Code
 from quorate.transactions.drivers.ensemble import (
     Ensemble,
     EnsembleError,
@@ -22,7 +23,6 @@ from quorate.transactions.drivers.ensemble import (
 from quorate.transactions.executors import aio, blocking
 from quorate.transactions.protocol.flow import Flow, call
 from quorate.transactions.write_set import ZnodeWriteSet
-from quorate.zookeeper.protocol.constants import Code
 
 
 def _get(ensemble: Ensemble, write_set: ZnodeWriteSet, path: str) -> Flow[Any]:

@@ -6,7 +6,7 @@ from tests.compat.kafka.api_versions.session import BOTH, TIMEOUT_MS, UNKNOWN_ID
 from tests.compat.kafka.cases.admin import APPEND, BROKER, DELETE, SET, TOPIC
 from tests.compat.kafka.cases.harness import batch, topic
 
-from quorate.kafka.protocol import Api, Message
+from quorate.servers.kafka.protocol import Api, Message
 
 LOGGER, CLIENT_METRICS, GROUP = 8, 16, 32
 

@@ -5,9 +5,9 @@ from contextlib import contextmanager
 
 from tests.compat.kafka.api_versions.session import BOTH, CONTROLLER, TIMEOUT_MS, UNKNOWN_ID, Session, case
 
-from quorate.kafka.controller.metadata_fetch import TOPIC, TOPIC_ID
-from quorate.kafka.protocol import Api, Message, decode_response, encode_request
-from quorate.kafka.protocol.messages import pack
+from quorate.servers.kafka.controller.metadata_fetch import TOPIC, TOPIC_ID
+from quorate.servers.kafka.protocol import Api, Message, decode_response, encode_request
+from quorate.servers.kafka.protocol.messages import pack
 
 SOFTWARE = {"client_software_name": "test", "client_software_version": "1.0"}
 MISSING_FEATURES = ("kraft.version", "share.version", "streams.version")

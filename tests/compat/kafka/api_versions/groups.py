@@ -5,7 +5,7 @@ from collections.abc import Callable
 from tests.compat.kafka.api_versions.session import UNKNOWN_ID, Session, case
 from tests.compat.kafka.cases.groups import PROTOCOLS
 
-from quorate.kafka.protocol import Api, Message, pack
+from quorate.servers.kafka.protocol import Api, Message, pack
 
 LONG_MS = 900_000
 JOIN = {

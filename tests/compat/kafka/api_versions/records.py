@@ -7,7 +7,7 @@ from tests.compat.kafka.api_versions.session import NO_ID, TIMEOUT_MS, UNKNOWN_I
 from tests.compat.kafka.api_versions.transactions import Transaction
 from tests.compat.kafka.cases.harness import NOW, batch
 
-from quorate.kafka.protocol import Api, Message, decode_response
+from quorate.servers.kafka.protocol import Api, Message, decode_response
 
 
 @case(Api.PRODUCE, 0, 2)

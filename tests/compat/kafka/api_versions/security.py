@@ -5,7 +5,7 @@ from itertools import combinations
 
 from tests.compat.kafka.api_versions.session import BOTH, Session, case
 
-from quorate.kafka.protocol import Api, Message
+from quorate.servers.kafka.protocol import Api, Message
 
 ACL_APIS = (Api.CREATE_ACLS, Api.DESCRIBE_ACLS, Api.DELETE_ACLS)
 ANY, TOPIC, PREFIXED, READ, ALLOW = 1, 2, 4, 3, 3

@@ -15,9 +15,9 @@ from tests.support.kafka import Cluster
 from tests.support.kafka_wire import Wire
 from tests.support.processes import SMALL_JAVA, free_ports, wait_until
 
-from quorate.kafka.protocol import Api, Message, decode_response, encode_request, encode_response, read_header
-from quorate.kafka.protocol.messages import schemas_of
-from quorate.kafka.protocol.schema import Field
+from quorate.servers.kafka.protocol import Api, Message, decode_response, encode_request, encode_response, read_header
+from quorate.servers.kafka.protocol.messages import schemas_of
+from quorate.servers.kafka.protocol.schema import Field
 
 TIMEOUT_S = 120
 TIMEOUT_MS = TIMEOUT_S * 1000

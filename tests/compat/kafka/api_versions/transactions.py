@@ -7,7 +7,7 @@ from tests.compat.kafka.api_versions.session import TIMEOUT_MS, UNKNOWN_ID, Sess
 from tests.compat.kafka.cases.harness import ATTRIBUTES_AT, batch, patched
 from tests.compat.kafka.cases.records import TRANSACTIONAL
 
-from quorate.kafka.protocol import Api, Message
+from quorate.servers.kafka.protocol import Api, Message
 
 LONG_MS = 900_000
 

@@ -7,7 +7,7 @@ from tests.support.kafka import Node
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate.kafka.config import definitions
+from quorate.servers.kafka.config import definitions
 
 
 def alter(node: Node, type_: int, resource: str, settings: Mapping[str, object]) -> None:

@@ -25,10 +25,10 @@ from tests.support.processes import free_ports, wait_until
 from tests.support.raw_batches import framed, record
 from tests.support.sockets import buffer_sizes, listeners
 
-from quorate.kafka.metadata.image import BROKER, GROUP
-from quorate.kafka.protocol import Api, ErrorCode, read_header
-from quorate.kafka.protocol.batches import Record, build
-from quorate.kafka.protocol.replica_fetch import read_request
+from quorate.servers.kafka.metadata.image import BROKER, GROUP
+from quorate.servers.kafka.protocol import Api, ErrorCode, read_header
+from quorate.servers.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.protocol.replica_fetch import read_request
 
 pytestmark = separate_in_ci
 

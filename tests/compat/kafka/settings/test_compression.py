@@ -29,9 +29,9 @@ from tests.support.processes import wait_until
 from tests.support.raw_batches import framed, record
 from tests.support.recordings import Recording
 
-from quorate.kafka.protocol import ErrorCode
-from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
-from quorate.kafka.protocol.compression import GZIP, LZ4, NONE, SNAPPY, ZSTD
+from quorate.servers.kafka.protocol import ErrorCode
+from quorate.servers.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
+from quorate.servers.kafka.protocol.compression import GZIP, LZ4, NONE, SNAPPY, ZSTD
 
 TYPES = ("uncompressed", "gzip", "snappy", "lz4", "zstd", "producer")
 SETTINGS = {

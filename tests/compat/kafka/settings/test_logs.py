@@ -22,12 +22,12 @@ from tests.support.kafka_wire import Wire
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate.kafka.config import definitions
-from quorate.kafka.log.segment import RECENT
-from quorate.kafka.metadata.image import BROKER, TOPIC
-from quorate.kafka.protocol import Api, ErrorCode, encode_request
-from quorate.kafka.protocol.batches import Record, build, read_batch
-from quorate.kafka.protocol.compression import GZIP, LZ4, ZSTD
+from quorate.servers.kafka.config import definitions
+from quorate.servers.kafka.log.segment import RECENT
+from quorate.servers.kafka.metadata.image import BROKER, TOPIC
+from quorate.servers.kafka.protocol import Api, ErrorCode, encode_request
+from quorate.servers.kafka.protocol.batches import Record, build, read_batch
+from quorate.servers.kafka.protocol.compression import GZIP, LZ4, ZSTD
 
 FREQUENT_JOBS = {
     "log.initial.task.delay.ms": "0",

@@ -25,9 +25,9 @@ from tests.support.kafka_wire import Fields
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate.kafka.metadata.image import BROKER, GROUP
-from quorate.kafka.protocol import ErrorCode
-from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, build
+from quorate.servers.kafka.metadata.image import BROKER, GROUP
+from quorate.servers.kafka.protocol import ErrorCode
+from quorate.servers.kafka.protocol.batches import TRANSACTIONAL, Record, build
 
 pytestmark = pytest.mark.parametrize(
     ("kind", "controllers"),

@@ -11,8 +11,8 @@ from tests.support.kafka import OURS, Cluster
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
-from quorate.kafka.metadata.image import BROKER, TOPIC
-from quorate.kafka.protocol import ErrorCode
+from quorate.servers.kafka.metadata.image import BROKER, TOPIC
+from quorate.servers.kafka.protocol import ErrorCode
 
 MIN_ISR, UNCLEAN = "min.insync.replicas", "unclean.leader.election.enable"
 INTERVAL = "unclean.leader.election.interval.ms"

@@ -14,7 +14,7 @@ import redis
 import redis.asyncio
 from tests.support import snippets
 
-from quorate.sentinel.client import aio, sync
+from quorate.clients.sentinel import aio, sync
 
 VARIANT, ADDRESS = sys.argv[1:]
 SENTINELS = [(ADDRESS.split(":")[0], int(ADDRESS.split(":")[1]))]

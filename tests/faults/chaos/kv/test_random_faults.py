@@ -35,7 +35,7 @@ from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import wait_until
 
 from lab.checkers import table
-from quorate.kv.client.aio import Client
+from quorate.clients.kv.aio import Client
 
 ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "6"))
 ROUND_SECONDS = 5.0

@@ -17,9 +17,9 @@ import time
 from collections.abc import Sequence
 from typing import Any, TextIO
 
-from quorate.kv.client.aio import Client
-from quorate.kv.client.errors import DeadlineExceededError, KvError, OutcomeUnknownError
-from quorate.kv.client.transaction import AsyncTransaction
+from quorate.clients.kv.aio import Client
+from quorate.clients.kv.errors import DeadlineExceededError, KvError, OutcomeUnknownError
+from quorate.clients.kv.transaction import AsyncTransaction
 from quorate.transactions import AbortedError, Coordinator, InDoubtError, Kv, NotYetAppliedError
 
 PARTICIPANTS = ("a", "n")

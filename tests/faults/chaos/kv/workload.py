@@ -14,10 +14,10 @@ from contextlib import suppress
 from typing import Any
 
 from lab.checkers.history import History, Operation
-from quorate.kv.client.aio import Client
-from quorate.kv.client.errors import ConflictError, DeadlineExceededError, KvError, OutcomeUnknownError
-from quorate.kv.client.records import Event, Item
-from quorate.kv.client.transaction import AsyncTransaction
+from quorate.clients.kv.aio import Client
+from quorate.clients.kv.errors import ConflictError, DeadlineExceededError, KvError, OutcomeUnknownError
+from quorate.clients.kv.records import Event, Item
+from quorate.clients.kv.transaction import AsyncTransaction
 
 TIMEOUT = 4.0
 """The timeout of an operation in seconds. After it, the outcome is unknown."""

@@ -12,7 +12,7 @@ from tests.support.namespaces import network_or_skip
 from tests.support.processes import wait_until
 from tests.support.redis import STRICT, VALKEY, Fleet
 
-from quorate.sentinel.client import OutcomeUnknownError, execute_confirmed
+from quorate.clients.sentinel import OutcomeUnknownError, execute_confirmed
 
 METRICS_PORT = 9355
 """Each sentinel has its own address, so the port is free."""

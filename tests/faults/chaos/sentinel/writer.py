@@ -23,7 +23,7 @@ from redis.retry import Retry
 from redis.sentinel import Sentinel
 from tests.support.redis import MASTER_NAME
 
-from quorate.sentinel.client import execute_confirmed
+from quorate.clients.sentinel import execute_confirmed
 
 WAIT_S = 0.5
 PAUSE = 0.004

@@ -22,7 +22,7 @@ from tests.support.limits import TIMEOUT_S
 
 from quorate import transactions
 from quorate.errors import QuorateError
-from quorate.kafka.protocol.messages import compile_ahead
+from quorate.servers.kafka.protocol.messages import compile_ahead
 from quorate.transactions.errors import AbortedError, InDoubtError, NotYetAppliedError, ParticipantError
 from quorate.transactions.sync import Coordinator, Transaction
 

@@ -9,10 +9,10 @@ from tests.support.zookeeper_trees import Tree
 from lab.checkers import zookeeper
 from lab.checkers.history import History
 from lab.simulation.zookeeper.requests import stat_fields
+from quorate.clients.zookeeper.requests import unpack_stat
 from quorate.common.disk import Done, File, Operation
-from quorate.zookeeper.client.requests import unpack_stat
-from quorate.zookeeper.persistence.txn_log import LogReader, log_files
-from quorate.zookeeper.protocol.txns import unpack_txn
+from quorate.servers.zookeeper.persistence.txn_log import LogReader, log_files
+from quorate.servers.zookeeper.protocol.txns import unpack_txn
 
 
 class _Folder:

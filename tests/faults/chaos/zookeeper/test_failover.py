@@ -21,7 +21,7 @@ from tests.support.processes import WaitTimeoutError, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 from tests.support.zookeeper_wire import NO_PASSWORD, RawClient, ServerClosedError, create_body
 
-from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.servers.zookeeper.protocol.constants import Code, Op
 
 KILLS = int(os.environ.get("QUORATE_FAILOVER_KILLS", "5"))
 CUTS = int(os.environ.get("QUORATE_FAILOVER_CUTS", "3"))

@@ -24,7 +24,7 @@ from tests.support.zookeeper_wire import RawClient, create_body
 
 from lab.checkers import zookeeper
 from lab.checkers.history import History, Operation
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 Recording = tuple[History, zookeeper.Log, Tree]
 

@@ -44,7 +44,7 @@ from tests.support.zookeeper_trees import assert_equal_trees, metrics
 from tests.support.zookeeper_wire import RawClient, create_body, path_watch_body
 
 from quorate.common.jute import Reader, pack_string
-from quorate.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.constants import Op
 
 ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "6"))
 ROUND_SECONDS = 5.0

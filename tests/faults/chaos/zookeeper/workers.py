@@ -24,9 +24,9 @@ from tests.support.zookeeper_wire import NO_PASSWORD, Frame, RawClient, ServerCl
 
 from lab.checkers.history import History, Operation
 from lab.simulation.zookeeper import requests
-from quorate.zookeeper.client.requests import HEADER, read_event
-from quorate.zookeeper.client.watches import ClientWatchManager
-from quorate.zookeeper.protocol.constants import SET_WATCHES_XID, Code
+from quorate.clients.zookeeper.requests import HEADER, read_event
+from quorate.clients.zookeeper.watches import ClientWatchManager
+from quorate.servers.zookeeper.protocol.constants import SET_WATCHES_XID, Code
 
 TIMEOUT = 2.0
 HANDSHAKE_TIMEOUT = 0.25

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from quorate.clients.zookeeper import Client, UnsentError
 from quorate.transactions.drivers.ensemble import EnsembleError, replace
 from quorate.transactions.drivers.zookeeper import OwnConnection
-from quorate.zookeeper.client import Client, UnsentError
 
 
 def test_partially_sent_batch_is_not_resent(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,9 +6,9 @@ from typing import Final
 from tests.mutation.bugs import Bug, Patch
 
 from lab.simulation.zookeeper.run import SIMULATION
-from quorate.consensus.zab import validation
-from quorate.consensus.zab.learner import Learner
-from quorate.zookeeper.server.member import ZooKeeperMember
+from quorate.servers.consensus.zab import validation
+from quorate.servers.consensus.zab.learner import Learner
+from quorate.servers.zookeeper.server.member import ZooKeeperMember
 
 
 def _skip_check(*arguments: object) -> None:

@@ -9,12 +9,12 @@ from tests.mutation.bugs.zab.options import SLOW_WRITES
 
 from lab.simulation.zookeeper.options import GLOBAL_SESSIONS
 from lab.simulation.zookeeper.run import SIMULATION
-from quorate.consensus.contract import Outbox
-from quorate.consensus.zab.configuration import Configuration
-from quorate.consensus.zab.history import History
-from quorate.consensus.zab.leader import Leader, LearnerState, SyncPhase
-from quorate.consensus.zab.learner import Learner, LearnerPhase
-from quorate.consensus.zab.messages import (
+from quorate.servers.consensus.contract import Outbox
+from quorate.servers.consensus.zab.configuration import Configuration
+from quorate.servers.consensus.zab.history import History
+from quorate.servers.consensus.zab.leader import Leader, LearnerState, SyncPhase
+from quorate.servers.consensus.zab.learner import Learner, LearnerPhase
+from quorate.servers.consensus.zab.messages import (
     AckEpoch,
     Acks,
     Diff,
@@ -26,8 +26,8 @@ from quorate.consensus.zab.messages import (
     ZabEntry,
     first_zxid,
 )
-from quorate.consensus.zab.peer import Peer
-from quorate.consensus.zab.replica import StoreAcceptedEpoch, StoreCurrentEpoch, ZabReplica, ZabSettings
+from quorate.servers.consensus.zab.peer import Peer
+from quorate.servers.consensus.zab.replica import StoreAcceptedEpoch, StoreCurrentEpoch, ZabReplica, ZabSettings
 
 _peer = Peer.__init__
 _flush = Leader._flush

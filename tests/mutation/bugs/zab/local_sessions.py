@@ -8,11 +8,11 @@ from tests.mutation.bugs.zab.options import LAGGING_FOLLOWERS
 
 from lab.simulation.zookeeper.run import SIMULATION
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.zab.peer import Peer
-from quorate.zookeeper.server.connection import ClientConnection
-from quorate.zookeeper.server.local_sessions import ClosedSessions
-from quorate.zookeeper.server.read_only import ReadOnlyMode
-from quorate.zookeeper.server.server import Server
+from quorate.servers.consensus.zab.peer import Peer
+from quorate.servers.zookeeper.server.connection import ClientConnection
+from quorate.servers.zookeeper.server.local_sessions import ClosedSessions
+from quorate.servers.zookeeper.server.read_only import ReadOnlyMode
+from quorate.servers.zookeeper.server.server import Server
 
 _tick = ReadOnlyMode.tick
 

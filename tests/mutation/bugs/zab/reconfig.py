@@ -10,16 +10,16 @@ from lab.simulation.zookeeper.options import GLOBAL_SESSIONS
 from lab.simulation.zookeeper.run import SIMULATION
 from quorate.common.disk import Done, Operation, Remove, Sync
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.zab.configuration import Configuration, ServerSpec
-from quorate.consensus.zab.leader import Leader, LearnerState
-from quorate.consensus.zab.learner import Learner
-from quorate.consensus.zab.messages import Activate, FollowerInfo, NewLeader, Notification
-from quorate.consensus.zab.peer import Peer
-from quorate.zookeeper.config import dynamic_files
-from quorate.zookeeper.config.dynamic_files import NEXT_SUFFIX, DynamicFiles
-from quorate.zookeeper.persistence.store import Store
-from quorate.zookeeper.protocol.requests import ReconfigRequest
-from quorate.zookeeper.server.reconfig import ANY_VERSION, Reconfigurer
+from quorate.servers.consensus.zab.configuration import Configuration, ServerSpec
+from quorate.servers.consensus.zab.leader import Leader, LearnerState
+from quorate.servers.consensus.zab.learner import Learner
+from quorate.servers.consensus.zab.messages import Activate, FollowerInfo, NewLeader, Notification
+from quorate.servers.consensus.zab.peer import Peer
+from quorate.servers.zookeeper.config import dynamic_files
+from quorate.servers.zookeeper.config.dynamic_files import NEXT_SUFFIX, DynamicFiles
+from quorate.servers.zookeeper.persistence.store import Store
+from quorate.servers.zookeeper.protocol.requests import ReconfigRequest
+from quorate.servers.zookeeper.server.reconfig import ANY_VERSION, Reconfigurer
 
 _consider_commit = Leader._consider_commit
 _activate = Leader._activate

@@ -9,25 +9,25 @@ from tests.mutation.bugs.zab.options import LAGGING_FOLLOWERS, SLOW_WRITES
 
 from lab.simulation.zookeeper.run import SIMULATION
 from quorate.common.jute import LONG
-from quorate.consensus.zab.peer import Peer
-from quorate.zookeeper.persistence.snapshot import snapshot_stream
-from quorate.zookeeper.protocol.acl import Acl
-from quorate.zookeeper.protocol.constants import PERSISTENT_SEQUENTIAL, Code, Op
-from quorate.zookeeper.protocol.handshake import ConnectRequest, decode_connect_request
-from quorate.zookeeper.protocol.paths import parent_path
-from quorate.zookeeper.protocol.requests import RequestError
-from quorate.zookeeper.protocol.txns import Create, Multi, SetData, Txn
-from quorate.zookeeper.server import connection, prep_request_processor, reads
-from quorate.zookeeper.server.connection import ClientConnection, PendingRequest
-from quorate.zookeeper.server.member import ZooKeeperMember
-from quorate.zookeeper.server.prep_request_processor import PrepRequestProcessor
-from quorate.zookeeper.server.reads import READS, ReadClient
-from quorate.zookeeper.server.request import ServerRequest
-from quorate.zookeeper.server.server import LOCAL, Server
-from quorate.zookeeper.tree import watches
-from quorate.zookeeper.tree.data_tree import DataTree, TxnResult
-from quorate.zookeeper.tree.outstanding_changes import ChangeRecord
-from quorate.zookeeper.tree.watches import Watcher, WatchManager, WatchTable
+from quorate.servers.consensus.zab.peer import Peer
+from quorate.servers.zookeeper.persistence.snapshot import snapshot_stream
+from quorate.servers.zookeeper.protocol.acl import Acl
+from quorate.servers.zookeeper.protocol.constants import PERSISTENT_SEQUENTIAL, Code, Op
+from quorate.servers.zookeeper.protocol.handshake import ConnectRequest, decode_connect_request
+from quorate.servers.zookeeper.protocol.paths import parent_path
+from quorate.servers.zookeeper.protocol.requests import RequestError
+from quorate.servers.zookeeper.protocol.txns import Create, Multi, SetData, Txn
+from quorate.servers.zookeeper.server import connection, prep_request_processor, reads
+from quorate.servers.zookeeper.server.connection import ClientConnection, PendingRequest
+from quorate.servers.zookeeper.server.member import ZooKeeperMember
+from quorate.servers.zookeeper.server.prep_request_processor import PrepRequestProcessor
+from quorate.servers.zookeeper.server.reads import READS, ReadClient
+from quorate.servers.zookeeper.server.request import ServerRequest
+from quorate.servers.zookeeper.server.server import LOCAL, Server
+from quorate.servers.zookeeper.tree import watches
+from quorate.servers.zookeeper.tree.data_tree import DataTree, TxnResult
+from quorate.servers.zookeeper.tree.outstanding_changes import ChangeRecord
+from quorate.servers.zookeeper.tree.watches import Watcher, WatchManager, WatchTable
 
 _create = PrepRequestProcessor._create
 _set_data = PrepRequestProcessor._set_data

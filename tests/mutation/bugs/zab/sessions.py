@@ -9,19 +9,19 @@ from tests.mutation.bugs.zab.options import SLOW_WRITES
 
 from lab.simulation.zookeeper.run import SIMULATION
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.zab.messages import Message
-from quorate.zookeeper.persistence import snapshot
-from quorate.zookeeper.protocol.constants import Op
-from quorate.zookeeper.protocol.txns import CloseSession, Txn
-from quorate.zookeeper.server import member
-from quorate.zookeeper.server.connection import ClientConnection
-from quorate.zookeeper.server.member import ZooKeeperMember
-from quorate.zookeeper.server.prep_request_processor import PrepRequestProcessor
-from quorate.zookeeper.server.reconfig import Reconfigurer
-from quorate.zookeeper.server.request import ServerRequest
-from quorate.zookeeper.server.server import LOCAL, Replication, Server
-from quorate.zookeeper.server.session_tracker import SessionIds, SessionTracker
-from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.servers.consensus.zab.messages import Message
+from quorate.servers.zookeeper.persistence import snapshot
+from quorate.servers.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.txns import CloseSession, Txn
+from quorate.servers.zookeeper.server import member
+from quorate.servers.zookeeper.server.connection import ClientConnection
+from quorate.servers.zookeeper.server.member import ZooKeeperMember
+from quorate.servers.zookeeper.server.prep_request_processor import PrepRequestProcessor
+from quorate.servers.zookeeper.server.reconfig import Reconfigurer
+from quorate.servers.zookeeper.server.request import ServerRequest
+from quorate.servers.zookeeper.server.server import LOCAL, Replication, Server
+from quorate.servers.zookeeper.server.session_tracker import SessionIds, SessionTracker
+from quorate.servers.zookeeper.tree.data_tree import DataTree
 
 _lead = Server.lead
 _gone = Server.remove_connection

@@ -9,16 +9,16 @@ from tests.mutation.bugs import Bug, Patch
 
 from lab.simulation.zookeeper.run import SIMULATION
 from quorate.common.disk import Disk, Done, Operation, Remove, Rename, Sync, Truncate, Write
-from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import CorruptionError, StorageError
-from quorate.zookeeper.persistence import purge, recovery, snapshot, snapshot_writer, store, txn_log
-from quorate.zookeeper.persistence.recovery import Recovery
-from quorate.zookeeper.persistence.snapshot_install import Installation, Step
-from quorate.zookeeper.persistence.store import Store
-from quorate.zookeeper.persistence.txn_log import FOLDER, LogReader, LogTail, TxnLog
-from quorate.zookeeper.server.member import ZooKeeperMember
-from quorate.zookeeper.tree.data_node import DataNode
-from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.servers.consensus.zab.messages import ZabEntry
+from quorate.servers.zookeeper.persistence import purge, recovery, snapshot, snapshot_writer, store, txn_log
+from quorate.servers.zookeeper.persistence.recovery import Recovery
+from quorate.servers.zookeeper.persistence.snapshot_install import Installation, Step
+from quorate.servers.zookeeper.persistence.store import Store
+from quorate.servers.zookeeper.persistence.txn_log import FOLDER, LogReader, LogTail, TxnLog
+from quorate.servers.zookeeper.server.member import ZooKeeperMember
+from quorate.servers.zookeeper.tree.data_node import DataNode
+from quorate.servers.zookeeper.tree.data_tree import DataTree
 
 _pack = TxnLog._pack
 _cut_after = txn_log.cut_after

@@ -11,7 +11,7 @@ from random import Random
 
 from lab.simulation.engine.scheduler import Clock, RandomStream, Scheduler
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.paxos.messages import (
+from quorate.servers.consensus.paxos.messages import (
     AdoptLog,
     AppendLog,
     Chosen,
@@ -23,8 +23,8 @@ from quorate.consensus.paxos.messages import (
     StorePromise,
     Write,
 )
-from quorate.consensus.paxos.peer import PaxosPeer
-from quorate.consensus.paxos.settings import PaxosSettings
+from quorate.servers.consensus.paxos.peer import PaxosPeer
+from quorate.servers.consensus.paxos.settings import PaxosSettings
 
 
 class Store:

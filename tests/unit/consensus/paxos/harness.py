@@ -17,11 +17,12 @@ from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.common import disk as disks
 from quorate.common.environment import Handler, Listener
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.paxos import journal, snapshot_transfer, snapshots, wire
-from quorate.consensus.paxos.group import Limits
-from quorate.consensus.paxos.host import Host, HostSettings
-from quorate.consensus.paxos.members import PEER, Members, PaxosMember, pack
-from quorate.consensus.paxos.messages import (
+from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.paxos import journal, snapshot_transfer, snapshots, wire
+from quorate.servers.consensus.paxos.group import Limits
+from quorate.servers.consensus.paxos.host import Host, HostSettings
+from quorate.servers.consensus.paxos.members import PEER, Members, PaxosMember, pack
+from quorate.servers.consensus.paxos.messages import (
     Accepted,
     AcceptSync,
     Behind,
@@ -38,10 +39,9 @@ from quorate.consensus.paxos.messages import (
     ballot_of,
     proposer_of,
 )
-from quorate.consensus.paxos.peer import PaxosPeer
-from quorate.consensus.paxos.settings import PaxosSettings
-from quorate.consensus.state_machine import Restorer
-from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.paxos.peer import PaxosPeer
+from quorate.servers.consensus.paxos.settings import PaxosSettings
+from quorate.servers.consensus.state_machine import Restorer
 
 Item = TypeVar("Item")
 

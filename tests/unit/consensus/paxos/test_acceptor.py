@@ -12,7 +12,8 @@ from tests.unit.consensus.paxos.harness import (
     only,
 )
 
-from quorate.consensus.paxos.messages import (
+from quorate.errors import LocalProtocolError, RemoteProtocolError
+from quorate.servers.consensus.paxos.messages import (
     Accept,
     Accepted,
     AcceptSync,
@@ -34,7 +35,6 @@ from quorate.consensus.paxos.messages import (
     StorePromise,
     proposer_of,
 )
-from quorate.errors import LocalProtocolError, RemoteProtocolError
 
 
 def follower(letters: str = "ab", decided: int = 0, ballot: int = OLD, lease: int = 0) -> Solo:

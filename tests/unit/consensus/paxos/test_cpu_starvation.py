@@ -6,9 +6,9 @@ import pytest
 from tests.unit.consensus.paxos.group import Group
 
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.consensus.paxos.messages import Heartbeat, ballot_of
-from quorate.consensus.paxos.peer import PaxosPeer
-from quorate.consensus.paxos.settings import PaxosSettings
+from quorate.servers.consensus.paxos.messages import Heartbeat, ballot_of
+from quorate.servers.consensus.paxos.peer import PaxosPeer
+from quorate.servers.consensus.paxos.settings import PaxosSettings
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ from tests.unit.consensus.paxos.harness import (
     only,
 )
 
-from quorate.consensus.paxos.messages import (
+from quorate.servers.consensus.paxos.messages import (
     Accept,
     Accepted,
     AcceptSync,
@@ -174,7 +174,7 @@ def test_follower_of_the_candidates_former_ballot_keeps_only_its_decided_entries
 
 def test_first_message_has_the_whole_adopted_log(monkeypatch: pytest.MonkeyPatch) -> None:
     """A follower with only a part of it would have the greatest ballot, and lack chosen entries."""
-    monkeypatch.setattr("quorate.consensus.paxos.leader._SYNC_BYTES", 1)
+    monkeypatch.setattr("quorate.servers.consensus.paxos.leader._SYNC_BYTES", 1)
     solo = Solo(accepted=OLD, entries=commands("ab"))
     ballot = solo.lead(2)
     solo.propose("cde")

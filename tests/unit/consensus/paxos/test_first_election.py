@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
-from quorate.consensus.paxos.messages import Probe, ballot_of
-from quorate.consensus.paxos.peer import PaxosPeer
-from quorate.consensus.paxos.settings import PaxosSettings
+from quorate.servers.consensus.paxos.messages import Probe, ballot_of
+from quorate.servers.consensus.paxos.peer import PaxosPeer
+from quorate.servers.consensus.paxos.settings import PaxosSettings
 
 
 @pytest.mark.parametrize(("promised", "probes"), [(0, True), (ballot_of(1, 2), False)])

@@ -18,11 +18,12 @@ from tests.unit.consensus.paxos.harness import (
 from tests.unit.consensus.zab.ports import Ports
 
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.paxos import snapshots, wire
-from quorate.consensus.paxos.group import Limits
-from quorate.consensus.paxos.host import Host, HostSettings
-from quorate.consensus.paxos.members import PaxosMember
-from quorate.consensus.paxos.messages import (
+from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.paxos import snapshots, wire
+from quorate.servers.consensus.paxos.group import Limits
+from quorate.servers.consensus.paxos.host import Host, HostSettings
+from quorate.servers.consensus.paxos.members import PaxosMember
+from quorate.servers.consensus.paxos.messages import (
     Accept,
     AcceptSync,
     Behind,
@@ -33,9 +34,8 @@ from quorate.consensus.paxos.messages import (
     Prepare,
     Probe,
 )
-from quorate.consensus.paxos.snapshot_transfer import CHUNK, REQUEST
-from quorate.consensus.terms import Term
-from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.paxos.snapshot_transfer import CHUNK, REQUEST
+from quorate.servers.consensus.terms import Term
 
 FILE = snapshot_file(5, "abcde", members(1, 2, 3))
 
@@ -199,7 +199,7 @@ def test_configured_addresses_replace_the_stored_ones_but_not_the_directory(over
 def test_member_that_catches_up_during_a_download_applies_all_entries_under_the_snapshot(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("quorate.consensus.paxos.group._APPLY_BYTES", 1)
+    monkeypatch.setattr("quorate.servers.consensus.paxos.group._APPLY_BYTES", 1)
     node = Node()
     node.follow(OLD, commands("abcde"), 0)
     node.receive(2, Behind(OLD, 5))

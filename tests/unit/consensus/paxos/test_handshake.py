@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from quorate.consensus.paxos.handshake import NONCE_SIZE, Handshake, HandshakeError
+from quorate.servers.consensus.paxos.handshake import NONCE_SIZE, Handshake, HandshakeError
 
 CLUSTER = 7
 KEY, OTHER = b"k" * 64, b"o" * 64

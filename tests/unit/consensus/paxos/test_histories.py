@@ -3,9 +3,10 @@
 import pytest
 from tests.unit.consensus.paxos.harness import NEW, NOOP, OLD, Node, commands, members, only
 
-from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.members import pack
-from quorate.consensus.paxos.messages import (
+from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.paxos import wire
+from quorate.servers.consensus.paxos.members import pack
+from quorate.servers.consensus.paxos.messages import (
     Accepted,
     AcceptSync,
     Heartbeat,
@@ -16,8 +17,7 @@ from quorate.consensus.paxos.messages import (
     ProbeReply,
     Promise,
 )
-from quorate.consensus.terms import Term, TermHistory
-from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.terms import Term, TermHistory
 
 OURS, THEIRS = 0xA, 0xB
 

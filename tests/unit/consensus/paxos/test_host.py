@@ -15,10 +15,11 @@ from tests.unit.consensus.paxos.harness import (
 )
 
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.journal import path_of
-from quorate.consensus.paxos.members import PaxosMember, pack
-from quorate.consensus.paxos.messages import (
+from quorate.errors import CorruptionError, LocalProtocolError, QuorateError, RemoteProtocolError, UsageError
+from quorate.servers.consensus.paxos import wire
+from quorate.servers.consensus.paxos.journal import path_of
+from quorate.servers.consensus.paxos.members import PaxosMember, pack
+from quorate.servers.consensus.paxos.messages import (
     Accept,
     Accepted,
     AcceptSync,
@@ -32,8 +33,7 @@ from quorate.consensus.paxos.messages import (
     ReadReply,
     ReadRequest,
 )
-from quorate.consensus.superblock import DELAY
-from quorate.errors import CorruptionError, LocalProtocolError, QuorateError, RemoteProtocolError, UsageError
+from quorate.servers.consensus.superblock import DELAY
 
 # ---- Durability
 
@@ -118,7 +118,7 @@ def test_service_gets_each_chosen_command_once_with_its_index() -> None:
 def test_service_leads_only_when_it_has_applied_all_earlier_entries(
     deposed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorate.consensus.paxos.group._APPLY_BYTES", 1)
+    monkeypatch.setattr("quorate.servers.consensus.paxos.group._APPLY_BYTES", 1)
     node = Node()
     node.follow(OLD, commands("abcd"), 0)
     ballot = node.establish()
@@ -154,7 +154,7 @@ def test_service_learns_of_a_new_leader_before_it_applies_that_leaders_entries()
 
 
 def test_entries_that_are_chosen_during_a_catch_up_follow_the_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.consensus.paxos.group._APPLY_BYTES", 1)
+    monkeypatch.setattr("quorate.servers.consensus.paxos.group._APPLY_BYTES", 1)
     node = Node()
     node.receive(2, Prepare(OLD, 0, 0, 0), AcceptSync(OLD, 1, commands("abc"), 3), Accept(OLD, 4, commands("de"), 5))
     assert node.service.state == "abcde"

@@ -16,10 +16,18 @@ from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.common import disk as disks
 from quorate.common.disk import Remove
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.paxos import journal as journals
-from quorate.consensus.paxos.journal import FOLDER, HEADER, RECORD, GroupLog, Journal, path_of
-from quorate.consensus.paxos.messages import AdoptLog, AppendLog, Install, PaxosEntry, StoreDecided, StorePromise, Write
 from quorate.errors import CorruptionError, StorageError, UsageError
+from quorate.servers.consensus.paxos import journal as journals
+from quorate.servers.consensus.paxos.journal import FOLDER, HEADER, RECORD, GroupLog, Journal, path_of
+from quorate.servers.consensus.paxos.messages import (
+    AdoptLog,
+    AppendLog,
+    Install,
+    PaxosEntry,
+    StoreDecided,
+    StorePromise,
+    Write,
+)
 
 State = tuple[int, int, int, int, tuple[PaxosEntry, ...]]
 
@@ -254,7 +262,7 @@ def test_foreign_file_and_missing_segment_are_reported() -> None:
 
 
 def test_multi_record_adoption_is_atomic(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.consensus.paxos.journal.PART_BYTES", 1000)
+    monkeypatch.setattr("quorate.servers.consensus.paxos.journal.PART_BYTES", 1000)
     files = Files()
     files.journal([[append(b"old", b"chosen")]])
     before = files.disk.size(path_of(1))
@@ -477,7 +485,7 @@ def test_missing_or_repeated_record_is_corruption(
     order: str, recovered: bytes | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only an adoption that a crash has interrupted may be incomplete, and may start again."""
-    monkeypatch.setattr("quorate.consensus.paxos.journal.PART_BYTES", 1)
+    monkeypatch.setattr("quorate.servers.consensus.paxos.journal.PART_BYTES", 1)
     header, found = records([append(b"a"), append(b"b"), AdoptLog(7, 3, append(b"c", b"d").entries, 1)])
     named = dict(zip(("state", "append1", "append2", "part1", "part2", "adopt"), found, strict=True))
     disk = ManualDisk()

@@ -2,8 +2,8 @@ from random import Random
 
 import pytest
 
-from quorate.consensus.paxos.members import PaxosMember, pack
-from quorate.consensus.paxos.messages import (
+from quorate.servers.consensus.paxos.members import PaxosMember, pack
+from quorate.servers.consensus.paxos.messages import (
     Event,
     Heartbeat,
     Kind,
@@ -15,8 +15,8 @@ from quorate.consensus.paxos.messages import (
     ReadRequest,
     ballot_of,
 )
-from quorate.consensus.paxos.peer import PaxosPeer
-from quorate.consensus.paxos.settings import PaxosSettings
+from quorate.servers.consensus.paxos.peer import PaxosPeer
+from quorate.servers.consensus.paxos.settings import PaxosSettings
 
 THREE = tuple(PaxosMember(sid, {}) for sid in (1, 2, 3))
 FOUR = (*THREE, PaxosMember(4, {}))

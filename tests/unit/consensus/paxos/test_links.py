@@ -9,9 +9,9 @@ from tests.support.fake_connection import FakeConnection
 
 from quorate.common.environment import Handler, Listener
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.handshake import MAGIC, NONCE_SIZE, Handshake, HandshakeError, no_key
-from quorate.consensus.paxos.links import Links
+from quorate.servers.consensus.paxos import wire
+from quorate.servers.consensus.paxos.handshake import MAGIC, NONCE_SIZE, Handshake, HandshakeError, no_key
+from quorate.servers.consensus.paxos.links import Links
 
 CLUSTER, OWN, LESSER, GREATER = 7, 5, 2, 8
 IDLE_MS = 400
@@ -288,7 +288,7 @@ def test_unidentified_connections_evict_only_the_oldest_of_their_kind() -> None:
 
 
 def test_member_that_does_not_read_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.consensus.paxos.links.QUEUE_MAX", 3)
+    monkeypatch.setattr("quorate.servers.consensus.paxos.links.QUEUE_MAX", 3)
     member = Member()
     end = member.called_by(GREATER)
     for frame in (b"abc", b"d", b"e"):

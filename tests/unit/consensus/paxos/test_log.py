@@ -7,10 +7,10 @@ from tests.unit.consensus.paxos.harness import (
     members,
 )
 
-from quorate.consensus.paxos.log import Log
-from quorate.consensus.paxos.messages import Kind, PaxosEntry
-from quorate.consensus.terms import Term
 from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.paxos.log import Log
+from quorate.servers.consensus.paxos.messages import Kind, PaxosEntry
+from quorate.servers.consensus.terms import Term
 
 
 def log_with_changes() -> Log:

@@ -4,8 +4,8 @@ import struct
 
 import pytest
 
-from quorate.consensus.paxos.members import MEMBERS_MAX, PaxosMember, unpack
 from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.paxos.members import MEMBERS_MAX, PaxosMember, unpack
 
 
 def listed(*sids: int, text: bytes = b"") -> bytes:

@@ -3,8 +3,8 @@
 import pytest
 from tests.unit.consensus.paxos.harness import NEW, OLD, commands
 
-from quorate.consensus.paxos.message_format import describe
-from quorate.consensus.paxos.messages import Accept, AcceptSync, Message, Prepare, ProbeReply, Promise
+from quorate.servers.consensus.paxos.message_format import describe
+from quorate.servers.consensus.paxos.messages import Accept, AcceptSync, Message, Prepare, ProbeReply, Promise
 
 
 @pytest.mark.parametrize(

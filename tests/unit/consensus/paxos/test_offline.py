@@ -3,11 +3,11 @@
 import pytest
 from tests.unit.consensus.paxos.harness import NOOP, OLD, Letters, Node, commands, members
 
-from quorate.consensus.paxos import offline, snapshots
-from quorate.consensus.paxos.journal import Journal
-from quorate.consensus.paxos.messages import Kind, PaxosEntry
-from quorate.consensus.terms import Term, TermHistory
 from quorate.errors import CorruptionError
+from quorate.servers.consensus.paxos import offline, snapshots
+from quorate.servers.consensus.paxos.journal import Journal
+from quorate.servers.consensus.paxos.messages import Kind, PaxosEntry
+from quorate.servers.consensus.terms import Term, TermHistory
 
 TERM = Term(1, 0xA, OLD, 0, (1, 2))
 

@@ -6,7 +6,8 @@ import pytest
 from tests.unit.consensus.paxos.harness import LEASE, NEW, NEWER, OLD, Solo, commands, configuration, members, only
 
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.paxos.messages import (
+from quorate.errors import LocalProtocolError, UsageError
+from quorate.servers.consensus.paxos.messages import (
     Accept,
     Accepted,
     AcceptSync,
@@ -27,8 +28,7 @@ from quorate.consensus.paxos.messages import (
     ReadRequest,
     ballot_of,
 )
-from quorate.consensus.paxos.settings import PaxosSettings, default_heartbeat
-from quorate.errors import LocalProtocolError, UsageError
+from quorate.servers.consensus.paxos.settings import PaxosSettings, default_heartbeat
 
 TIMEOUT, TURN = 300, 50
 """The election timeout, the heartbeat interval, and the time for which a restarted member waits, in milliseconds."""

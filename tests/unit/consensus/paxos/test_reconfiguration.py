@@ -5,12 +5,12 @@ import struct
 import pytest
 from tests.unit.consensus.paxos.harness import LEASE, NEW, OLD, Node, members, only
 
-from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.members import pack
-from quorate.consensus.paxos.messages import Accepted, Heartbeat, HeartbeatReply, Lead, Prepare, Promise
-from quorate.consensus.paxos.reconfiguration import Reconfiguration
-from quorate.consensus.paxos.reconfiguration_requests import ADD, LEAD, REMOVE
 from quorate.errors import LocalProtocolError, QuorateError, RemoteProtocolError, UsageError
+from quorate.servers.consensus.paxos import wire
+from quorate.servers.consensus.paxos.members import pack
+from quorate.servers.consensus.paxos.messages import Accepted, Heartbeat, HeartbeatReply, Lead, Prepare, Promise
+from quorate.servers.consensus.paxos.reconfiguration import Reconfiguration
+from quorate.servers.consensus.paxos.reconfiguration_requests import ADD, LEAD, REMOVE
 
 Results = list[QuorateError | None]
 

@@ -16,7 +16,8 @@ from tests.unit.consensus.paxos.harness import (
     only,
 )
 
-from quorate.consensus.paxos.messages import (
+from quorate.errors import LocalProtocolError, QuorateError, RemoteProtocolError, UsageError
+from quorate.servers.consensus.paxos.messages import (
     Accept,
     Accepted,
     Chosen,
@@ -33,8 +34,7 @@ from quorate.consensus.paxos.messages import (
     ReadRequest,
     ballot_of,
 )
-from quorate.consensus.paxos.settings import PaxosSettings
-from quorate.errors import LocalProtocolError, QuorateError, RemoteProtocolError, UsageError
+from quorate.servers.consensus.paxos.settings import PaxosSettings
 
 
 def chosen(solo: Solo) -> list[PaxosEntry]:

@@ -13,13 +13,13 @@ from lab.simulation.engine.disk.files import VirtualFiles
 from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.common.disk import Operation, Rename, Sync, Write
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.paxos import snapshots
-from quorate.consensus.paxos.group import Group, Limits
-from quorate.consensus.paxos.members import PaxosMember
-from quorate.consensus.paxos.messages import Lagging
-from quorate.consensus.paxos.snapshot_transfer import CHUNK
-from quorate.consensus.terms import Term
 from quorate.errors import CorruptionError, QuorateError, StorageError, UsageError
+from quorate.servers.consensus.paxos import snapshots
+from quorate.servers.consensus.paxos.group import Group, Limits
+from quorate.servers.consensus.paxos.members import PaxosMember
+from quorate.servers.consensus.paxos.messages import Lagging
+from quorate.servers.consensus.paxos.snapshot_transfer import CHUNK
+from quorate.servers.consensus.terms import Term
 
 INDEX = 7
 FOLDER = snapshots.FOLDER

@@ -8,9 +8,9 @@ from struct import pack, unpack_from
 import pytest
 from tests.unit.consensus.paxos.harness import ManualDisk
 
-from quorate.consensus.paxos import snapshot_transfer, snapshots
 from quorate.errors import RemoteProtocolError, StorageError
 from quorate.runtime.disk.file_disk import FileDisk
+from quorate.servers.consensus.paxos import snapshot_transfer, snapshots
 
 
 def with_files(

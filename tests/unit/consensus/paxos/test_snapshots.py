@@ -19,9 +19,10 @@ from tests.unit.consensus.paxos.harness import (
 )
 
 from quorate.common.disk import Remove, Rename
-from quorate.consensus.paxos import snapshot_transfer, snapshots, wire
-from quorate.consensus.paxos.journal import Journal
-from quorate.consensus.paxos.messages import (
+from quorate.errors import CorruptionError, UsageError
+from quorate.servers.consensus.paxos import snapshot_transfer, snapshots, wire
+from quorate.servers.consensus.paxos.journal import Journal
+from quorate.servers.consensus.paxos.messages import (
     Accept,
     AcceptSync,
     Behind,
@@ -34,7 +35,6 @@ from quorate.consensus.paxos.messages import (
     Prepare,
     Promise,
 )
-from quorate.errors import CorruptionError, UsageError
 
 
 @pytest.mark.parametrize(("decided", "sids"), [(2, (1, 2, 3)), (3, (1, 2, 3, 4))])
@@ -135,7 +135,7 @@ def test_snapshot_is_not_adopted_by_a_member_that_has_caught_up(decided: int) ->
 
 
 def test_snapshot_replaces_chosen_entries_that_are_not_applied_yet(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.consensus.paxos.group._APPLY_BYTES", 0)
+    monkeypatch.setattr("quorate.servers.consensus.paxos.group._APPLY_BYTES", 0)
     node = Node()
     monkeypatch.setattr(node.host, "schedule", lambda: None)
     node.follow(OLD, commands("ab"), 2)
@@ -254,7 +254,7 @@ def load(file: bytes) -> str:
 
 
 def test_snapshot_is_complete_if_it_is_written_in_several_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.consensus.paxos.snapshots._STEP_BYTES", 2)
+    monkeypatch.setattr("quorate.servers.consensus.paxos.snapshots._STEP_BYTES", 2)
     assert load(snapshot_file(2, "abcde", members(1))) == "abcde"
 
 

@@ -3,7 +3,8 @@
 import pytest
 from tests.unit.consensus.paxos.harness import commands
 
-from quorate.consensus.paxos.messages import (
+from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.paxos.messages import (
     Accept,
     Accepted,
     AcceptSync,
@@ -21,8 +22,7 @@ from quorate.consensus.paxos.messages import (
     ReadRequest,
     ballot_of,
 )
-from quorate.consensus.paxos.validation import Bounds, check
-from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.paxos.validation import Bounds, check
 
 OWN, SENDER = 1, 2
 OURS, THEIRS = ballot_of(5, OWN), ballot_of(5, SENDER)

@@ -8,9 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.members import PaxosMember, pack, unpack
-from quorate.consensus.paxos.messages import (
+from quorate.errors import RemoteProtocolError, UsageError
+from quorate.servers.consensus.paxos import wire
+from quorate.servers.consensus.paxos.members import PaxosMember, pack, unpack
+from quorate.servers.consensus.paxos.messages import (
     Accept,
     Accepted,
     AcceptSync,
@@ -28,7 +29,6 @@ from quorate.consensus.paxos.messages import (
     ReadReply,
     ReadRequest,
 )
-from quorate.errors import RemoteProtocolError, UsageError
 
 pytestmark = pytest.mark.slow
 

@@ -10,9 +10,10 @@ from collections import deque
 from collections.abc import Callable, Iterable
 
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.contract import NEVER
-from quorate.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec
-from quorate.consensus.zab.messages import (
+from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.contract import NEVER
+from quorate.servers.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec
+from quorate.servers.consensus.zab.messages import (
     AckEpoch,
     Acks,
     Diff,
@@ -29,8 +30,8 @@ from quorate.consensus.zab.messages import (
     ZabEntry,
     first_zxid,
 )
-from quorate.consensus.zab.peer import Peer, ZabOutput
-from quorate.consensus.zab.replica import (
+from quorate.servers.consensus.zab.peer import Peer, ZabOutput
+from quorate.servers.consensus.zab.replica import (
     Append,
     InstallSnapshot,
     RoleChange,
@@ -41,7 +42,6 @@ from quorate.consensus.zab.replica import (
     WriteRequest,
     ZabSettings,
 )
-from quorate.errors import RemoteProtocolError
 
 TICK = 2000 * MILLISECOND
 INIT_LIMIT = 10

@@ -7,8 +7,8 @@ from tests.support.clock import Clock
 from tests.support.fake_connection import FakeConnection
 
 from quorate.common.environment import Handler, Listener
-from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 from quorate.errors import UsageError
+from quorate.servers.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 
 LOGIN = ("member", "secret")
 REQUIRED = QuorumSasl(dict([LOGIN]), required=True, login=LOGIN)

@@ -4,7 +4,8 @@ import pytest
 from tests.unit.consensus.zab.harness import SYNC_LIMIT, TICK, Ensemble, Solo, entries, zxid
 
 from quorate.common.time_units import SECOND
-from quorate.consensus.zab.messages import (
+from quorate.errors import LocalProtocolError, RemoteProtocolError
+from quorate.servers.consensus.zab.messages import (
     LAST_COUNTER,
     REQUEST,
     SYNC,
@@ -24,10 +25,9 @@ from quorate.consensus.zab.messages import (
     ZabEntry,
     first_zxid,
 )
-from quorate.consensus.zab.peer import CONNECT_ATTEMPTS, CONNECT_ATTEMPTS_UNREACHABLE
-from quorate.consensus.zab.replica import Append, LearnerLost, Received, Synced, Touched
-from quorate.consensus.zab.timings import LEADER_REDIAL_MAX
-from quorate.errors import LocalProtocolError, RemoteProtocolError
+from quorate.servers.consensus.zab.peer import CONNECT_ATTEMPTS, CONNECT_ATTEMPTS_UNREACHABLE
+from quorate.servers.consensus.zab.replica import Append, LearnerLost, Received, Synced, Touched
+from quorate.servers.consensus.zab.timings import LEADER_REDIAL_MAX
 
 
 def leader(voters: int = 3, observers: int = 0) -> Solo:

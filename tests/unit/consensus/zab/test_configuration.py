@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 
-from quorate.consensus.zab.configuration import (
+from quorate.servers.consensus.zab.configuration import (
     TEXT_MAX,
     Address,
     Configuration,

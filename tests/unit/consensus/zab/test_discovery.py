@@ -3,7 +3,8 @@
 import pytest
 from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, entries, settings, zxid
 
-from quorate.consensus.zab.messages import (
+from quorate.errors import LocalProtocolError, RemoteProtocolError
+from quorate.servers.consensus.zab.messages import (
     AckEpoch,
     Acks,
     Diff,
@@ -16,9 +17,8 @@ from quorate.consensus.zab.messages import (
     Vote,
     first_zxid,
 )
-from quorate.consensus.zab.peer import Peer
-from quorate.consensus.zab.replica import StoreAcceptedEpoch, StoreCurrentEpoch
-from quorate.errors import LocalProtocolError, RemoteProtocolError
+from quorate.servers.consensus.zab.peer import Peer
+from quorate.servers.consensus.zab.replica import StoreAcceptedEpoch, StoreCurrentEpoch
 
 
 def sent_types(solo: Solo, link: int) -> list[type]:

@@ -15,12 +15,12 @@ from tests.unit.consensus.zab.harness import (
 )
 
 from quorate.common.time_units import SECOND
-from quorate.consensus.contract import NEVER
-from quorate.consensus.zab.configuration import parse
-from quorate.consensus.zab.election import NO_VOTE
-from quorate.consensus.zab.messages import Notification, State, Vote
-from quorate.consensus.zab.replica import ZabSettings
-from quorate.consensus.zab.timings import FINALIZE_WAIT, PROMPT_INTERVAL, RESEND_MIN
+from quorate.servers.consensus.contract import NEVER
+from quorate.servers.consensus.zab.configuration import parse
+from quorate.servers.consensus.zab.election import NO_VOTE
+from quorate.servers.consensus.zab.messages import Notification, State, Vote
+from quorate.servers.consensus.zab.replica import ZabSettings
+from quorate.servers.consensus.zab.timings import FINALIZE_WAIT, PROMPT_INTERVAL, RESEND_MIN
 
 
 def notified(solo: Solo, channel: int) -> list[Notification]:

@@ -10,13 +10,18 @@ from tests.unit.consensus.zab.ports import OPTIONAL, REQUIRED, End, Ports
 from quorate.common.environment import Handler, Listener
 from quorate.common.jute import INT
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.zab.configuration import Address
-from quorate.consensus.zab.election_links import FIRST_OBSERVER_ID, ElectionLinks
-from quorate.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX
-from quorate.consensus.zab.messages import Notification, State, Vote
-from quorate.consensus.zab.quorum_auth import QuorumSasl
-from quorate.consensus.zab.wire import NOTIFICATION_MAX, UNKNOWN_OBSERVER, encode_initial_message, encode_notification
 from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.zab.configuration import Address
+from quorate.servers.consensus.zab.election_links import FIRST_OBSERVER_ID, ElectionLinks
+from quorate.servers.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX
+from quorate.servers.consensus.zab.messages import Notification, State, Vote
+from quorate.servers.consensus.zab.quorum_auth import QuorumSasl
+from quorate.servers.consensus.zab.wire import (
+    NOTIFICATION_MAX,
+    UNKNOWN_OBSERVER,
+    encode_initial_message,
+    encode_notification,
+)
 
 
 class Port:
@@ -252,7 +257,7 @@ def test_flood_from_one_address_evicts_only_connections_of_its_own_kind() -> Non
 
 
 def test_member_that_does_not_read_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.consensus.zab.election_links.QUEUE_MAX", len(PACKED))
+    monkeypatch.setattr("quorate.servers.consensus.zab.election_links.QUEUE_MAX", len(PACKED))
     member = Member()
     end = member.call(hello(LARGER))
     for _ in range(3):

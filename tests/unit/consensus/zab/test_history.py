@@ -3,9 +3,9 @@
 import pytest
 from tests.unit.consensus.zab.harness import entries, entry, zxid
 
-from quorate.consensus.zab.history import WINDOW_BYTES, History, follows
-from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import LocalProtocolError
+from quorate.servers.consensus.zab.history import WINDOW_BYTES, History, follows
+from quorate.servers.consensus.zab.messages import ZabEntry
 
 
 @pytest.mark.parametrize(

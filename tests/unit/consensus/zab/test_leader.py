@@ -3,7 +3,8 @@
 import pytest
 from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, zxid
 
-from quorate.consensus.zab.messages import (
+from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.zab.messages import (
     REQUEST,
     AckEpoch,
     Acks,
@@ -18,8 +19,7 @@ from quorate.consensus.zab.messages import (
     Vote,
     first_zxid,
 )
-from quorate.consensus.zab.replica import LearnerLost, StoreAcceptedEpoch, Touched
-from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.zab.replica import LearnerLost, StoreAcceptedEpoch, Touched
 
 FIVE = (1, 2, 3, 4, 5)
 NEWLEADER = Acks(first_zxid(1), first_zxid(1))

@@ -3,8 +3,9 @@
 import pytest
 from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, configuration_of, entries, entry, zxid
 
-from quorate.consensus.zab.history import History
-from quorate.consensus.zab.messages import (
+from quorate.errors import LocalProtocolError, RemoteProtocolError
+from quorate.servers.consensus.zab.history import History
+from quorate.servers.consensus.zab.messages import (
     LAST_COUNTER,
     REQUEST,
     AckEpoch,
@@ -23,8 +24,7 @@ from quorate.consensus.zab.messages import (
     ZabEntry,
     first_zxid,
 )
-from quorate.consensus.zab.replica import Append, Received, StoreCurrentEpoch
-from quorate.errors import LocalProtocolError, RemoteProtocolError
+from quorate.servers.consensus.zab.replica import Append, Received, StoreCurrentEpoch
 
 NEWLEADER = Acks(first_zxid(2), first_zxid(2))
 

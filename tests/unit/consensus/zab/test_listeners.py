@@ -8,11 +8,11 @@ from tests.unit.consensus.zab.ports import Ports
 from tests.unit.consensus.zab.test_election_links import Network
 
 from quorate.common.names import no_dns
-from quorate.consensus.zab.configuration import Address
-from quorate.consensus.zab.election_links import ElectionLinks
-from quorate.consensus.zab.listeners import Listeners
-from quorate.consensus.zab.names import Resolved, resolve_all, same_sockets
 from quorate.errors import UsageError
+from quorate.servers.consensus.zab.configuration import Address
+from quorate.servers.consensus.zab.election_links import ElectionLinks
+from quorate.servers.consensus.zab.listeners import Listeners
+from quorate.servers.consensus.zab.names import Resolved, resolve_all, same_sockets
 
 ADDRESS = Address("one", 3888)
 

@@ -3,8 +3,8 @@
 import pytest
 from tests.unit.consensus.zab.harness import entries, entry, zxid
 
-from quorate.consensus.zab.message_format import describe
-from quorate.consensus.zab.messages import (
+from quorate.servers.consensus.zab.message_format import describe
+from quorate.servers.consensus.zab.messages import (
     REQUEST,
     SYNC,
     AckEpoch,

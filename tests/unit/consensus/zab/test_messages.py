@@ -1,6 +1,6 @@
 """The messages that follow a snapshot."""
 
-from quorate.consensus.zab.messages import Commits, Message, NewLeader, Proposals, ZabEntry, without_covered
+from quorate.servers.consensus.zab.messages import Commits, Message, NewLeader, Proposals, ZabEntry, without_covered
 
 
 def test_transactions_that_a_snapshot_includes_are_not_sent_again() -> None:

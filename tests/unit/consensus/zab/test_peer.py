@@ -3,18 +3,18 @@
 import pytest
 from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, configuration_of
 
-from quorate.consensus.zab.messages import (
+from quorate.errors import LocalProtocolError
+from quorate.servers.consensus.zab.messages import (
     LeaderInfo,
     Notification,
     State,
     Vote,
 )
-from quorate.consensus.zab.peer import Peer
-from quorate.consensus.zab.replica import (
+from quorate.servers.consensus.zab.peer import Peer
+from quorate.servers.consensus.zab.replica import (
     ZabSettings,
 )
-from quorate.consensus.zab.timings import REDIAL_MIN, RESEND_MIN
-from quorate.errors import LocalProtocolError
+from quorate.servers.consensus.zab.timings import REDIAL_MIN, RESEND_MIN
 
 LEADER = Vote(3, 5, 0)
 

@@ -5,9 +5,9 @@ from random import Random
 import pytest
 
 from quorate.common.disk import File
-from quorate.consensus.zab.limits import ConnectionLimiter
-from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.zab.limits import ConnectionLimiter
+from quorate.servers.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 
 ACCEPTING = QuorumSasl({"member": "secret"}, required=False, login=None)
 REQUIRED = ACCEPTING._replace(required=True)

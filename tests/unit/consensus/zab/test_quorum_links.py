@@ -7,9 +7,10 @@ from tests.support.clock import Clock
 from tests.support.fake_connection import FakeConnection
 from tests.unit.consensus.zab.ports import OPTIONAL, REQUIRED, Ports
 
-from quorate.consensus.zab.configuration import Address
-from quorate.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX
-from quorate.consensus.zab.messages import (
+from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.zab.configuration import Address
+from quorate.servers.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX
+from quorate.servers.consensus.zab.messages import (
     REQUEST,
     Activate,
     Commits,
@@ -23,10 +24,9 @@ from quorate.consensus.zab.messages import (
     Snap,
     ZabEntry,
 )
-from quorate.consensus.zab.quorum_auth import QuorumSasl
-from quorate.consensus.zab.quorum_links import FIRST_PACKET_MAX, PARTIAL_BYTES_MAX, QuorumLink, QuorumLinks
-from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, SnapshotParser, encode
-from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.zab.quorum_auth import QuorumSasl
+from quorate.servers.consensus.zab.quorum_links import FIRST_PACKET_MAX, PARTIAL_BYTES_MAX, QuorumLink, QuorumLinks
+from quorate.servers.consensus.zab.wire import SNAPSHOT_SIGNATURE, SnapshotParser, encode
 
 PACKET = 64 << 20
 CHUNK = bytes(1 << 20)
@@ -249,7 +249,7 @@ def test_first_packet_of_a_caller_must_be_small() -> None:
 
 
 def test_packet_of_the_leader_does_not_count_for_the_memory_of_learners(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.consensus.zab.quorum_links.PARTIAL_BYTES_MAX", 10_000)
+    monkeypatch.setattr("quorate.servers.consensus.zab.quorum_links.PARTIAL_BYTES_MAX", 10_000)
     port = Port()
     port.links.dial(LEADER)
     ends = [port.answer(), port.call(encode(INFO)), port.call(encode(INFO))]
@@ -274,7 +274,7 @@ def test_flood_from_one_address_evicts_only_connections_of_its_own_kind() -> Non
 
 
 def test_snapshot_is_sent_as_fast_as_it_is_read_and_packets_wait_behind_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.consensus.zab.quorum_links.STREAM_QUEUE_BYTES", 30)
+    monkeypatch.setattr("quorate.servers.consensus.zab.quorum_links.STREAM_QUEUE_BYTES", 30)
     port = Port(stream=[b"a" * 30, b"b"])
     end, link = port.call(), port.links.links[-1]
     link.send([PING, Snap(6), NewLeader(0)])
@@ -306,7 +306,7 @@ def test_snapshot_stream_lets_other_events_run() -> None:
 
 @pytest.mark.parametrize("first", [PING, Snap(6)])
 def test_learner_that_does_not_read_is_disconnected(first: Message, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.consensus.zab.quorum_links.QUEUE_MAX", 2 * len(encode(PING)))
+    monkeypatch.setattr("quorate.servers.consensus.zab.quorum_links.QUEUE_MAX", 2 * len(encode(PING)))
     port = Port()
     end = port.call()
     for message in (first, PING, PING):

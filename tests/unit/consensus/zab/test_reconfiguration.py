@@ -6,8 +6,9 @@ import pytest
 from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, configuration_of, entries, entry, zxid
 
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.zab.configuration import Address, Configuration
-from quorate.consensus.zab.messages import (
+from quorate.errors import LocalProtocolError, RemoteProtocolError
+from quorate.servers.consensus.zab.configuration import Address, Configuration
+from quorate.servers.consensus.zab.messages import (
     AckEpoch,
     Acks,
     Activate,
@@ -25,7 +26,7 @@ from quorate.consensus.zab.messages import (
     ZabEntry,
     first_zxid,
 )
-from quorate.consensus.zab.replica import (
+from quorate.servers.consensus.zab.replica import (
     Append,
     InstallSnapshot,
     RoleChange,
@@ -33,8 +34,7 @@ from quorate.consensus.zab.replica import (
     StoreCurrentEpoch,
     ZabSettings,
 )
-from quorate.consensus.zab.timings import FINALIZE_WAIT
-from quorate.errors import LocalProtocolError, RemoteProtocolError
+from quorate.servers.consensus.zab.timings import FINALIZE_WAIT
 
 OLD = configuration_of((1, 2, 3), version=zxid(1, 1))
 EPOCH = 2

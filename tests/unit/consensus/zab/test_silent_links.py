@@ -6,11 +6,11 @@ from tests.support.fake_connection import FakeConnection
 
 from quorate.common.environment import Handler
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.zab.configuration import Address
-from quorate.consensus.zab.election_links import ElectionLinks
-from quorate.consensus.zab.messages import Notification, State, Vote
-from quorate.consensus.zab.timings import RESEND_MAX
-from quorate.consensus.zab.wire import encode_notification
+from quorate.servers.consensus.zab.configuration import Address
+from quorate.servers.consensus.zab.election_links import ElectionLinks
+from quorate.servers.consensus.zab.messages import Notification, State, Vote
+from quorate.servers.consensus.zab.timings import RESEND_MAX
+from quorate.servers.consensus.zab.wire import encode_notification
 
 RESEND_MS = RESEND_MAX // MILLISECOND
 LOOKING = Notification(State.LOOKING, Vote(2, 0, 0), 1)

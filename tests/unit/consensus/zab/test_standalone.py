@@ -3,10 +3,11 @@
 import pytest
 from tests.unit.consensus.zab.harness import Solo, entries, zxid
 
-from quorate.consensus.contract import NEVER
-from quorate.consensus.zab.configuration import Configuration
-from quorate.consensus.zab.messages import REQUEST, Service, State, ZabEntry
-from quorate.consensus.zab.replica import (
+from quorate.errors import LocalProtocolError
+from quorate.servers.consensus.contract import NEVER
+from quorate.servers.consensus.zab.configuration import Configuration
+from quorate.servers.consensus.zab.messages import REQUEST, Service, State, ZabEntry
+from quorate.servers.consensus.zab.replica import (
     Adopt,
     Append,
     InstallSnapshot,
@@ -15,8 +16,7 @@ from quorate.consensus.zab.replica import (
     StoreCurrentEpoch,
     Synced,
 )
-from quorate.consensus.zab.standalone import Standalone
-from quorate.errors import LocalProtocolError
+from quorate.servers.consensus.zab.standalone import Standalone
 
 
 def zxids(events: list[object]) -> list[int]:

@@ -3,7 +3,8 @@
 import pytest
 from tests.unit.consensus.zab.harness import Solo, entries, settings, zxid
 
-from quorate.consensus.zab.messages import (
+from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.zab.messages import (
     AckEpoch,
     Acks,
     Activate,
@@ -23,7 +24,7 @@ from quorate.consensus.zab.messages import (
     Vote,
     first_zxid,
 )
-from quorate.consensus.zab.replica import (
+from quorate.servers.consensus.zab.replica import (
     Adopt,
     Append,
     InstallSnapshot,
@@ -32,8 +33,7 @@ from quorate.consensus.zab.replica import (
     StoreCurrentEpoch,
     Truncate,
 )
-from quorate.consensus.zab.timings import LEADER_REDIAL_MAX
-from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.zab.timings import LEADER_REDIAL_MAX
 
 NEWLEADER_ACK = Acks(first_zxid(7), first_zxid(7))
 

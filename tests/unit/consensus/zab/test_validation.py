@@ -2,8 +2,9 @@
 
 import pytest
 
-from quorate.consensus.zab.election import NO_VOTE
-from quorate.consensus.zab.messages import (
+from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.zab.election import NO_VOTE
+from quorate.servers.consensus.zab.messages import (
     AckEpoch,
     Acks,
     Diff,
@@ -19,8 +20,7 @@ from quorate.consensus.zab.messages import (
     ZabEntry,
     first_zxid,
 )
-from quorate.consensus.zab.validation import check
-from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.zab.validation import check
 
 NOW = 1_798_000_000_000
 LAST = (1 << 31) - 1

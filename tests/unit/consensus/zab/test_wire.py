@@ -4,9 +4,10 @@ import struct
 
 import pytest
 
-from quorate.consensus.zab import wire
-from quorate.consensus.zab.configuration import Address
-from quorate.consensus.zab.messages import (
+from quorate.errors import RemoteProtocolError
+from quorate.servers.consensus.zab import wire
+from quorate.servers.consensus.zab.configuration import Address
+from quorate.servers.consensus.zab.messages import (
     REQUEST,
     REVALIDATE,
     SYNC,
@@ -31,7 +32,6 @@ from quorate.consensus.zab.messages import (
     Vote,
     ZabEntry,
 )
-from quorate.errors import RemoteProtocolError
 
 pytestmark = pytest.mark.slow
 

@@ -16,8 +16,8 @@ from tests.unit.kafka.client_requests import (
     values,
 )
 
-from quorate.kafka.log.reader import FileSlice
-from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.log.reader import FileSlice
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
 
 pytestmark = pytest.mark.slow
 

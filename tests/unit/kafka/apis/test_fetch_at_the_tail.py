@@ -7,11 +7,11 @@ import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, fetch_topic, one_node, produce, session_fetch, values
 
-from quorate.kafka.apis.busy_thresholds import DEFAULT_THRESHOLDS
-from quorate.kafka.apis.fetch import LINGER_MAX, FetchLinger
-from quorate.kafka.network.request import Request
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.replication.replica import PartitionReplica
+from quorate.servers.kafka.apis.busy_thresholds import DEFAULT_THRESHOLDS
+from quorate.servers.kafka.apis.fetch import LINGER_MAX, FetchLinger
+from quorate.servers.kafka.network.request import Request
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.replication.replica import PartitionReplica
 
 
 def rows(response: Message | None) -> dict[str, Message]:

@@ -6,7 +6,7 @@ import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, produce
 
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.protocol import Api, ErrorCode
 
 pytestmark = pytest.mark.slow
 

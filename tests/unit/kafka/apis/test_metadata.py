@@ -9,14 +9,14 @@ import pytest
 from tests.support.clock import Clock
 from tests.unit.kafka.network.fake_client import Client
 
-from quorate.kafka.apis.metadata import MetadataApis
-from quorate.kafka.config.server import ZOOKEEPER_ERRORS, Listener, ServerConfig
-from quorate.kafka.metadata.image import BrokerRegistration, Endpoint, MetadataImage, TopicImage
-from quorate.kafka.metadata.partition_state import PartitionState
-from quorate.kafka.network.dispatch import Dispatcher
-from quorate.kafka.network.socket_server import SocketServer
-from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
-from quorate.kafka.protocol.messages import complete_response
+from quorate.servers.kafka.apis.metadata import MetadataApis
+from quorate.servers.kafka.config.server import ZOOKEEPER_ERRORS, Listener, ServerConfig
+from quorate.servers.kafka.metadata.image import BrokerRegistration, Endpoint, MetadataImage, TopicImage
+from quorate.servers.kafka.metadata.partition_state import PartitionState
+from quorate.servers.kafka.network.dispatch import Dispatcher
+from quorate.servers.kafka.network.socket_server import SocketServer
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
+from quorate.servers.kafka.protocol.messages import complete_response
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from tests.unit.kafka.client_requests import (
     values,
 )
 
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.protocol import Api, ErrorCode
 
 
 def one_node() -> tuple[Nodes, Client]:

@@ -9,15 +9,15 @@ from tests.support.clock import Clock
 from tests.unit.kafka.client_requests import batch, begin_produce, one_node, produce, produce_result
 from tests.unit.kafka.network.fake_client import Client, frame
 
-from quorate.consensus.batching import Batching
-from quorate.consensus.contract import NEVER
-from quorate.kafka.apis.busy_thresholds import DEFAULT_THRESHOLDS, BusyThresholds
-from quorate.kafka.apis.produce_batching import DELAY_MAX, SMALL, AppendBatcher
-from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.network.request import Request
-from quorate.kafka.network.socket_server import SocketServer
-from quorate.kafka.node import KafkaNode
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.servers.consensus.batching import Batching
+from quorate.servers.consensus.contract import NEVER
+from quorate.servers.kafka.apis.busy_thresholds import DEFAULT_THRESHOLDS, BusyThresholds
+from quorate.servers.kafka.apis.produce_batching import DELAY_MAX, SMALL, AppendBatcher
+from quorate.servers.kafka.config.server import ServerConfig
+from quorate.servers.kafka.network.request import Request
+from quorate.servers.kafka.network.socket_server import SocketServer
+from quorate.servers.kafka.node import KafkaNode
+from quorate.servers.kafka.protocol import Api, ErrorCode
 
 
 class Bench:
@@ -173,8 +173,8 @@ def delaying(monkeypatch: pytest.MonkeyPatch) -> kafka_nodes.Client:
             return self.deadline != NEVER
 
     monkeypatch.setattr(kafka_nodes, "KafkaNode", partial(KafkaNode, thresholds=BusyThresholds(appends_per_second=0)))
-    monkeypatch.setattr("quorate.kafka.apis.produce_batching._WINDOW", 0)
-    monkeypatch.setattr("quorate.kafka.apis.produce_batching.Batching", Always)
+    monkeypatch.setattr("quorate.servers.kafka.apis.produce_batching._WINDOW", 0)
+    monkeypatch.setattr("quorate.servers.kafka.apis.produce_batching.Batching", Always)
     return one_node("t")[1]
 
 

@@ -6,8 +6,8 @@ import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, fetch, values
 
-from quorate.kafka.protocol import Api, Message
-from quorate.kafka.protocol.batches import TRANSACTIONAL
+from quorate.servers.kafka.protocol import Api, Message
+from quorate.servers.kafka.protocol.batches import TRANSACTIONAL
 
 
 class Producer:
@@ -124,6 +124,6 @@ def test_transaction_index_is_read_only_if_an_abort_marker_follows(
         client.nodes.advance(1)
     for offset in (0, 1):  # the aborted record, and its marker
         assert committed(client, offset)[1:] == (4, [{"producer_id": producer.id, "first_offset": 0}])
-    monkeypatch.delattr("quorate.kafka.log.read_committed.read_aborted")
+    monkeypatch.delattr("quorate.servers.kafka.log.read_committed.read_aborted")
     found, stable, aborted = committed(client, 2)
     assert (found[0], stable, aborted) == ("b", 4, [])

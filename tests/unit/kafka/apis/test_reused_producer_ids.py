@@ -5,9 +5,9 @@ from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import allocate_producer_ids, create, produce
 from tests.unit.kafka.cluster_operations import read_records, rejoin_broker, restart, start_cluster
 
-from quorate.kafka.protocol import Api, ErrorCode
-from quorate.kafka.protocol.batches import Record, build
-from quorate.kafka.quorum import member
+from quorate.servers.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.quorum import member
 
 OLD = [f"old{number}" for number in range(7)]
 REJECTED = (ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, -1)

@@ -14,8 +14,8 @@ from tests.unit.kafka.client_requests import (
 )
 from tests.unit.kafka.cluster_operations import delete_topic, partition_state, read_records
 
-from quorate.kafka.protocol import Api, ErrorCode
-from quorate.kafka.protocol.batches import TRANSACTIONAL
+from quorate.servers.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.protocol.batches import TRANSACTIONAL
 
 RETRY = ErrorCode.NOT_ENOUGH_REPLICAS
 

@@ -6,13 +6,13 @@ import pytest
 from tests.support.kafka_nodes import Client, Nodes
 
 from quorate.errors import ConfigError
-from quorate.kafka.config import definitions
-from quorate.kafka.config.dynamic import DynamicBrokerConfig, needs_restart
-from quorate.kafka.config.parser import parse
-from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.config.supported import SUPPORTED_SETTINGS
-from quorate.kafka.metadata.image import BROKER, CLIENT_METRICS, GROUP, MetadataDelta, MetadataImage
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.config import definitions
+from quorate.servers.kafka.config.dynamic import DynamicBrokerConfig, needs_restart
+from quorate.servers.kafka.config.parser import parse
+from quorate.servers.kafka.config.server import ServerConfig
+from quorate.servers.kafka.config.supported import SUPPORTED_SETTINGS
+from quorate.servers.kafka.metadata.image import BROKER, CLIENT_METRICS, GROUP, MetadataDelta, MetadataImage
+from quorate.servers.kafka.protocol import Api, ErrorCode
 
 pytestmark = pytest.mark.slow
 

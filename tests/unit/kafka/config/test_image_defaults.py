@@ -4,7 +4,7 @@ import pytest
 
 from quorate.common.settings import IgnoredSettings
 from quorate.errors import ConfigError
-from quorate.kafka.config import variables
+from quorate.servers.kafka.config import variables
 
 pytestmark = pytest.mark.slow
 

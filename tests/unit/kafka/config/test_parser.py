@@ -4,8 +4,8 @@ import pytest
 
 from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.errors import ConfigError
-from quorate.kafka.config.parser import build, parse
-from quorate.kafka.config.server import ServerConfig
+from quorate.servers.kafka.config.parser import build, parse
+from quorate.servers.kafka.config.server import ServerConfig
 
 pytestmark = pytest.mark.slow
 

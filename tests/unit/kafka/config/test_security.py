@@ -4,15 +4,15 @@ from pathlib import Path
 
 import pytest
 
+from quorate.common.security.tls_settings import StoreFile, TlsSettings
 from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.errors import ConfigError
-from quorate.kafka.config import definitions
-from quorate.kafka.config.parser import build
-from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.config.sources import ConfigSources
-from quorate.kafka.config.tls import tls_settings
-from quorate.kafka.security.login import Login
-from quorate.security.tls_settings import StoreFile, TlsSettings
+from quorate.servers.kafka.client.login import Login
+from quorate.servers.kafka.config import definitions
+from quorate.servers.kafka.config.parser import build
+from quorate.servers.kafka.config.server import ServerConfig
+from quorate.servers.kafka.config.sources import ConfigSources
+from quorate.servers.kafka.config.tls import tls_settings
 
 pytestmark = pytest.mark.slow
 

@@ -3,9 +3,9 @@
 import pytest
 from scripts import kafka_settings
 
-from quorate.kafka.apis.admin.config_descriptions import DESCRIPTIONS, describe
-from quorate.kafka.config import definitions, groups
-from quorate.kafka.config.supported import NO_EFFECT
+from quorate.servers.kafka.apis.admin.config_descriptions import DESCRIPTIONS, describe
+from quorate.servers.kafka.config import definitions, groups
+from quorate.servers.kafka.config.supported import NO_EFFECT
 
 pytestmark = pytest.mark.slow
 

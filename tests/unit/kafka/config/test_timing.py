@@ -12,9 +12,9 @@ from tests.unit.kafka.coordinator.transaction.transactional_client import Produc
 
 from lab.simulation.engine.network import ConnectionEnd
 from quorate.common.time_units import SECOND
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.metadata.image import BROKER, GROUP
-from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.metadata.image import BROKER, GROUP
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
 
 pytestmark = pytest.mark.slow
 

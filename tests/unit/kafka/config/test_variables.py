@@ -7,8 +7,8 @@ import pytest
 from quorate.common import mounts
 from quorate.common.settings import IgnoredSettings
 from quorate.errors import ConfigError
-from quorate.kafka.config import bitnami, parser, variables
-from quorate.kafka.config.server import ServerConfig
+from quorate.servers.kafka.config import bitnami, parser, variables
+from quorate.servers.kafka.config.server import ServerConfig
 
 pytestmark = pytest.mark.slow
 

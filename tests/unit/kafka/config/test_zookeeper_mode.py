@@ -7,9 +7,9 @@ import pytest
 from quorate.common import mounts
 from quorate.common.settings import IgnoredSettings
 from quorate.errors import ConfigError
-from quorate.kafka.config import bitnami, parser, script_variables, variables, zookeeper_mode
-from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.config.zookeeper_mode import ZooKeeperSettings
+from quorate.servers.kafka.config import bitnami, parser, script_variables, variables, zookeeper_mode
+from quorate.servers.kafka.config.server import ServerConfig
+from quorate.servers.kafka.config.zookeeper_mode import ZooKeeperSettings
 
 pytestmark = pytest.mark.slow
 

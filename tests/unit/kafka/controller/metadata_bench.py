@@ -4,14 +4,14 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.controller import alter_partition, bootstrap, brokers, topics
-from quorate.kafka.controller.result_builder import ResultBuilder
-from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
-from quorate.kafka.metadata.partition_state import PartitionState
-from quorate.kafka.metadata.records import pack_entry, unpack_entry
-from quorate.kafka.metadata.replay import replay
-from quorate.kafka.protocol import ErrorCode, Message
+from quorate.servers.kafka.config.server import ServerConfig
+from quorate.servers.kafka.controller import alter_partition, bootstrap, brokers, topics
+from quorate.servers.kafka.controller.result_builder import ResultBuilder
+from quorate.servers.kafka.metadata.image import MetadataDelta, MetadataImage
+from quorate.servers.kafka.metadata.partition_state import PartitionState
+from quorate.servers.kafka.metadata.records import pack_entry, unpack_entry
+from quorate.servers.kafka.metadata.replay import replay
+from quorate.servers.kafka.protocol import ErrorCode, Message
 
 
 def settings(**values: Any) -> ServerConfig:

@@ -1,9 +1,9 @@
 """Tests for the grace period of a disconnected broker, which grows after a live broker was wrongly fenced."""
 
 from quorate.common.time_units import MILLISECOND, MINUTE
-from quorate.kafka.controller.broker_heartbeats import BrokerHeartbeatManager
-from quorate.kafka.metadata.image import BrokerRegistration, MetadataImage
-from quorate.kafka.timings import RECONNECT_GRACE
+from quorate.servers.kafka.controller.broker_heartbeats import BrokerHeartbeatManager
+from quorate.servers.kafka.metadata.image import BrokerRegistration, MetadataImage
+from quorate.servers.kafka.timings import RECONNECT_GRACE
 
 
 def make_image() -> MetadataImage:

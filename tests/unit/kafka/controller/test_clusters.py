@@ -8,14 +8,14 @@ from tests.unit.kafka.client_requests import batch, produce
 
 from quorate.common.disk import Write
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.controller.bootstrap import METADATA_VERSION
-from quorate.kafka.metadata.partition_state import PartitionState
-from quorate.kafka.metadata.replay import MetadataRecord
-from quorate.kafka.protocol import Api
-from quorate.kafka.protocol import batches as wire
-from quorate.kafka.protocol.messages import pack_metadata
-from quorate.kafka.storage_format import FormatPlan
+from quorate.servers.kafka.config.server import Listener, ServerConfig
+from quorate.servers.kafka.controller.bootstrap import METADATA_VERSION
+from quorate.servers.kafka.metadata.partition_state import PartitionState
+from quorate.servers.kafka.metadata.replay import MetadataRecord
+from quorate.servers.kafka.protocol import Api
+from quorate.servers.kafka.protocol import batches as wire
+from quorate.servers.kafka.protocol.messages import pack_metadata
+from quorate.servers.kafka.storage_format import FormatPlan
 
 REPLICATED: dict[str, Any] = {"default_replication_factor": 3, "min_insync_replicas": 2}
 

@@ -6,11 +6,11 @@ import pytest
 from tests.support.kafka_nodes import CONTROLLER_PORT, Client, Nodes
 from tests.unit.kafka.controller.test_clusters import REPLICATED, create, fully_in_sync
 
-from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.controller.service import QuorumController
-from quorate.kafka.controller.versions import VERSIONS
-from quorate.kafka.metadata.interfaces import ResponseCallback
-from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.config.server import ServerConfig
+from quorate.servers.kafka.controller.service import QuorumController
+from quorate.servers.kafka.controller.versions import VERSIONS
+from quorate.servers.kafka.metadata.interfaces import ResponseCallback
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
 
 Requests = list[tuple[Api, Message]]
 

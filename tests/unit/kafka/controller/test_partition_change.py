@@ -2,10 +2,10 @@
 
 from tests.unit.kafka.controller.metadata_bench import Metadata, alter_isr
 
-from quorate.kafka.controller import alter_partition, brokers, leader_election, reassignment
-from quorate.kafka.controller.result_builder import ELR_FEATURE, ResultBuilder
-from quorate.kafka.metadata.partition_state import DAMAGED, LOST
-from quorate.kafka.protocol import ErrorCode
+from quorate.servers.kafka.controller import alter_partition, brokers, leader_election, reassignment
+from quorate.servers.kafka.controller.result_builder import ELR_FEATURE, ResultBuilder
+from quorate.servers.kafka.metadata.partition_state import DAMAGED, LOST
+from quorate.servers.kafka.protocol import ErrorCode
 
 NO_LEADER = -1
 

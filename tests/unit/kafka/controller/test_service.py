@@ -7,12 +7,12 @@ from tests.support.clock import Clock
 from tests.unit.kafka.controller.metadata_bench import registration, settings
 
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.terms import TermHistory
-from quorate.kafka.controller.result_builder import SWEEP_MAX
-from quorate.kafka.controller.service import ControllerSettings, QuorumController
-from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
-from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.kafka.timings import RECONNECT_GRACE
+from quorate.servers.consensus.terms import TermHistory
+from quorate.servers.kafka.controller.result_builder import SWEEP_MAX
+from quorate.servers.kafka.controller.service import ControllerSettings, QuorumController
+from quorate.servers.kafka.metadata.image import MetadataDelta, MetadataImage
+from quorate.servers.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.servers.kafka.timings import RECONNECT_GRACE
 
 
 class Log:

@@ -6,9 +6,9 @@ import pytest
 from tests.unit.kafka.controller.metadata_bench import Metadata, registration
 from tests.unit.kafka.controller.test_service import Bench
 
-from quorate.kafka.controller import topics
-from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.controller import topics
+from quorate.servers.kafka.metadata.image import MetadataDelta, MetadataImage
+from quorate.servers.kafka.protocol import Api, ErrorCode
 
 LIMIT = 4
 PARTITIONS = 9

@@ -10,9 +10,9 @@ from unittest.mock import patch
 import pytest
 from tests.unit.kafka.controller.metadata_bench import Metadata, alter_isr
 
-from quorate.kafka.controller import reassignment, topics
-from quorate.kafka.metadata.snapshot import restore, snapshot
-from quorate.kafka.protocol import ErrorCode, Message
+from quorate.servers.kafka.controller import reassignment, topics
+from quorate.servers.kafka.metadata.snapshot import restore, snapshot
+from quorate.servers.kafka.protocol import ErrorCode, Message
 
 
 @pytest.mark.parametrize(

@@ -11,5 +11,5 @@ def no_logged_exceptions(request: pytest.FixtureRequest, caplog: pytest.LogCaptu
     yield
     if request.node.get_closest_marker("planted_bugs") is None:
         for record in caplog.get_records("call"):
-            if record.name.startswith("quorate.kafka.") and record.exc_info:
+            if record.name.startswith("quorate.servers.kafka.") and record.exc_info:
                 raise AssertionError(f"internal error: {record.getMessage()}") from record.exc_info[1]

@@ -8,13 +8,13 @@ from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 from tests.unit.kafka.client_requests import create, fetch
 
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC
-from quorate.kafka.metadata.image import TOPIC, MetadataImage, TopicImage
-from quorate.kafka.metadata.partition_state import PartitionState
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.protocol.batches import Record, batches, build, records
-from quorate.kafka.replication.replica import PartitionReplica
+from quorate.servers.kafka.config.server import Listener, ServerConfig
+from quorate.servers.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC
+from quorate.servers.kafka.metadata.image import TOPIC, MetadataImage, TopicImage
+from quorate.servers.kafka.metadata.partition_state import PartitionState
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.protocol.batches import Record, batches, build, records
+from quorate.servers.kafka.replication.replica import PartitionReplica
 
 Reply = Callable[[], Message | None]
 """Returns a response, or None until it has arrived."""

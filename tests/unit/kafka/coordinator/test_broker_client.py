@@ -6,10 +6,10 @@ import pytest
 from tests.support.kafka_nodes import PORT, Nodes
 from tests.unit.kafka.coordinator.coordinator_bench import broker_config
 
-from quorate.kafka.coordinator.broker_client import BrokerClient
-from quorate.kafka.metadata.image import BrokerRegistration, Endpoint, MetadataImage
-from quorate.kafka.network.purgatory import Purgatory
-from quorate.kafka.protocol import Api, Message
+from quorate.servers.kafka.coordinator.broker_client import BrokerClient
+from quorate.servers.kafka.metadata.image import BrokerRegistration, Endpoint, MetadataImage
+from quorate.servers.kafka.network.purgatory import Purgatory
+from quorate.servers.kafka.protocol import Api, Message
 
 
 def broken(message: Message, respond: Callable[[Message], None]) -> None:

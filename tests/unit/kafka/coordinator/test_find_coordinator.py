@@ -4,8 +4,8 @@ from copy import copy
 
 from tests.unit.kafka.coordinator.coordinator_bench import Call, CoordinatorBench, set_leaders
 
-from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.coordinator.internal_topics import OFFSETS_TOPIC
+from quorate.servers.kafka.protocol import Api, ErrorCode
 
 
 def find(bench: CoordinatorBench, version: int, key_type: int = 0) -> tuple[int, int, str | None]:

@@ -9,10 +9,10 @@ from tests.support.kafka_nodes import Nodes
 from tests.unit.kafka.client_requests import batch
 
 from quorate.errors import RemoteProtocolError, StorageError
-from quorate.kafka.coordinator.loader import BYTES_PER_TURN, RECORDS_PER_TURN, CoordinatorLoader
-from quorate.kafka.coordinator.turn_queue import TurnQueue
-from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import BatchHeader, Record
+from quorate.servers.kafka.coordinator.loader import BYTES_PER_TURN, RECORDS_PER_TURN, CoordinatorLoader
+from quorate.servers.kafka.coordinator.turn_queue import TurnQueue
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError
+from quorate.servers.kafka.protocol.batches import BatchHeader, Record
 
 DATA = batch("a", "b")
 

@@ -6,10 +6,10 @@ from tests.unit.kafka.coordinator.coordinator_bench import error
 from tests.unit.kafka.coordinator.group.group_calls import GroupBench, commit
 from tests.unit.kafka.coordinator.transaction.transaction_bench import add, describe
 
-from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC
-from quorate.kafka.coordinator.transaction.metadata import EMPTY
-from quorate.kafka.metadata.image import TOPIC, MetadataDelta
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC
+from quorate.servers.kafka.coordinator.transaction.metadata import EMPTY
+from quorate.servers.kafka.metadata.image import TOPIC, MetadataDelta
+from quorate.servers.kafka.protocol import Api, ErrorCode
 
 
 def test_first_lookup_creates_a_compacted_topic_that_loses_no_transactions() -> None:

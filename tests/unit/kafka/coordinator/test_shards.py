@@ -5,9 +5,9 @@ from tests.support.kafka_nodes import Client
 from tests.unit.kafka.coordinator.coordinator_bench import Call, error
 from tests.unit.kafka.coordinator.transaction.transaction_bench import TransactionBench, describe, end, verify
 
-from quorate.kafka.coordinator.internal_topics import STATE_TOPIC
-from quorate.kafka.coordinator.transaction.metadata import ONGOING, PREPARE_COMMIT
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.coordinator.internal_topics import STATE_TOPIC
+from quorate.servers.kafka.coordinator.transaction.metadata import ONGOING, PREPARE_COMMIT
+from quorate.servers.kafka.protocol import Api, ErrorCode
 
 
 @pytest.mark.parametrize("leader", [1, 2])

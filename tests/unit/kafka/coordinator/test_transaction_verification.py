@@ -5,14 +5,14 @@ from collections.abc import Callable
 import pytest
 from tests.unit.kafka.coordinator.coordinator_bench import CoordinatorBench, broker_config, set_leaders
 
-from quorate.kafka.coordinator.broker_client import BrokerClient
-from quorate.kafka.coordinator.internal_topics import STATE_TOPIC
-from quorate.kafka.coordinator.transaction_verification import AddPartitionsToTxnManager
-from quorate.kafka.coordinator.write_batcher import WriteBatcher
-from quorate.kafka.metadata.image import MetadataImage
-from quorate.kafka.network.purgatory import Purgatory
-from quorate.kafka.protocol import ErrorCode, Message
-from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL
+from quorate.servers.kafka.coordinator.broker_client import BrokerClient
+from quorate.servers.kafka.coordinator.internal_topics import STATE_TOPIC
+from quorate.servers.kafka.coordinator.transaction_verification import AddPartitionsToTxnManager
+from quorate.servers.kafka.coordinator.write_batcher import WriteBatcher
+from quorate.servers.kafka.metadata.image import MetadataImage
+from quorate.servers.kafka.network.purgatory import Purgatory
+from quorate.servers.kafka.protocol import ErrorCode, Message
+from quorate.servers.kafka.protocol.batches import CONTROL, TRANSACTIONAL
 
 
 class Bench(CoordinatorBench):

@@ -4,7 +4,7 @@ from functools import partial
 
 from tests.support.kafka_nodes import Nodes
 
-from quorate.kafka.coordinator.turn_queue import TurnQueue
+from quorate.servers.kafka.coordinator.turn_queue import TurnQueue
 
 
 def test_each_turn_runs_one_callback_in_order() -> None:

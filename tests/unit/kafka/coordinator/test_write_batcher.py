@@ -6,8 +6,8 @@ from functools import partial
 import pytest
 from tests.support.kafka_nodes import Nodes
 
-from quorate.consensus.batching import HELD_MAX, LINGER_MIN
-from quorate.kafka.coordinator.write_batcher import WriteBatcher
+from quorate.servers.consensus.batching import HELD_MAX, LINGER_MIN
+from quorate.servers.kafka.coordinator.write_batcher import WriteBatcher
 
 
 class Bench:

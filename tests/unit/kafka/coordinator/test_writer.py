@@ -4,9 +4,9 @@ import pytest
 from tests.unit.kafka.client_requests import fetch
 from tests.unit.kafka.coordinator.coordinator_bench import CoordinatorBench
 
-from quorate.kafka.coordinator.write_batcher import WriteBatcher
-from quorate.kafka.coordinator.writer import CoordinatorWriter, Records
-from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, BatchHeader, batches
+from quorate.servers.kafka.coordinator.write_batcher import WriteBatcher
+from quorate.servers.kafka.coordinator.writer import CoordinatorWriter, Records
+from quorate.servers.kafka.protocol.batches import CONTROL, TRANSACTIONAL, BatchHeader, batches
 
 GZIP = 1
 

@@ -2,8 +2,8 @@
 
 from tests.support.kafka_logs import LogBench
 
-from quorate.kafka.log.cleaner.cleaner import clean_if_dirty, dirty_ratio
-from quorate.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.log.cleaner.cleaner import clean_if_dirty, dirty_ratio
+from quorate.servers.kafka.protocol.batches import Record, build
 
 
 def run_cleaner(bench: LogBench) -> bool:

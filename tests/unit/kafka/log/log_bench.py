@@ -6,14 +6,14 @@ from typing import Any
 import pytest
 from tests.support.kafka_logs import START_MS, LogBench, batch
 
-from quorate.kafka.log.file_names import LOG, MANIFEST, SNAPSHOT, base_of, path_of
-from quorate.kafka.log.manifest import Manifest, unpack_manifest
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.producer_state import ProducerStateManager
-from quorate.kafka.log.schedule import Schedule
-from quorate.kafka.log.volume import Result, Step, Steps
-from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
+from quorate.servers.kafka.log.file_names import LOG, MANIFEST, SNAPSHOT, base_of, path_of
+from quorate.servers.kafka.log.manifest import Manifest, unpack_manifest
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.log.producer_state import ProducerStateManager
+from quorate.servers.kafka.log.schedule import Schedule
+from quorate.servers.kafka.log.volume import Result, Step, Steps
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError
+from quorate.servers.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
 
 DAY_MS = 86_400_000
 SIZE = len(batch())

@@ -6,11 +6,11 @@ import pytest
 from crc32c import crc32c
 from tests.support.kafka_logs import START_MS, LogBench, all_records, batch, whole_batches
 
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.settings import LogConfig
-from quorate.kafka.log.validation import RecordValidationError
-from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import (
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.log.settings import LogConfig
+from quorate.servers.kafka.log.validation import RecordValidationError
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError
+from quorate.servers.kafka.protocol.batches import (
     CONTROL,
     CRC_FROM,
     LOG_APPEND_TIME,

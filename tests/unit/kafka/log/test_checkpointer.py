@@ -9,13 +9,13 @@ from tests.support.kafka_logs import START_MS, LogBench, batch
 
 from quorate.common.disk import Done, Operation, Remove, Truncate, Write
 from quorate.errors import StorageError
-from quorate.kafka.log.damage import DamageError
-from quorate.kafka.log.file_names import ABORTED, INDEX, LOG, MANIFEST, SNAPSHOT, TIME_INDEX, path_of
-from quorate.kafka.log.integrity import checkpointer
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.scanner import SegmentScanner
-from quorate.kafka.log.schedule import Schedule
-from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
+from quorate.servers.kafka.log.damage import DamageError
+from quorate.servers.kafka.log.file_names import ABORTED, INDEX, LOG, MANIFEST, SNAPSHOT, TIME_INDEX, path_of
+from quorate.servers.kafka.log.integrity import checkpointer
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.log.scanner import SegmentScanner
+from quorate.servers.kafka.log.schedule import Schedule
+from quorate.servers.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
 
 TICK_MS = 6000
 """Enough time for one pass of the checkpointer."""

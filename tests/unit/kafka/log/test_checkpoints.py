@@ -7,11 +7,11 @@ from unittest.mock import Mock
 import pytest
 from tests.support.kafka_logs import START_MS, LogBench, batch
 
-from quorate.kafka.log import directory
-from quorate.kafka.log.checkpoints import pack_offsets, unpack_offsets, write_barrier
-from quorate.kafka.log.file_names import LOG, RECOVERY_POINTS, START_OFFSETS, path_of
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.schedule import Schedule
+from quorate.servers.kafka.log import directory
+from quorate.servers.kafka.log.checkpoints import pack_offsets, unpack_offsets, write_barrier
+from quorate.servers.kafka.log.file_names import LOG, RECOVERY_POINTS, START_OFFSETS, path_of
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.log.schedule import Schedule
 
 
 def test_offset_checkpoint_round_trip() -> None:

@@ -10,11 +10,19 @@ from tests.unit.kafka.log.cleaner_helpers import run_cleaner, write
 
 from quorate.common.disk import Truncate
 from quorate.errors import StorageError
-from quorate.kafka.log.cleaner.cleaner import clean_if_dirty
-from quorate.kafka.log.read_committed import read_committed
-from quorate.kafka.log.schedule import Schedule
-from quorate.kafka.log.volume import Steps
-from quorate.kafka.protocol.batches import CONTROL, DELETE_HORIZON, TRANSACTIONAL, Record, batches, build, records
+from quorate.servers.kafka.log.cleaner.cleaner import clean_if_dirty
+from quorate.servers.kafka.log.read_committed import read_committed
+from quorate.servers.kafka.log.schedule import Schedule
+from quorate.servers.kafka.log.volume import Steps
+from quorate.servers.kafka.protocol.batches import (
+    CONTROL,
+    DELETE_HORIZON,
+    TRANSACTIONAL,
+    Record,
+    batches,
+    build,
+    records,
+)
 
 CODECS = {"none": 0, "gzip": 1, "snappy": 2, "lz4": 3, "zstd": 4}
 
@@ -359,7 +367,7 @@ def test_uncleanable_log_does_not_block_the_others(monkeypatch: pytest.MonkeyPat
             log.append_as_leader(build([Record(b"a", b"x" * 20, START_MS)], attributes=CODECS[codec]), 0, START_MS)
         bench.settle(5)
         log.high_watermark = log.written_offset
-    monkeypatch.setattr("quorate.kafka.log.cleaner.filter.DECOMPRESSED_MAX", 10)
+    monkeypatch.setattr("quorate.servers.kafka.log.cleaner.filter.DECOMPRESSED_MAX", 10)
     assert [run_cleaner(bench) for _ in range(2)] == [False, True]
     assert bench.log("u").evidence.cleaned_offset == 2
 

@@ -10,16 +10,16 @@ from tests.support.raw_batches import framed, record
 from tests.unit.kafka.log.log_bench import Bench, end_transaction, marker, path, produce
 
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.log.cleaner.cleaner import clean_if_dirty, dirty_ratio
-from quorate.kafka.log.cleaner.filter import CleanedTransactionMetadata
-from quorate.kafka.log.damage import Damage
-from quorate.kafka.log.file_names import ABORTED, CLEANED, INDEX, LOG, SWAP, TIME_INDEX
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.producer_state import AbortedTxn
-from quorate.kafka.log.scanner import CHUNK
-from quorate.kafka.log.settings import LogConfig
-from quorate.kafka.log.transaction_index import unpack_aborted
-from quorate.kafka.protocol.batches import (
+from quorate.servers.kafka.log.cleaner.cleaner import clean_if_dirty, dirty_ratio
+from quorate.servers.kafka.log.cleaner.filter import CleanedTransactionMetadata
+from quorate.servers.kafka.log.damage import Damage
+from quorate.servers.kafka.log.file_names import ABORTED, CLEANED, INDEX, LOG, SWAP, TIME_INDEX
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.log.producer_state import AbortedTxn
+from quorate.servers.kafka.log.scanner import CHUNK
+from quorate.servers.kafka.log.settings import LogConfig
+from quorate.servers.kafka.log.transaction_index import unpack_aborted
+from quorate.servers.kafka.protocol.batches import (
     CONTROL,
     DELETE_HORIZON,
     TRANSACTIONAL,
@@ -28,8 +28,8 @@ from quorate.kafka.protocol.batches import (
     open_cursor,
     read_batch,
 )
-from quorate.kafka.protocol.compression import GZIP
-from quorate.kafka.protocol.record_loops import SLOT_BYTES, STEP
+from quorate.servers.kafka.protocol.compression import GZIP
+from quorate.servers.kafka.protocol.record_loops import SLOT_BYTES, STEP
 
 
 def keyed(*segments: str, **values: Any) -> Bench:
@@ -249,7 +249,7 @@ def test_pass_with_a_full_offset_map_leaves_the_later_batches_alone() -> None:
 
 def test_batch_of_replaced_records_is_not_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
     opened = Mock(wraps=open_cursor)
-    monkeypatch.setattr("quorate.kafka.log.cleaner.filter.open_cursor", opened)
+    monkeypatch.setattr("quorate.servers.kafka.log.cleaner.filter.open_cursor", opened)
     bench = keyed("aabab")
     assert clean(bench)
     assert [call.args[2].base_offset for call in opened.call_args_list] == [3, 4]

@@ -10,14 +10,22 @@ from tests.support.kafka_logs import START_MS, LogBench, all_records, batch, who
 from tests.support.matrices import sliced
 
 from quorate.common.disk import Rename, Truncate, Write
-from quorate.kafka.log import file_names
-from quorate.kafka.log.damage import Damage, DamageError
-from quorate.kafka.log.integrity.salvage import salvage
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.retention import delete_old_segments
-from quorate.kafka.log.volume import Steps
-from quorate.kafka.protocol.batches import CONTROL, HEADER_SIZE, TRANSACTIONAL, Record, batches, build, set_log_fields
-from quorate.kafka.protocol.record_loops import SLOT_BYTES
+from quorate.servers.kafka.log import file_names
+from quorate.servers.kafka.log.damage import Damage, DamageError
+from quorate.servers.kafka.log.integrity.salvage import salvage
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.log.retention import delete_old_segments
+from quorate.servers.kafka.log.volume import Steps
+from quorate.servers.kafka.protocol.batches import (
+    CONTROL,
+    HEADER_SIZE,
+    TRANSACTIONAL,
+    Record,
+    batches,
+    build,
+    set_log_fields,
+)
+from quorate.servers.kafka.protocol.record_loops import SLOT_BYTES
 
 BATCHES = 24
 

@@ -8,11 +8,11 @@ from tests.support.kafka_logs import START_MS, batch
 from tests.unit.kafka.log.log_bench import Bench, path
 
 from quorate.errors import StorageError, TooManyOpenFilesError
-from quorate.kafka.log.file_names import CLEAN_SHUTDOWN, INDEX
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.reader import index_mismatch
-from quorate.kafka.log.volume import Steps
-from quorate.kafka.protocol import ErrorCode, KafkaError
+from quorate.servers.kafka.log.file_names import CLEAN_SHUTDOWN, INDEX
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.log.reader import index_mismatch
+from quorate.servers.kafka.log.volume import Steps
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError
 
 
 @pytest.mark.parametrize("value_bytes", [10, 30], ids=["same positions", "other positions"])

@@ -8,9 +8,9 @@ from tests.support.kafka_logs import START_MS, TOPIC_ID, VirtualTime, batch
 from tests.unit.kafka.log.log_bench import DAY_MS, SIZE, Bench, aborted_transaction, append, path, produce
 
 from quorate.errors import StorageError
-from quorate.kafka.log.checkpoints import unpack_offsets
-from quorate.kafka.log.directory import LogDirectory
-from quorate.kafka.log.file_names import (
+from quorate.servers.kafka.log.checkpoints import unpack_offsets
+from quorate.servers.kafka.log.directory import LogDirectory
+from quorate.servers.kafka.log.file_names import (
     ABORTED,
     CLEAN_SHUTDOWN,
     CLEANED_OFFSETS,
@@ -22,10 +22,10 @@ from quorate.kafka.log.file_names import (
     STRAY,
     TOPIC_IDS,
 )
-from quorate.kafka.log.meta_properties import MetaProperties
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.schedule import Schedule
-from quorate.kafka.log.settings import LogConfig
+from quorate.servers.kafka.log.meta_properties import MetaProperties
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.log.schedule import Schedule
+from quorate.servers.kafka.log.settings import LogConfig
 
 KEY = ("t", 0)
 BUSY = Schedule(initial_delay=5000, retention=5000, cleaner_backoff=5000, scrub_rate=0)
@@ -348,7 +348,7 @@ def test_retention_waits_for_the_cleaner(compacting: bool) -> None:
 
 @pytest.mark.patches
 def test_retention_skips_a_log_that_is_deleted_before_its_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.kafka.log.directory.LOGS_PER_TURN", 1)
+    monkeypatch.setattr("quorate.servers.kafka.log.directory.LOGS_PER_TURN", 1)
     bench = Bench(retention_ms=1)
     first, second = compactable(bench), compactable(bench, "u")
     bench.settle()

@@ -5,9 +5,16 @@ from crc32c import crc32c
 from tests.unit.kafka.log.log_bench import Bench
 
 from quorate.errors import UsageError
-from quorate.kafka.log.checkpoints import unpack_epochs
-from quorate.kafka.log.file_names import CLEAN_SHUTDOWN, DELETE, base_of, is_deleted, parse_folder, retired_folder
-from quorate.kafka.log.manifest import (
+from quorate.servers.kafka.log.checkpoints import unpack_epochs
+from quorate.servers.kafka.log.file_names import (
+    CLEAN_SHUTDOWN,
+    DELETE,
+    base_of,
+    is_deleted,
+    parse_folder,
+    retired_folder,
+)
+from quorate.servers.kafka.log.manifest import (
     Manifest,
     SegmentSummary,
     pack_evidence,
@@ -15,8 +22,8 @@ from quorate.kafka.log.manifest import (
     unpack_evidence,
     unpack_manifest,
 )
-from quorate.kafka.log.meta_properties import PROPERTIES, id_text, read_clean_shutdown, read_meta_properties
-from quorate.kafka.log.settings import LogConfig
+from quorate.servers.kafka.log.meta_properties import PROPERTIES, id_text, read_clean_shutdown, read_meta_properties
+from quorate.servers.kafka.log.settings import LogConfig
 
 pytestmark = pytest.mark.slow
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
+from quorate.servers.kafka.log.leader_epoch_cache import LeaderEpochCache
 
 ENTRIES = [(2, 10), (4, 20), (6, 30)]
 

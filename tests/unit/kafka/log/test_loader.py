@@ -4,8 +4,8 @@ import pytest
 from tests.support.kafka_logs import START_MS, TOPIC_ID, batch
 from tests.unit.kafka.log.log_bench import DAY_MS, SIZE, Bench, aborted_transaction, append, path, placed, produce
 
-from quorate.kafka.log.checkpoints import pack_offsets
-from quorate.kafka.log.file_names import (
+from quorate.servers.kafka.log.checkpoints import pack_offsets
+from quorate.servers.kafka.log.file_names import (
     ABORTED,
     CLEANED,
     DELETED,
@@ -22,9 +22,9 @@ from quorate.kafka.log.file_names import (
     TIME_INDEX,
     WRITTEN_EPOCH,
 )
-from quorate.kafka.log.integrity.checkpointer import checkpoint
-from quorate.kafka.log.manifest import pack_manifest
-from quorate.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY
+from quorate.servers.kafka.log.integrity.checkpointer import checkpoint
+from quorate.servers.kafka.log.manifest import pack_manifest
+from quorate.servers.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY
 
 
 def stopped(*counts: int) -> Bench:

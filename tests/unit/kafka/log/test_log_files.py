@@ -13,8 +13,8 @@ from tests.unit.kafka.log.log_bench import (
 )
 
 from quorate.errors import StorageError
-from quorate.kafka.log.damage import Damage
-from quorate.kafka.log.file_names import (
+from quorate.servers.kafka.log.damage import Damage
+from quorate.servers.kafka.log.file_names import (
     ABORTED,
     EPOCHS,
     INDEX,
@@ -27,10 +27,10 @@ from quorate.kafka.log.file_names import (
     TIME_INDEX,
     WRITTEN_EPOCH,
 )
-from quorate.kafka.log.integrity.checkpointer import checkpoint
-from quorate.kafka.log.manifest import unpack_evidence
-from quorate.kafka.log.retention import delete_old_segments
-from quorate.kafka.log.settings import LogConfig
+from quorate.servers.kafka.log.integrity.checkpointer import checkpoint
+from quorate.servers.kafka.log.manifest import unpack_evidence
+from quorate.servers.kafka.log.retention import delete_old_segments
+from quorate.servers.kafka.log.settings import LogConfig
 
 EVIDENCE = f"t-0/{WRITTEN_EPOCH}"
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from quorate.kafka.log import producer_state
-from quorate.kafka.log.producer_state import EndTxnMarker, read_marker
-from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build, read_batch
+from quorate.servers.kafka.log import producer_state
+from quorate.servers.kafka.log.producer_state import EndTxnMarker, read_marker
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError
+from quorate.servers.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build, read_batch
 
 
 def outcome(data: bytes) -> EndTxnMarker | ErrorCode | None:

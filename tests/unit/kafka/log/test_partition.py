@@ -8,13 +8,13 @@ from tests.support.kafka_logs import START_MS, batch, whole_batches
 from tests.unit.kafka.log.log_bench import SIZE, Bench, append, error_of, marker, path, placed, produce
 
 from quorate.errors import StorageError, TooManyOpenFilesError
-from quorate.kafka.log.damage import Damage
-from quorate.kafka.log.file_names import REJOINED, WRITTEN_EPOCH
-from quorate.kafka.log.manifest import pack_evidence
-from quorate.kafka.log.partition import LogAppendInfo, PartitionLog
-from quorate.kafka.log.segment import RECENT, RELATIVE_OFFSET_MAX
-from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
+from quorate.servers.kafka.log.damage import Damage
+from quorate.servers.kafka.log.file_names import REJOINED, WRITTEN_EPOCH
+from quorate.servers.kafka.log.manifest import pack_evidence
+from quorate.servers.kafka.log.partition import LogAppendInfo, PartitionLog
+from quorate.servers.kafka.log.segment import RECENT, RELATIVE_OFFSET_MAX
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError
+from quorate.servers.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
 
 # ---- appends
 

@@ -6,11 +6,11 @@ import pytest
 from tests.support.kafka_logs import START_MS
 from tests.unit.kafka.log.log_bench import Bench, append, finished, path, produce, snapshot_of
 
-from quorate.kafka.log import producer_state
-from quorate.kafka.log.file_names import SNAPSHOT
-from quorate.kafka.log.integrity.checkpointer import checkpoint
-from quorate.kafka.log.producer_state import STEP_PRODUCERS, unpack_producers
-from quorate.kafka.log.retention import delete_old_segments
+from quorate.servers.kafka.log import producer_state
+from quorate.servers.kafka.log.file_names import SNAPSHOT
+from quorate.servers.kafka.log.integrity.checkpointer import checkpoint
+from quorate.servers.kafka.log.producer_state import STEP_PRODUCERS, unpack_producers
+from quorate.servers.kafka.log.retention import delete_old_segments
 
 COUNT = 3 * STEP_PRODUCERS + 1
 

@@ -9,7 +9,7 @@ from tests.support.kafka_logs import LogBench
 from tests.unit.kafka.log.log_bench import error_of, finished, marker, snapshot_of
 
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.log.producer_state import (
+from quorate.servers.kafka.log.producer_state import (
     EXPIRATION,
     PRODUCERS_RETAINED,
     AbortedTxn,
@@ -19,9 +19,9 @@ from quorate.kafka.log.producer_state import (
     read_marker,
     unpack_producers,
 )
-from quorate.kafka.log.schedule import Schedule
-from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build, read_batch
-from quorate.kafka.protocol.errors import ErrorCode, KafkaError
+from quorate.servers.kafka.log.schedule import Schedule
+from quorate.servers.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build, read_batch
+from quorate.servers.kafka.protocol.errors import ErrorCode, KafkaError
 
 
 def test_second_batch_is_rejected_while_the_first_is_missing() -> None:
@@ -178,7 +178,7 @@ def test_producer_with_five_batches_takes_less_than_290_bytes() -> None:
 
 def test_expiration_yields_to_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LogBench, "schedule", Schedule(initial_delay=0, producer_check=1000, producer_expiration=500))
-    monkeypatch.setattr("quorate.kafka.log.directory.PRODUCERS_PER_TURN", 10)
+    monkeypatch.setattr("quorate.servers.kafka.log.directory.PRODUCERS_PER_TURN", 10)
     bench = LogBench()
     logs = [bench.log("t", number) for number in range(11)]
     for log, count in zip(logs, [55, *[5] * 10], strict=True):

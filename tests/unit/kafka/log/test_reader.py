@@ -19,15 +19,15 @@ from tests.unit.kafka.log.log_bench import (
     produce,
 )
 
-from quorate.kafka.log.damage import DamageError
-from quorate.kafka.log.file_names import ABORTED, INDEX, TIME_INDEX
-from quorate.kafka.log.read_committed import has_aborted, read_committed
-from quorate.kafka.log.reader import EMPTY_SLICE, index_mismatch
-from quorate.kafka.log.retention import delete_old_segments
-from quorate.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY
-from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import Record, build
-from quorate.kafka.protocol.record_loops import STEP
+from quorate.servers.kafka.log.damage import DamageError
+from quorate.servers.kafka.log.file_names import ABORTED, INDEX, TIME_INDEX
+from quorate.servers.kafka.log.read_committed import has_aborted, read_committed
+from quorate.servers.kafka.log.reader import EMPTY_SLICE, index_mismatch
+from quorate.servers.kafka.log.retention import delete_old_segments
+from quorate.servers.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError
+from quorate.servers.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.protocol.record_loops import STEP
 
 
 def indexed(*counts: int) -> Bench:

@@ -15,11 +15,11 @@ from tests.unit.kafka.log.log_bench import (
 
 from quorate.common.disk import Remove
 from quorate.errors import StorageError
-from quorate.kafka.log.directory import LogDirectory
-from quorate.kafka.log.file_names import ABORTED, CLEAN_SHUTDOWN, INDEX, MANIFEST, SNAPSHOT
-from quorate.kafka.log.meta_properties import MetaProperties
-from quorate.kafka.log.settings import LogConfig
-from quorate.kafka.protocol.batches import set_log_fields
+from quorate.servers.kafka.log.directory import LogDirectory
+from quorate.servers.kafka.log.file_names import ABORTED, CLEAN_SHUTDOWN, INDEX, MANIFEST, SNAPSHOT
+from quorate.servers.kafka.log.meta_properties import MetaProperties
+from quorate.servers.kafka.log.settings import LogConfig
+from quorate.servers.kafka.protocol.batches import set_log_fields
 
 
 @pytest.mark.parametrize("known", [True, False])

@@ -2,8 +2,8 @@
 
 from tests.support.kafka_logs import START_MS, LogBench, batch
 
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.settings import LogConfig
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.log.settings import LogConfig
 
 HOUR_MS = 3_600_000
 

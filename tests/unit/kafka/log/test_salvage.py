@@ -3,9 +3,9 @@
 import pytest
 from tests.unit.kafka.log.log_bench import SIZE, Bench, append, end_transaction, path, produce
 
-from quorate.kafka.log.file_names import ABORTED, CLEANED
-from quorate.kafka.log.integrity.salvage import salvage
-from quorate.kafka.protocol.batches import batches
+from quorate.servers.kafka.log.file_names import ABORTED, CLEANED
+from quorate.servers.kafka.log.integrity.salvage import salvage
+from quorate.servers.kafka.protocol.batches import batches
 
 
 def layout(bench: Bench) -> list[tuple[int, int, int]]:

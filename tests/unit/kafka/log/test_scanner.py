@@ -7,12 +7,12 @@ import pytest
 from tests.support.kafka_logs import START_MS
 from tests.unit.kafka.log.log_bench import SIZE, Bench, path, placed
 
-from quorate.kafka.log.damage import DamageError, SetAsideSegments
-from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
-from quorate.kafka.log.scanner import CHUNK, SegmentScanner, read_set_aside
-from quorate.kafka.log.segment import LogSegment
-from quorate.kafka.log.volume import Step
-from quorate.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.log.damage import DamageError, SetAsideSegments
+from quorate.servers.kafka.log.leader_epoch_cache import LeaderEpochCache
+from quorate.servers.kafka.log.scanner import CHUNK, SegmentScanner, read_set_aside
+from quorate.servers.kafka.log.segment import LogSegment
+from quorate.servers.kafka.log.volume import Step
+from quorate.servers.kafka.protocol.batches import Record, build
 
 Found = list[int | tuple[int, int]]
 

@@ -1,8 +1,8 @@
 """Tests for the in-memory state and the index entries of one segment."""
 
 from quorate.common.disk import Write
-from quorate.kafka.log.file_names import INDEX, TIME_INDEX
-from quorate.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY, LogSegment
+from quorate.servers.kafka.log.file_names import INDEX, TIME_INDEX
+from quorate.servers.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY, LogSegment
 
 
 def segment_of(*times: int) -> LogSegment:

@@ -8,8 +8,8 @@ from tests.support.kafka_logs import START_MS, LogBench, batch, whole_batches
 
 from lab.simulation.engine.disk.device import VirtualDisk
 from quorate.common.disk import Done, Operation, Write
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.tail_cache import CACHE_BYTES_MAX, CHUNK_BYTES_MAX
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.log.tail_cache import CACHE_BYTES_MAX, CHUNK_BYTES_MAX
 
 ALL = 1 << 40
 

@@ -5,9 +5,9 @@ from functools import partial
 from tests.support.kafka_logs import START_MS, LogBench
 from tests.unit.kafka.log.cleaner_helpers import run_cleaner, write
 
-from quorate.kafka.log.read_committed import read_committed
-from quorate.kafka.log.reader import FileSlice
-from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
+from quorate.servers.kafka.log.read_committed import read_committed
+from quorate.servers.kafka.log.reader import FileSlice
+from quorate.servers.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
 
 
 def abort_without_waiting(bench: LogBench, producer: int) -> None:

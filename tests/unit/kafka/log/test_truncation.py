@@ -16,9 +16,9 @@ from tests.unit.kafka.log.log_bench import (
     snapshot_of,
 )
 
-from quorate.kafka.log.checkpoints import unpack_offsets
-from quorate.kafka.log.damage import Damage
-from quorate.kafka.log.file_names import (
+from quorate.servers.kafka.log.checkpoints import unpack_offsets
+from quorate.servers.kafka.log.damage import Damage
+from quorate.servers.kafka.log.file_names import (
     ABORTED,
     CLEANED_OFFSETS,
     HIGH_WATERMARKS,
@@ -28,9 +28,9 @@ from quorate.kafka.log.file_names import (
     START_OFFSETS,
     WRITTEN_EPOCH,
 )
-from quorate.kafka.log.integrity.checkpointer import checkpoint
-from quorate.kafka.log.manifest import unpack_evidence
-from quorate.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.log.integrity.checkpointer import checkpoint
+from quorate.servers.kafka.log.manifest import unpack_evidence
+from quorate.servers.kafka.log.partition import PartitionLog
 
 
 def history(end: int) -> Bench:

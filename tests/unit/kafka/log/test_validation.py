@@ -11,11 +11,11 @@ from tests.support.kafka_nodes import Client
 from tests.support.raw_batches import MALFORMED, framed, record
 from tests.unit.kafka.client_requests import begin_produce, one_node, produce, produce_result
 
-from quorate.kafka.log import validation
-from quorate.kafka.log.settings import LogConfig
-from quorate.kafka.log.validation import DECOMPRESSED_MAX, ClientBatch, RecordValidationError
-from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import (
+from quorate.servers.kafka.log import validation
+from quorate.servers.kafka.log.settings import LogConfig
+from quorate.servers.kafka.log.validation import DECOMPRESSED_MAX, ClientBatch, RecordValidationError
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError
+from quorate.servers.kafka.protocol.batches import (
     HEADER_SIZE,
     LOG_APPEND_TIME,
     TRANSACTIONAL,
@@ -25,8 +25,8 @@ from quorate.kafka.protocol.batches import (
     check_crc,
     read_batch,
 )
-from quorate.kafka.protocol.compression import COMPRESSION_STEP, GZIP, ZSTD
-from quorate.kafka.protocol.record_loops import STEP
+from quorate.servers.kafka.protocol.compression import COMPRESSION_STEP, GZIP, ZSTD
+from quorate.servers.kafka.protocol.record_loops import STEP
 
 pytestmark = pytest.mark.slow
 
@@ -126,9 +126,9 @@ def test_step_reads_a_bounded_number_of_items(headers: bool) -> None:
 @pytest.mark.patches
 def test_large_batches_are_time_sliced_and_keep_their_order(monkeypatch: pytest.MonkeyPatch) -> None:
     """One client disconnects during its validation. Another client is served before the large batches."""
-    monkeypatch.setattr("quorate.kafka.apis.produce.SLICE", 0)
-    monkeypatch.setattr("quorate.kafka.apis.produce.HELD_MAX", 100)
-    monkeypatch.setattr("quorate.net.time_slicing._SLICE", 1)
+    monkeypatch.setattr("quorate.servers.kafka.apis.produce.SLICE", 0)
+    monkeypatch.setattr("quorate.servers.kafka.apis.produce.HELD_MAX", 100)
+    monkeypatch.setattr("quorate.common.net.time_slicing._SLICE", 1)
     nodes, client = one_node("t")
     unfinished: set[ClientBatch] = set()
     max_unfinished = 0

@@ -9,8 +9,8 @@ from tests.unit.kafka.log.log_bench import SIZE, Bench, append
 
 from quorate.common.disk import Write
 from quorate.errors import StorageError
-from quorate.kafka.log.checkpoints import CheckpointFile, write_barrier
-from quorate.kafka.log.volume import Step, Steps, Task
+from quorate.servers.kafka.log.checkpoints import CheckpointFile, write_barrier
+from quorate.servers.kafka.log.volume import Step, Steps, Task
 
 
 def at_once(result: object = None) -> Step:

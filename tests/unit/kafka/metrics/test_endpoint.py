@@ -6,11 +6,11 @@ import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, leader_of, produce
 
+from quorate.common.net.http.message import Pending, Request, Response
 from quorate.common.process_usage import ProcessUsage
-from quorate.kafka.metrics.endpoint import MetricsEndpoint
-from quorate.kafka.network.counters import BrokerTopicStats
-from quorate.kafka.protocol import Api
-from quorate.net.http.message import Pending, Request, Response
+from quorate.servers.kafka.metrics.endpoint import MetricsEndpoint
+from quorate.servers.kafka.network.counters import BrokerTopicStats
+from quorate.servers.kafka.protocol import Api
 
 pytestmark = pytest.mark.slow
 

@@ -3,8 +3,8 @@
 from struct import Struct
 
 from quorate.common.disk import File
-from quorate.kafka.network.socket_server import ClientConnection, SocketServer
-from quorate.kafka.protocol import Api
+from quorate.servers.kafka.network.socket_server import ClientConnection, SocketServer
+from quorate.servers.kafka.protocol import Api
 
 _HEADER = Struct(">hhih")
 

@@ -6,9 +6,9 @@ import pytest
 from tests.support.clock import Clock
 from tests.unit.kafka.network.fake_client import Client
 
-from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.network.connection_quotas import ConnectionQuotas
-from quorate.kafka.network.socket_server import SocketServer
+from quorate.servers.kafka.config.server import Listener, ServerConfig
+from quorate.servers.kafka.network.connection_quotas import ConnectionQuotas
+from quorate.servers.kafka.network.socket_server import SocketServer
 
 pytestmark = pytest.mark.slow
 

@@ -10,11 +10,11 @@ from tests.support.clock import Clock
 from tests.unit.kafka.network.fake_client import Client, frame
 
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.metadata.image import MetadataImage
-from quorate.kafka.network.dispatch import Dispatcher
-from quorate.kafka.network.socket_server import SocketServer
-from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
+from quorate.servers.kafka.config.server import ServerConfig
+from quorate.servers.kafka.metadata.image import MetadataImage
+from quorate.servers.kafka.network.dispatch import Dispatcher
+from quorate.servers.kafka.network.socket_server import SocketServer
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
 
 pytestmark = pytest.mark.slow
 

@@ -8,10 +8,10 @@ from tests.support.kafka_nodes import Client
 from tests.unit.kafka.client_requests import batch, begin_produce, fetch, fetch_topic, one_node, produce, values
 
 from quorate.common import internal_errors
-from quorate.kafka.network.request import Request
-from quorate.kafka.protocol import Api, Message
-from quorate.kafka.protocol.messages import schemas_of
-from quorate.kafka.protocol.schema import Field
+from quorate.servers.kafka.network.request import Request
+from quorate.servers.kafka.protocol import Api, Message
+from quorate.servers.kafka.protocol.messages import schemas_of
+from quorate.servers.kafka.protocol.schema import Field
 
 pytestmark = [pytest.mark.slow, pytest.mark.planted_bugs]
 
@@ -55,7 +55,7 @@ def test_every_api_and_version_reports_a_handler_error() -> None:
 
 def test_response_without_an_error_field_closes_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes, client = one_node()
-    monkeypatch.setattr("quorate.kafka.network.dispatch.decode_request", bug)
+    monkeypatch.setattr("quorate.servers.kafka.network.dispatch.decode_request", bug)
     response = client.begin(Api.METADATA, 9, topics=None)
     nodes.until(lambda: bool(client.close_reason))
     assert response() is None
@@ -64,7 +64,7 @@ def test_response_without_an_error_field_closes_the_connection(monkeypatch: pyte
 @pytest.mark.patches
 def test_failed_produce_with_acks_0_closes_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes, client = one_node("t")
-    monkeypatch.setattr("quorate.kafka.apis.produce.ClientBatch", bug)
+    monkeypatch.setattr("quorate.servers.kafka.apis.produce.ClientBatch", bug)
     begin_produce(client, "t", batch("a"), acks=0)
     nodes.until(lambda: bool(client.close_reason))
 
@@ -72,14 +72,14 @@ def test_failed_produce_with_acks_0_closes_the_connection(monkeypatch: pytest.Mo
 @pytest.mark.patches
 def test_produce_that_fails_after_its_write_gets_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     _, client = one_node("t")
-    monkeypatch.setattr("quorate.kafka.apis.produce.write_produce_response", bug)
+    monkeypatch.setattr("quorate.servers.kafka.apis.produce.write_produce_response", bug)
     assert produce(client, "t", batch("a"), partition=0)["error_code"] == -1
 
 
 @pytest.mark.patches
 def test_produce_that_fails_in_a_later_time_slice_gets_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     _, client = one_node("t")
-    monkeypatch.setattr("quorate.kafka.apis.produce.SLICE", 0)
+    monkeypatch.setattr("quorate.servers.kafka.apis.produce.SLICE", 0)
     monkeypatch.setattr(Request, "authorize", lambda _, __, ___, name: name == "t" or bug())
     rows = [{"name": name, "partition_data": [{"index": 3, "records": batch("a")}]} for name in "tu"]
     responses = client.request(Api.PRODUCE, 9, acks=1, topic_data=rows)["responses"]
@@ -96,7 +96,7 @@ def test_fetch_that_fails_after_waiting_gets_an_error(woken: bool, monkeypatch: 
     response = client.begin(Api.FETCH, 12, max_wait_ms=1000, min_bytes=1, topics=[fetch_topic("t", 0)])
     nodes.advance(0.1)
     with monkeypatch.context() as patch:
-        patch.setattr("quorate.kafka.apis.fetch.write_fetch_response", bug)
+        patch.setattr("quorate.servers.kafka.apis.fetch.write_fetch_response", bug)
         if woken:
             produce(Client(nodes, 1), "t", batch("a"))
         nodes.until(lambda: response() is not None)

@@ -8,8 +8,8 @@ from tests.support.clock import Clock
 from quorate.common.environment import Connection, Handler
 from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.network.network_client import NodeConnection
-from quorate.kafka.protocol import Api, Message, encode_response, read_header
+from quorate.servers.kafka.client.network_client import NodeConnection
+from quorate.servers.kafka.protocol import Api, Message, encode_response, read_header
 
 
 class FakeEnvironment(Clock):

@@ -4,7 +4,7 @@ import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, begin_produce, create, fetch, produce, set_quota, values
 
-from quorate.kafka.protocol import Api
+from quorate.servers.kafka.protocol import Api
 
 pytestmark = pytest.mark.slow
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from quorate.kafka.network.sasl_client import client_exchange
-from quorate.kafka.security.login import Login
+from quorate.servers.kafka.client.login import Login
+from quorate.servers.kafka.client.sasl_client import client_exchange
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,9 @@ from base64 import b64decode, b64encode
 import pytest
 from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 
-from quorate.kafka.config.security import SecurityConfig
-from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.protocol import Api, ErrorCode, Message, encode_request
+from quorate.servers.kafka.config.security import SecurityConfig
+from quorate.servers.kafka.config.server import Listener, ServerConfig
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message, encode_request
 
 INTERNAL_PORT = 9094
 JAAS = (

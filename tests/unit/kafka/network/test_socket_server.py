@@ -6,11 +6,11 @@ from tests.unit.kafka.network.fake_client import Client, frame
 
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.network.counters import FETCH_CONSUMER, FETCH_FOLLOWER
-from quorate.kafka.network.request import Request
-from quorate.kafka.network.socket_server import SocketServer
-from quorate.kafka.protocol import Api
+from quorate.servers.kafka.config.server import ServerConfig
+from quorate.servers.kafka.network.counters import FETCH_CONSUMER, FETCH_FOLLOWER
+from quorate.servers.kafka.network.request import Request
+from quorate.servers.kafka.network.socket_server import SocketServer
+from quorate.servers.kafka.protocol import Api
 
 pytestmark = pytest.mark.slow
 

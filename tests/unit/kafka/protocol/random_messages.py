@@ -3,7 +3,7 @@
 from random import Random
 from typing import Any
 
-from quorate.kafka.protocol.schema import Field, schema
+from quorate.servers.kafka.protocol.schema import Field, schema
 
 _SIZES = {"i8": 8, "i16": 16, "i32": 32, "i64": 64}
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import (
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError
+from quorate.servers.kafka.protocol.batches import (
     CONTROL,
     HEADER_SIZE,
     TRANSACTIONAL,
@@ -15,7 +15,7 @@ from quorate.kafka.protocol.batches import (
     records,
     set_log_fields,
 )
-from quorate.kafka.protocol.compression import GZIP, LZ4, NONE, SNAPPY, ZSTD, compress
+from quorate.servers.kafka.protocol.compression import GZIP, LZ4, NONE, SNAPPY, ZSTD, compress
 
 RECORDS = [
     Record(b"key", b"value", 1000),

@@ -4,7 +4,7 @@ from random import Random
 
 from crc32c import crc32c as reference
 
-from quorate.kafka.protocol.checksum import crc32c
+from quorate.servers.kafka.protocol.checksum import crc32c
 
 
 def test_checksums_agree_with_the_reference() -> None:

@@ -11,7 +11,7 @@ import pytest
 from tests.unit.kafka.protocol.random_messages import message
 
 from quorate.errors import LocalProtocolError, RemoteProtocolError
-from quorate.kafka.protocol import (
+from quorate.servers.kafka.protocol import (
     Api,
     UnsupportedVersionError,
     decode_request,
@@ -22,11 +22,11 @@ from quorate.kafka.protocol import (
     read_header,
     unpack,
 )
-from quorate.kafka.protocol.apis import VERSIONS
-from quorate.kafka.protocol.header import RequestHeader
-from quorate.kafka.protocol.messages import complete_request, pack_metadata, unpack_metadata
-from quorate.kafka.protocol.schema import schema
-from quorate.kafka.protocol.schemas import AREAS
+from quorate.servers.kafka.protocol.apis import VERSIONS
+from quorate.servers.kafka.protocol.header import RequestHeader
+from quorate.servers.kafka.protocol.messages import complete_request, pack_metadata, unpack_metadata
+from quorate.servers.kafka.protocol.schema import schema
+from quorate.servers.kafka.protocol.schemas import AREAS
 
 pytestmark = pytest.mark.slow
 
@@ -36,7 +36,7 @@ def names() -> list[str]:
         name
         for area in AREAS
         for name in re.findall(
-            r"^(\w+) \d", import_module(f"quorate.kafka.protocol.schemas.{area}").TABLE, re.MULTILINE
+            r"^(\w+) \d", import_module(f"quorate.servers.kafka.protocol.schemas.{area}").TABLE, re.MULTILINE
         )
     ]
 

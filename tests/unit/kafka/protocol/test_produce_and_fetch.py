@@ -6,13 +6,13 @@ import pytest
 from tests.unit.kafka.protocol.random_messages import message
 
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.log.reader import EMPTY_SLICE, FileSlice
-from quorate.kafka.protocol import Api, Message, decode_response, encode_request, encode_response, read_header
-from quorate.kafka.protocol.fetch.request import read_fetch_request
-from quorate.kafka.protocol.fetch.response import FetchedPartition, write_fetch_response
-from quorate.kafka.protocol.header import RequestHeader
-from quorate.kafka.protocol.messages import decode_request
-from quorate.kafka.protocol.produce import ProducePartition, read_produce_request, write_produce_response
+from quorate.servers.kafka.log.reader import EMPTY_SLICE, FileSlice
+from quorate.servers.kafka.protocol import Api, Message, decode_response, encode_request, encode_response, read_header
+from quorate.servers.kafka.protocol.fetch.request import read_fetch_request
+from quorate.servers.kafka.protocol.fetch.response import FetchedPartition, write_fetch_response
+from quorate.servers.kafka.protocol.header import RequestHeader
+from quorate.servers.kafka.protocol.messages import decode_request
+from quorate.servers.kafka.protocol.produce import ProducePartition, read_produce_request, write_produce_response
 
 pytestmark = pytest.mark.slow
 

@@ -7,12 +7,12 @@ import pytest
 from tests.support.kafka_logs import START_MS
 from tests.support.raw_batches import framed
 
-from quorate.kafka.log import validation
-from quorate.kafka.log.cleaner.filter import CleanedTransactionMetadata, RecordFilter
-from quorate.kafka.log.settings import FOREVER, LogConfig
-from quorate.kafka.log.validation import ClientBatch
-from quorate.kafka.protocol import KafkaError
-from quorate.kafka.protocol.batches import (
+from quorate.servers.kafka.log import validation
+from quorate.servers.kafka.log.cleaner.filter import CleanedTransactionMetadata, RecordFilter
+from quorate.servers.kafka.log.settings import FOREVER, LogConfig
+from quorate.servers.kafka.log.validation import ClientBatch
+from quorate.servers.kafka.protocol import KafkaError
+from quorate.servers.kafka.protocol.batches import (
     DELETE_HORIZON,
     HEADER_SIZE,
     LOG_APPEND_TIME,
@@ -25,8 +25,8 @@ from quorate.kafka.protocol.batches import (
     read_batch,
     records,
 )
-from quorate.kafka.protocol.record_loops import STEP, OffsetMap, check_records, verify_batches
-from quorate.kafka.protocol.varints import pack_varint
+from quorate.servers.kafka.protocol.record_loops import STEP, OffsetMap, check_records, verify_batches
+from quorate.servers.kafka.protocol.varints import pack_varint
 
 pytestmark = pytest.mark.slow
 

@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.protocol import (
+from quorate.servers.kafka.protocol import (
     Api,
     ErrorCode,
     RequestHeader,
@@ -13,7 +13,7 @@ from quorate.kafka.protocol import (
     encode_response,
     read_header,
 )
-from quorate.kafka.protocol.replica_fetch import (
+from quorate.servers.kafka.protocol.replica_fetch import (
     PARTITIONS_MAX,
     VERSION,
     ReceivedRow,

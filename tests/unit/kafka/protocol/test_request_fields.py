@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from quorate import kafka
-from quorate.kafka.protocol import Api
-from quorate.kafka.protocol.messages import schemas_of
-from quorate.kafka.protocol.schema import Field
+from quorate.servers import kafka
+from quorate.servers.kafka.protocol import Api
+from quorate.servers.kafka.protocol.messages import schemas_of
+from quorate.servers.kafka.protocol.schema import Field
 
 pytestmark = pytest.mark.slow
 

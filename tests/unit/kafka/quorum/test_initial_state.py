@@ -8,10 +8,10 @@ from tests.unit.kafka.client_requests import create
 
 from quorate.common.disk import Remove, Write
 from quorate.errors import CorruptionError
-from quorate.kafka.metadata.replay import MetadataRecord
-from quorate.kafka.protocol.batches import Record, build
-from quorate.kafka.protocol.messages import pack_metadata
-from quorate.kafka.quorum import kraft_import
+from quorate.servers.kafka.metadata.replay import MetadataRecord
+from quorate.servers.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.protocol.messages import pack_metadata
+from quorate.servers.kafka.quorum import kraft_import
 
 pytestmark = pytest.mark.slow
 

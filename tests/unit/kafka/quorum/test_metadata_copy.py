@@ -6,12 +6,12 @@ from tests.unit.kafka.client_requests import create
 from tests.unit.kafka.cluster_operations import RECORDS, create_filled_topic, read_records, restart, start_cluster
 
 from quorate.errors import CorruptionError
-from quorate.kafka.controller import metadata_fetch
-from quorate.kafka.log.file_names import METADATA_POSITION
-from quorate.kafka.metadata.snapshot import snapshot
-from quorate.kafka.quorum import kraft_import, metadata_copy
-from quorate.kafka.quorum.member import ControllerMember
-from quorate.kafka.quorum.metadata_copy import COPY, StoredCopy
+from quorate.servers.kafka.controller import metadata_fetch
+from quorate.servers.kafka.log.file_names import METADATA_POSITION
+from quorate.servers.kafka.metadata.snapshot import snapshot
+from quorate.servers.kafka.quorum import kraft_import, metadata_copy
+from quorate.servers.kafka.quorum.member import ControllerMember
+from quorate.servers.kafka.quorum.metadata_copy import COPY, StoredCopy
 
 FOLDER = f"data/{kraft_import.FOLDER}"
 

@@ -7,11 +7,11 @@ from tests.support.clock import Clock
 from tests.support.kafka_nodes import CONTROLLER_PORT, Client, Nodes
 from tests.unit.kafka.client_requests import create
 
-from quorate.kafka.controller import metadata_fetch
-from quorate.kafka.metadata import snapshot
-from quorate.kafka.metadata.update import MetadataUpdate
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.quorum.member import ControllerMember
+from quorate.servers.kafka.controller import metadata_fetch
+from quorate.servers.kafka.metadata import snapshot
+from quorate.servers.kafka.metadata.update import MetadataUpdate
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.quorum.member import ControllerMember
 
 
 class Bench:

@@ -6,14 +6,14 @@ import pytest
 from tests.support.kafka_nodes import CLUSTER_ID, CONTROLLER_PORT, PORT, Client, Nodes
 from tests.unit.kafka.client_requests import create
 
-from quorate.kafka.config.listeners import BOOTSTRAP_SERVERS, VOTERS
-from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.controller.metadata_fetch import TOPIC
-from quorate.kafka.metadata.checkpoint import Voter
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.quorum.host import AUTO_JOIN
-from quorate.kafka.quorum.voter_changes import agreed_list
-from quorate.kafka.storage_format import FormatPlan
+from quorate.servers.kafka.config.listeners import BOOTSTRAP_SERVERS, VOTERS
+from quorate.servers.kafka.config.server import Listener, ServerConfig
+from quorate.servers.kafka.controller.metadata_fetch import TOPIC
+from quorate.servers.kafka.metadata.checkpoint import Voter
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.quorum.host import AUTO_JOIN
+from quorate.servers.kafka.quorum.voter_changes import agreed_list
+from quorate.servers.kafka.storage_format import FormatPlan
 
 THREE, FIVE = (1, 2, 3), (1, 2, 3, 4, 5)
 BROKER = 9
@@ -145,7 +145,7 @@ def test_one_voter_grows_to_three(order: list[tuple[int, ...]], snapshots: bool)
 @pytest.mark.slow
 def test_rolling_restarts_grow_and_shrink_without_flapping(caplog: pytest.LogCaptureFixture) -> None:
     nodes = Edited(THREE, snapshots=True)
-    caplog.set_level("INFO", "quorate.kafka.quorum.voter_changes")
+    caplog.set_level("INFO", "quorate.servers.kafka.quorum.voter_changes")
     for node in (4, 5, 1, 2):
         nodes.run([node], FIVE)
         assert nodes.voters() == THREE

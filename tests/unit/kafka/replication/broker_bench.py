@@ -12,25 +12,25 @@ from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.common.environment import Connection, Handler
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
-from quorate.kafka.config.replication import ReplicationSettings
-from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.config.topic_configs import TopicSettings
-from quorate.kafka.log.damage import Damage
-from quorate.kafka.log.directory import LogDirectory
-from quorate.kafka.log.file_names import LOG
-from quorate.kafka.log.meta_properties import MetaProperties
-from quorate.kafka.log.partition import LogAppendInfo, PartitionLog
-from quorate.kafka.log.settings import LogConfig
-from quorate.kafka.metadata.image import BrokerRegistration, Endpoint, MetadataDelta, MetadataImage, TopicImage
-from quorate.kafka.metadata.interfaces import MetadataSource, ResponseCallback
-from quorate.kafka.metadata.partition_state import UNASSIGNED, PartitionState
-from quorate.kafka.metadata.position import MetadataPosition
-from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.kafka.protocol.batches import set_log_fields
-from quorate.kafka.protocol.replica_fetch import ReplicaFetch, SentRow, read_request, write_response
-from quorate.kafka.replication.replica import PartitionReplica
-from quorate.kafka.replication.replica_fetcher import ReplicaFetcherManager
-from quorate.kafka.replication.replica_manager import ReplicaManager
+from quorate.servers.kafka.config.replication import ReplicationSettings
+from quorate.servers.kafka.config.server import Listener, ServerConfig
+from quorate.servers.kafka.config.topic_configs import TopicSettings
+from quorate.servers.kafka.log.damage import Damage
+from quorate.servers.kafka.log.directory import LogDirectory
+from quorate.servers.kafka.log.file_names import LOG
+from quorate.servers.kafka.log.meta_properties import MetaProperties
+from quorate.servers.kafka.log.partition import LogAppendInfo, PartitionLog
+from quorate.servers.kafka.log.settings import LogConfig
+from quorate.servers.kafka.metadata.image import BrokerRegistration, Endpoint, MetadataDelta, MetadataImage, TopicImage
+from quorate.servers.kafka.metadata.interfaces import MetadataSource, ResponseCallback
+from quorate.servers.kafka.metadata.partition_state import UNASSIGNED, PartitionState
+from quorate.servers.kafka.metadata.position import MetadataPosition
+from quorate.servers.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.servers.kafka.protocol.batches import set_log_fields
+from quorate.servers.kafka.protocol.replica_fetch import ReplicaFetch, SentRow, read_request, write_response
+from quorate.servers.kafka.replication.replica import PartitionReplica
+from quorate.servers.kafka.replication.replica_fetcher import ReplicaFetcherManager
+from quorate.servers.kafka.replication.replica_manager import ReplicaManager
 
 LAG_MS = 1000
 DIRECTORY_IDS = (b"1" * 16, b"2" * 16)

@@ -3,14 +3,14 @@
 import pytest
 from tests.support.replication_model import Log
 
-from quorate.kafka.config.replication import ReplicationSettings
-from quorate.kafka.metadata.partition_state import PartitionState
-from quorate.kafka.protocol.errors import ErrorCode, KafkaError
-from quorate.kafka.replication.contract import (
+from quorate.servers.kafka.config.replication import ReplicationSettings
+from quorate.servers.kafka.metadata.partition_state import PartitionState
+from quorate.servers.kafka.protocol.errors import ErrorCode, KafkaError
+from quorate.servers.kafka.replication.contract import (
     DivergingEpoch,
     ProposeIsr,
 )
-from quorate.kafka.replication.partition import Partition
+from quorate.servers.kafka.replication.partition import Partition
 
 LAG = 100
 

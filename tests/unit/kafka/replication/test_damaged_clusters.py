@@ -14,10 +14,10 @@ from tests.unit.kafka.cluster_operations import (
     start_cluster,
 )
 
-from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.log import file_names
-from quorate.kafka.protocol import Api
-from quorate.kafka.protocol.batches import Record, build
+from quorate.servers.kafka.config.server import ServerConfig
+from quorate.servers.kafka.log import file_names
+from quorate.servers.kafka.protocol import Api
+from quorate.servers.kafka.protocol.batches import Record, build
 
 
 def segment(base: int) -> str:

@@ -6,13 +6,13 @@ import pytest
 from tests.unit.kafka.controller.metadata_bench import Metadata
 from tests.unit.kafka.replication.partition_bench import Bench, error_code
 
-from quorate.kafka.config.replication import ReplicationSettings
-from quorate.kafka.controller import alter_partition
-from quorate.kafka.metadata.partition_state import DAMAGED, PartitionState
-from quorate.kafka.protocol import ErrorCode, KafkaError, Message
-from quorate.kafka.replication.contract import FetchPosition, FollowerAction, HighWatermark, Poll, Recovered
-from quorate.kafka.replication.unclean_recovery import rejoined_epoch
-from quorate.kafka.timings import UNCLEAN_RECOVERY_TIMEOUT
+from quorate.servers.kafka.config.replication import ReplicationSettings
+from quorate.servers.kafka.controller import alter_partition
+from quorate.servers.kafka.metadata.partition_state import DAMAGED, PartitionState
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError, Message
+from quorate.servers.kafka.replication.contract import FetchPosition, FollowerAction, HighWatermark, Poll, Recovered
+from quorate.servers.kafka.replication.unclean_recovery import rejoined_epoch
+from quorate.servers.kafka.timings import UNCLEAN_RECOVERY_TIMEOUT
 
 # ---- the controller
 

@@ -15,8 +15,8 @@ from tests.unit.kafka.cluster_operations import (
     start_cluster,
 )
 
-from quorate.kafka.log.file_names import base_of
-from quorate.kafka.protocol import Api
+from quorate.servers.kafka.log.file_names import base_of
+from quorate.servers.kafka.protocol import Api
 
 BROKERS = (2, 3, 4)
 

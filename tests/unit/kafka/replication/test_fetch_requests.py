@@ -7,10 +7,10 @@ import pytest
 from tests.unit.kafka.replication.broker_bench import Broker, row, stored_batch
 
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.log.damage import Damage
-from quorate.kafka.protocol import Api, ErrorCode
-from quorate.kafka.protocol.replica_fetch import SentRow
-from quorate.kafka.replication import replica_fetcher
+from quorate.servers.kafka.log.damage import Damage
+from quorate.servers.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.protocol.replica_fetch import SentRow
+from quorate.servers.kafka.replication import replica_fetcher
 
 
 def following(*records: str, partitions: int = 2, **configs: Any) -> Broker:

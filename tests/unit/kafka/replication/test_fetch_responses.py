@@ -11,12 +11,12 @@ from tests.unit.kafka.replication.broker_bench import LAG_MS, Broker
 from quorate.common.disk import Write
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError
-from quorate.kafka.log.reader import FileSlice
-from quorate.kafka.network.request import Request
-from quorate.kafka.protocol import Api, ErrorCode
-from quorate.kafka.protocol.replica_fetch import ReceivedRow, ReplicaFetch, read_response
-from quorate.kafka.replication import follower_session
-from quorate.kafka.replication.follower_session import FollowerSession
+from quorate.servers.kafka.log.reader import FileSlice
+from quorate.servers.kafka.network.request import Request
+from quorate.servers.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.protocol.replica_fetch import ReceivedRow, ReplicaFetch, read_response
+from quorate.servers.kafka.replication import follower_session
+from quorate.servers.kafka.replication.follower_session import FollowerSession
 
 
 class Fetch:
@@ -217,7 +217,7 @@ def test_deposed_leader_rejects_a_position_that_it_had_accepted() -> None:
 
 def test_position_of_a_new_epoch_applies_a_pending_metadata_change(monkeypatch: pytest.MonkeyPatch) -> None:
     leader = Leader()
-    monkeypatch.setattr("quorate.kafka.replication.replica_manager._UPDATES_PER_TURN", 1)
+    monkeypatch.setattr("quorate.servers.kafka.replication.replica_manager._UPDATES_PER_TURN", 1)
     leader.assign(epoch=1, publish=False)
     leader.assign(epoch=1, number=1)
     rows = leader.fetch({0: 0, 1: 0}, leader_epoch=1, max_wait_ms=0).errors()

@@ -9,9 +9,9 @@ from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, produce, values
 
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.protocol.replica_fetch import VERSION
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.protocol.replica_fetch import VERSION
 
 
 class Follower:

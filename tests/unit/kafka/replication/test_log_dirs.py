@@ -8,12 +8,12 @@ from tests.unit.kafka.replication.broker_bench import DIRECTORY_IDS, Broker, row
 from tests.unit.kafka.replication.partition_bench import error_code
 
 from quorate.common.disk import Write
-from quorate.kafka.log.file_names import METADATA, TOPIC_IDS
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.metadata.partition_state import LOST, UNASSIGNED
-from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.kafka.replication import log_dirs
-from quorate.kafka.replication.log_dirs import ReplicaMove
+from quorate.servers.kafka.log.file_names import METADATA, TOPIC_IDS
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.metadata.partition_state import LOST, UNASSIGNED
+from quorate.servers.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.servers.kafka.replication import log_dirs
+from quorate.servers.kafka.replication.log_dirs import ReplicaMove
 
 ONE, TWO = DIRECTORY_IDS
 REPLACED = b"9" * 16

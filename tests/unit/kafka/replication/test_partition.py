@@ -7,10 +7,10 @@ import pytest
 from tests.support.replication_model import Log
 from tests.unit.kafka.replication.partition_bench import LAG, Bench, error_code
 
-from quorate.kafka.config.replication import ReplicationSettings
-from quorate.kafka.metadata.partition_state import PartitionState
-from quorate.kafka.protocol.errors import ErrorCode
-from quorate.kafka.replication.contract import (
+from quorate.servers.kafka.config.replication import ReplicationSettings
+from quorate.servers.kafka.metadata.partition_state import PartitionState
+from quorate.servers.kafka.protocol.errors import ErrorCode
+from quorate.servers.kafka.replication.contract import (
     DivergingEpoch,
     Event,
     FetchPosition,
@@ -18,7 +18,7 @@ from quorate.kafka.replication.contract import (
     HighWatermark,
     ProposeIsr,
 )
-from quorate.kafka.replication.partition import Partition
+from quorate.servers.kafka.replication.partition import Partition
 
 # ---- the high watermark
 

@@ -7,8 +7,8 @@ from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, begin_produce, produce, produce_result
 from tests.unit.kafka.cluster_operations import RECORDS, create_filled_topic, delete_topic, log_of, start_cluster
 
-from quorate.kafka.log.partition import LogAppendInfo
-from quorate.kafka.protocol import Api, ErrorCode, KafkaError
+from quorate.servers.kafka.log.partition import LogAppendInfo
+from quorate.servers.kafka.protocol import Api, ErrorCode, KafkaError
 
 IDEMPOTENT = batch("x", producer_id=7, producer_epoch=0, base_sequence=0)
 

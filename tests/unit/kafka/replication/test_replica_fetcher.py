@@ -9,10 +9,10 @@ from tests.unit.kafka.client_requests import batch, create, leader_of, produce
 from tests.unit.kafka.cluster_operations import log_of, start_cluster
 
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.protocol import Api, ErrorCode, KafkaError
-from quorate.kafka.protocol.replica_fetch import write_request
-from quorate.kafka.replication import replica_fetcher
+from quorate.servers.kafka.log.partition import PartitionLog
+from quorate.servers.kafka.protocol import Api, ErrorCode, KafkaError
+from quorate.servers.kafka.protocol.replica_fetch import write_request
+from quorate.servers.kafka.replication import replica_fetcher
 
 pytestmark = pytest.mark.slow
 

@@ -6,12 +6,12 @@ import pytest
 from tests.unit.kafka.replication.broker_bench import LAG_MS, Broker
 from tests.unit.kafka.replication.partition_bench import error_code
 
-from quorate.kafka.log.file_names import METADATA_POSITION
-from quorate.kafka.metadata.image import BROKER, GROUP, TOPIC
-from quorate.kafka.metadata.partition_state import DAMAGED
-from quorate.kafka.metadata.position import unpack_position_file
-from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.kafka.replication import replica_manager
+from quorate.servers.kafka.log.file_names import METADATA_POSITION
+from quorate.servers.kafka.metadata.image import BROKER, GROUP, TOPIC
+from quorate.servers.kafka.metadata.partition_state import DAMAGED
+from quorate.servers.kafka.metadata.position import unpack_position_file
+from quorate.servers.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.servers.kafka.replication import replica_manager
 
 
 def leading(*records: str, partitions: int = 1, directories: int = 1) -> Broker:

@@ -4,9 +4,9 @@ import pytest
 from tests.unit.kafka.client_requests import batch
 from tests.unit.kafka.replication.broker_bench import LAG_MS, Broker, row, stored_batch
 
-from quorate.kafka.log.partition import LogAppendInfo
-from quorate.kafka.log.validation import ClientBatch
-from quorate.kafka.protocol import Api, ErrorCode, KafkaError
+from quorate.servers.kafka.log.partition import LogAppendInfo
+from quorate.servers.kafka.log.validation import ClientBatch
+from quorate.servers.kafka.protocol import Api, ErrorCode, KafkaError
 
 
 class Waiter:

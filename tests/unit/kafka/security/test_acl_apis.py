@@ -6,9 +6,9 @@ import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.security.test_authorizer import ALICE, SecuredNodes, acl, grant, match_all_filter
 
-from quorate.kafka.controller import acls
-from quorate.kafka.controller.result_builder import ResultBuilder
-from quorate.kafka.metadata.acls import (
+from quorate.servers.kafka.controller import acls
+from quorate.servers.kafka.controller.result_builder import ResultBuilder
+from quorate.servers.kafka.metadata.acls import (
     ANY,
     CLUSTER,
     CLUSTER_NAME,
@@ -25,8 +25,8 @@ from quorate.kafka.metadata.acls import (
     acl_of,
     row_of,
 )
-from quorate.kafka.metadata.image import MetadataImage
-from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.metadata.image import MetadataImage
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
 
 pytestmark = pytest.mark.slow
 

@@ -11,9 +11,9 @@ from typing import Any, NamedTuple, cast
 
 import pytest
 
-from quorate.kafka.apis.authorization.rules import guard
-from quorate.kafka.metadata import image as configs
-from quorate.kafka.metadata.acls import (
+from quorate.servers.kafka.apis.authorization.rules import guard
+from quorate.servers.kafka.metadata import image as configs
+from quorate.servers.kafka.metadata.acls import (
     ALLOW,
     ALTER,
     ALTER_CONFIGS,
@@ -33,11 +33,19 @@ from quorate.kafka.metadata.acls import (
     WRITE,
     Acl,
 )
-from quorate.kafka.metadata.image import MetadataImage, TopicImage
-from quorate.kafka.network.request import Request, RequestChannel
-from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request, decode_response, encode_request, read_header
-from quorate.kafka.protocol.messages import complete_response
-from quorate.kafka.security.authorizer import Authorizer
+from quorate.servers.kafka.metadata.image import MetadataImage, TopicImage
+from quorate.servers.kafka.network.request import Request, RequestChannel
+from quorate.servers.kafka.protocol import (
+    Api,
+    ErrorCode,
+    Message,
+    decode_request,
+    decode_response,
+    encode_request,
+    read_header,
+)
+from quorate.servers.kafka.protocol.messages import complete_response
+from quorate.servers.kafka.security.authorizer import Authorizer
 
 pytestmark = pytest.mark.slow
 

@@ -10,10 +10,10 @@ from tests.unit.kafka.client_requests import batch, produce
 from tests.unit.kafka.coordinator.group.group_requests import consumer_heartbeat, coordinator
 from tests.unit.kafka.coordinator.transaction.transactional_client import Producer
 
-from quorate.kafka.apis.authorization.rules import RULES
-from quorate.kafka.config.security import AUTHORIZER, SecurityConfig
-from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.metadata.acls import (
+from quorate.servers.kafka.apis.authorization.rules import RULES
+from quorate.servers.kafka.config.security import AUTHORIZER, SecurityConfig
+from quorate.servers.kafka.config.server import Listener, ServerConfig
+from quorate.servers.kafka.metadata.acls import (
     ALL,
     ALLOW,
     ANY,
@@ -34,10 +34,10 @@ from quorate.kafka.metadata.acls import (
     AclTable,
     matches_filter,
 )
-from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.security.authorizer import Authorizer
-from quorate.kafka.security.principals import SslPrincipalMapper
+from quorate.servers.kafka.metadata.image import MetadataDelta, MetadataImage
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.security.authorizer import Authorizer
+from quorate.servers.kafka.security.principals import SslPrincipalMapper
 
 pytestmark = pytest.mark.slow
 
@@ -130,7 +130,7 @@ def test_a_snapshot_ends_the_cached_decisions() -> None:
 
 
 def test_the_cache_of_decisions_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.kafka.security.authorizer._CACHE_MAX", 3)
+    monkeypatch.setattr("quorate.servers.kafka.security.authorizer._CACHE_MAX", 3)
     found = authorizer(acl("*", READ))
     assert all(found.authorize(ALICE, "h", READ, TOPIC, name) for name in "abcde")
     assert 1 < len(found._cache) <= 3
@@ -164,7 +164,7 @@ def test_a_change_and_a_search_read_no_unrelated_entries(monkeypatch: pytest.Mon
     assert table.has(acl("a", READ))
     indexed, compared = Mock(wraps=table._index), Mock(wraps=matches_filter)
     monkeypatch.setattr(table, "_index", indexed)
-    monkeypatch.setattr("quorate.kafka.metadata.acls.matches_filter", compared)
+    monkeypatch.setattr("quorate.servers.kafka.metadata.acls.matches_filter", compared)
     table[b"z"] = acl("z", READ)
     assert [*table.matching(filter_of("z", LITERAL))] == [b"z"]
     assert (indexed.call_count, compared.call_count) == (1, 1)
@@ -286,7 +286,7 @@ def test_nodes_start_when_they_are_super_users() -> None:
     ],
 )
 def test_principal_mapping_rules(rules: str, name: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.kafka.security.principals.subject", bytes.decode)
+    monkeypatch.setattr("quorate.servers.kafka.security.principals.subject", bytes.decode)
     assert SslPrincipalMapper(rules).principal(b"CN=Duke,OU=Java,O=Oracle") == name
 
 

@@ -5,13 +5,13 @@ from tests.support.kafka_nodes import CONTROLLER_PORT, Client
 from tests.unit.kafka.security.test_authorizer import ALICE, acl, create, grant, match_all_filter
 from tests.unit.kafka.security.test_reauthentication import PACKAGE, SECURED, SecuredNodes, log_in
 
-from quorate.consensus.paxos.handshake import MAGIC
-from quorate.kafka.apis.authorization.rules import CONTROLLER_RULES, RULES
-from quorate.kafka.config.security import AUTHORIZER
-from quorate.kafka.metadata.acls import ALL, ALTER, CLUSTER, CLUSTER_ACTION, CLUSTER_NAME, CREATE
-from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
-from quorate.kafka.protocol.apis import VERSIONS
-from quorate.kafka.protocol.messages import pack
+from quorate.servers.consensus.paxos.handshake import MAGIC
+from quorate.servers.kafka.apis.authorization.rules import CONTROLLER_RULES, RULES
+from quorate.servers.kafka.config.security import AUTHORIZER
+from quorate.servers.kafka.metadata.acls import ALL, ALTER, CLUSTER, CLUSTER_ACTION, CLUSTER_NAME, CREATE
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
+from quorate.servers.kafka.protocol.apis import VERSIONS
+from quorate.servers.kafka.protocol.messages import pack
 
 pytestmark = pytest.mark.slow
 

@@ -6,9 +6,9 @@ import pytest
 from tests.support.kafka_nodes import CONTROLLER_PORT, Client, Nodes
 
 from quorate.errors import ConfigError
-from quorate.kafka.config.security import SecurityConfig
-from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.protocol import Api
+from quorate.servers.kafka.config.security import SecurityConfig
+from quorate.servers.kafka.config.server import Listener, ServerConfig
+from quorate.servers.kafka.protocol import Api
 
 pytestmark = pytest.mark.slow
 

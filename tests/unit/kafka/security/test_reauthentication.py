@@ -8,9 +8,9 @@ from hashlib import pbkdf2_hmac
 import pytest
 from tests.support.kafka_nodes import CONTROLLER_PORT, Client, Nodes
 
-from quorate.kafka.config.security import AUTHORIZER, SecurityConfig
-from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.protocol import Api, ErrorCode, Message, encode_request
+from quorate.servers.kafka.config.security import AUTHORIZER, SecurityConfig
+from quorate.servers.kafka.config.server import Listener, ServerConfig
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message, encode_request
 
 pytestmark = pytest.mark.slow
 

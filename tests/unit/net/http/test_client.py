@@ -4,9 +4,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from quorate.common.net.http.client import Exchange
+from quorate.common.net.http.server_state import IDLE_TIMEOUT
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.net.http.client import Exchange
-from quorate.net.http.server_state import IDLE_TIMEOUT
 
 
 @pytest.mark.parametrize(("idle", "reused"), [(IDLE_TIMEOUT // 2, True), (IDLE_TIMEOUT - 100 * MILLISECOND, False)])

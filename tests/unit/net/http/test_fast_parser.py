@@ -5,7 +5,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from quorate.net.http.fast_parser import HeadCache, target
+from quorate.common.net.http.fast_parser import HeadCache, target
 
 pytestmark = pytest.mark.slow
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.net.http.json_body import loads
+from quorate.common.net.http.json_body import loads
 
 
 @pytest.mark.parametrize(

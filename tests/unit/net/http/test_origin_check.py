@@ -2,8 +2,8 @@
 
 import pytest
 
-from quorate.net.http.message import Request, Response
-from quorate.net.http.origin_check import HOSTS, OriginCheck
+from quorate.common.net.http.message import Request, Response
+from quorate.common.net.http.origin_check import HOSTS, OriginCheck
 
 NETWORK = "10.0.0.1"
 ORIGIN_CHECK = OriginCheck(["Registry.example", "lb"])

@@ -10,12 +10,12 @@ from hypothesis import strategies as st
 
 from quorate.common.disk import File
 from quorate.common.environment import Handler, Listener, Timer
+from quorate.common.net.http.connection import HttpConnection
+from quorate.common.net.http.message import Pending, Request, Response, Router, error_response, http_date, json_response
+from quorate.common.net.http.parser import MAX_HEADER_BYTES
+from quorate.common.net.http.server import HttpServer
+from quorate.common.net.http.server_state import IDLE_TIMEOUT, MAX_BODY_BYTES, MAX_UNHANDLED_BYTES
 from quorate.common.time_units import SECOND
-from quorate.net.http.connection import HttpConnection
-from quorate.net.http.message import Pending, Request, Response, Router, error_response, http_date, json_response
-from quorate.net.http.parser import MAX_HEADER_BYTES
-from quorate.net.http.server import HttpServer
-from quorate.net.http.server_state import IDLE_TIMEOUT, MAX_BODY_BYTES, MAX_UNHANDLED_BYTES
 
 pytestmark = pytest.mark.slow
 

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from quorate.consensus.paxos.messages import Kind, PaxosEntry
 from quorate.errors import ConfigError
-from quorate.sentinel.config.agreement_state import COMMAND, AgreementState, Snapshot
-from quorate.sentinel.config.file import load
-from quorate.sentinel.monitor.agreement.replica import voter_of
+from quorate.servers.consensus.paxos.messages import Kind, PaxosEntry
+from quorate.servers.sentinel.config.agreement_state import COMMAND, AgreementState, Snapshot
+from quorate.servers.sentinel.config.file import load
+from quorate.servers.sentinel.monitor.agreement.replica import voter_of
 
 ID = "a" * 40
 ENTRIES = (PaxosEntry(Kind.NOOP, b""), PaxosEntry(Kind.COMMAND, COMMAND.pack(2, 9) + b"next"))

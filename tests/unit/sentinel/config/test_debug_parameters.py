@@ -2,8 +2,8 @@
 
 import pytest
 
-from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.protocol.resp import CommandError
+from quorate.servers.sentinel.config.debug_parameters import DebugParameters
+from quorate.servers.sentinel.protocol.resp import CommandError
 
 pytestmark = pytest.mark.slow
 

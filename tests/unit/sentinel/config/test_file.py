@@ -8,9 +8,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from quorate.errors import ConfigError
-from quorate.sentinel.config.file import ConfigFile, load
-from quorate.sentinel.config.model import Address, KnownSentinel, MasterConfig
-from quorate.sentinel.protocol.split_args import quoted, words
+from quorate.servers.sentinel.config.file import ConfigFile, load
+from quorate.servers.sentinel.config.model import Address, KnownSentinel, MasterConfig
+from quorate.servers.sentinel.protocol.split_args import quoted, words
 
 pytestmark = pytest.mark.slow
 

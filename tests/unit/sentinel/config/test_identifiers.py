@@ -6,10 +6,10 @@ import pytest
 from tests.unit.sentinel.client_bench import Bench
 
 from quorate.errors import ConfigError
-from quorate.sentinel.config.file import load
-from quorate.sentinel.config.model import MasterConfig, SentinelConfig
-from quorate.sentinel.protocol.resp import ReplyError, Value, command
-from quorate.sentinel.protocol.split_args import quoted
+from quorate.servers.sentinel.config.file import load
+from quorate.servers.sentinel.config.model import MasterConfig, SentinelConfig
+from quorate.servers.sentinel.protocol.resp import ReplyError, Value, command
+from quorate.servers.sentinel.protocol.split_args import quoted
 
 pytestmark = pytest.mark.slow
 

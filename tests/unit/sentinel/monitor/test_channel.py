@@ -9,7 +9,7 @@ from tests.support.clock import Clock
 
 from quorate.common.environment import Environment
 from quorate.errors import RemoteProtocolError
-from quorate.sentinel.monitor.agreement.channel import LEADS, NOTE_MAX, Channel, Status
+from quorate.servers.sentinel.monitor.agreement.channel import LEADS, NOTE_MAX, Channel, Status
 
 
 def test_a_session_delivers_a_prefix_of_one_session_of_the_peer() -> None:

@@ -3,9 +3,9 @@
 import pytest
 from tests.unit.sentinel.monitor_bench import DENIED, HISTORY, Bench, Server
 
-from quorate.sentinel.config.model import Address
-from quorate.sentinel.monitor.replicas.data_guard import deadlocked, has_synced, kept_running, would_lose_data
-from quorate.sentinel.monitor.resolver import HostResolver
+from quorate.servers.sentinel.config.model import Address
+from quorate.servers.sentinel.monitor.replicas.data_guard import deadlocked, has_synced, kept_running, would_lose_data
+from quorate.servers.sentinel.monitor.resolver import HostResolver
 
 State = dict[str, object]
 OTHER = "b" * 40

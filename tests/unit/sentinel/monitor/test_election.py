@@ -4,8 +4,8 @@ import pytest
 from tests.unit.sentinel.monitor_bench import ME, OUTSIDER, Bench, change
 
 from quorate.errors import StorageError
-from quorate.sentinel.monitor.election import EPOCH_LEAP
-from quorate.sentinel.monitor.epochs import highest_epoch
+from quorate.servers.sentinel.monitor.election import EPOCH_LEAP
+from quorate.servers.sentinel.monitor.epochs import highest_epoch
 
 A, B = "s2" * 20, "s3" * 20
 """The ids of the first two other sentinels."""

@@ -4,11 +4,11 @@ import pytest
 from tests.unit.sentinel.monitor_bench import DENIED, Bench, Server, change
 
 from quorate.common.time_units import MILLISECOND
-from quorate.sentinel.config.model import Address
-from quorate.sentinel.monitor.instances import Promotion, SwitchoverMode
-from quorate.sentinel.monitor.replicaof import FENCE_ADDRESS
-from quorate.sentinel.monitor.services import CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION
-from quorate.sentinel.protocol.resp import CommandError
+from quorate.servers.sentinel.config.model import Address
+from quorate.servers.sentinel.monitor.instances import Promotion, SwitchoverMode
+from quorate.servers.sentinel.monitor.replicaof import FENCE_ADDRESS
+from quorate.servers.sentinel.monitor.services import CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION
+from quorate.servers.sentinel.protocol.resp import CommandError
 
 NO_REPLICA, TIMEOUT = "-failover-abort-no-good-slave", "-failover-abort-slave-timeout"
 FIRST = "10.0.0.2 6379"

@@ -3,8 +3,8 @@
 import pytest
 from tests.unit.sentinel.monitor_bench import DENIED, Bench
 
-from quorate.sentinel.config.model import Address
-from quorate.sentinel.protocol.resp import ReplyError, Value
+from quorate.servers.sentinel.config.model import Address
+from quorate.servers.sentinel.protocol.resp import ReplyError, Value
 
 
 @pytest.mark.parametrize("kind", ["master", "slave", "sentinel"])

@@ -2,8 +2,8 @@
 
 import pytest
 
-from quorate.sentinel.monitor.replicas.foreign_servers import foreign_sign
-from quorate.sentinel.protocol.info_parser import ParsedInfo
+from quorate.servers.sentinel.monitor.replicas.foreign_servers import foreign_sign
+from quorate.servers.sentinel.protocol.info_parser import ParsedInfo
 
 RESTARTED = "role:master config_file:ours.conf master_replid:a aof_enabled:0 rdb_last_load_keys_loaded:1"
 REPLICA = "role:slave master_port:1 master_link_status:up"

@@ -6,11 +6,11 @@ from tests.unit.sentinel.strict_bench import GROUP, Group, StrictBench, saved_st
 
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import StorageError, UsageError
-from quorate.sentinel.config.agreement_state import VALUE_MAX, AgreementState, Snapshot
-from quorate.sentinel.monitor.agreement import transport
-from quorate.sentinel.monitor.agreement.group import PROPOSALS_MAX
-from quorate.sentinel.monitor.agreement.replica import KEPT_ENTRIES
-from quorate.sentinel.protocol.resp import CommandError, ReplyError, Value
+from quorate.servers.sentinel.config.agreement_state import VALUE_MAX, AgreementState, Snapshot
+from quorate.servers.sentinel.monitor.agreement import transport
+from quorate.servers.sentinel.monitor.agreement.group import PROPOSALS_MAX
+from quorate.servers.sentinel.monitor.agreement.replica import KEPT_ENTRIES
+from quorate.servers.sentinel.protocol.resp import CommandError, ReplyError, Value
 
 FAST_HELLOS = {"publish_period": 80}
 

@@ -4,7 +4,7 @@ import pytest
 from tests.unit.sentinel.monitor_bench import Bench
 
 from quorate.errors import StorageError
-from quorate.sentinel.protocol.master_health import Blocker, MasterHealth
+from quorate.servers.sentinel.protocol.master_health import Blocker, MasterHealth
 
 
 def health(bench: Bench) -> MasterHealth:

@@ -3,7 +3,7 @@
 import pytest
 from tests.unit.sentinel.monitor_bench import DENIED, ME, Bench
 
-from quorate.sentinel.config.model import TlsConfig
+from quorate.servers.sentinel.config.model import TlsConfig
 
 PUBLISH = "PUBLISH __sentinel__:hello"
 

@@ -3,9 +3,9 @@
 import pytest
 from tests.unit.sentinel.monitor_bench import ME, OUTSIDER, Bench, Voter, change
 
-from quorate.sentinel.config.model import Address, KnownSentinel
-from quorate.sentinel.monitor import hello_handler, topology
-from quorate.sentinel.monitor.epochs import highest_epoch
+from quorate.servers.sentinel.config.model import Address, KnownSentinel
+from quorate.servers.sentinel.monitor import hello_handler, topology
+from quorate.servers.sentinel.monitor.epochs import highest_epoch
 
 FIELDS = {
     "host": "10.0.1.9",

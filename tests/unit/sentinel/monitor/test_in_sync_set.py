@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, Position, SetMember
-from quorate.sentinel.monitor.strict.orders import Claim, parse_claim
-from quorate.sentinel.protocol.info_parser import ParsedInfo
+from quorate.servers.sentinel.monitor.strict.in_sync_set import InSyncSet, Position, SetMember
+from quorate.servers.sentinel.monitor.strict.orders import Claim, parse_claim
+from quorate.servers.sentinel.protocol.info_parser import ParsedInfo
 
 MEMBER = ["run", "10.0.0.1", 6379, "", [5, "id"], True]
 

@@ -4,8 +4,8 @@ import pytest
 from tests.unit.sentinel.monitor_bench import DENIED, HISTORY, Bench, Server
 
 from quorate.common.time_units import MILLISECOND
-from quorate.sentinel.config.model import Address
-from quorate.sentinel.monitor import topology
+from quorate.servers.sentinel.config.model import Address
+from quorate.servers.sentinel.monitor import topology
 
 MASTER = "10.0.0.1 6379"
 """The arguments of SLAVEOF that name the first master."""

@@ -5,10 +5,10 @@ from tests.unit.sentinel.monitor_bench import DENIED, HISTORY, SETTINGS, Server
 from tests.unit.sentinel.strict_bench import StrictBench, at, can_log_in, member
 
 from quorate.common.time_units import MILLISECOND
-from quorate.sentinel.config.model import Address
-from quorate.sentinel.monitor.strict import leader
-from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, Position
-from quorate.sentinel.protocol.resp import CommandError, ReplyError
+from quorate.servers.sentinel.config.model import Address
+from quorate.servers.sentinel.monitor.strict import leader
+from quorate.servers.sentinel.monitor.strict.in_sync_set import InSyncSet, Position
+from quorate.servers.sentinel.protocol.resp import CommandError, ReplyError
 
 State = dict[str, object]
 OTHER = "b" * 40

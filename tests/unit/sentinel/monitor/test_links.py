@@ -5,10 +5,10 @@ from tests.unit.sentinel.monitor_bench import DENIED, OUTSIDER, Bench, Server, i
 
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
-from quorate.sentinel.config.model import Address, KnownSentinel
-from quorate.sentinel.monitor.heartbeat import BATCH_LINKS, BATCH_SPACING
-from quorate.sentinel.monitor.links import HELLOS_PENDING_MAX, LOST, PENDING_MAX, UNSENT_MAX
-from quorate.sentinel.protocol.resp import ReplyError, Value
+from quorate.servers.sentinel.config.model import Address, KnownSentinel
+from quorate.servers.sentinel.monitor.heartbeat import BATCH_LINKS, BATCH_SPACING
+from quorate.servers.sentinel.monitor.links import HELLOS_PENDING_MAX, LOST, PENDING_MAX, UNSENT_MAX
+from quorate.servers.sentinel.protocol.resp import ReplyError, Value
 
 HELLO = f"10.0.1.9,26379,{OUTSIDER},0,m,10.0.0.1,6379,0".encode()
 

@@ -4,9 +4,9 @@ import pytest
 from tests.unit.sentinel.monitor_bench import HISTORY, ME, Bench, Server, change
 
 from quorate.errors import StorageError
-from quorate.sentinel.config.model import STRICT_USER, Address, KnownSentinel
-from quorate.sentinel.monitor.monitor import NOT_SAVED, NOT_STRICT
-from quorate.sentinel.protocol.resp import CommandError, Value
+from quorate.servers.sentinel.config.model import STRICT_USER, Address, KnownSentinel
+from quorate.servers.sentinel.monitor.monitor import NOT_SAVED, NOT_STRICT
+from quorate.servers.sentinel.protocol.resp import CommandError, Value
 
 
 def test_new_master_is_saved_before_the_reply_and_monitored() -> None:

@@ -4,8 +4,8 @@ import pytest
 from tests.unit.sentinel.monitor_bench import DENIED, OUTSIDER, Bench, change
 
 from quorate.common.time_units import MILLISECOND
-from quorate.sentinel.config.model import Address
-from quorate.sentinel.protocol.resp import Value
+from quorate.servers.sentinel.config.model import Address
+from quorate.servers.sentinel.protocol.resp import Value
 
 QUERY = "SENTINEL is-master-down-by-addr"
 

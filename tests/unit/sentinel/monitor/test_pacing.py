@@ -8,9 +8,9 @@ from tests.support.clock import Clock
 from tests.unit.sentinel.client_bench import Bench
 
 from quorate.common.time_units import MILLISECOND
-from quorate.sentinel.config.model import MasterConfig, SentinelConfig
-from quorate.sentinel.monitor.heartbeat import OPENS_PER_TURN
-from quorate.sentinel.monitor.instances import S_DOWN
+from quorate.servers.sentinel.config.model import MasterConfig, SentinelConfig
+from quorate.servers.sentinel.monitor.heartbeat import OPENS_PER_TURN
+from quorate.servers.sentinel.monitor.instances import S_DOWN
 
 MASTERS = 100
 TURN_MS = 50

@@ -4,7 +4,7 @@ import pytest
 from tests.support.clock import Clock
 
 from quorate.errors import StorageError
-from quorate.sentinel.monitor.persistence import Persistence, SaveCallback
+from quorate.servers.sentinel.monitor.persistence import Persistence, SaveCallback
 
 
 class Disk:

@@ -5,11 +5,11 @@ from tests.support.clock import Clock
 from tests.unit.sentinel.monitor_bench import ME, OUTSIDER
 from tests.unit.sentinel.strict_bench import StrictBench, saved_state
 
-from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.messages import Accept, Kind, PaxosEntry, Probe, ballot_of
 from quorate.errors import RemoteProtocolError
-from quorate.sentinel.config.agreement_state import Snapshot
-from quorate.sentinel.monitor.agreement.replica import Replica, voter_of
+from quorate.servers.consensus.paxos import wire
+from quorate.servers.consensus.paxos.messages import Accept, Kind, PaxosEntry, Probe, ballot_of
+from quorate.servers.sentinel.config.agreement_state import Snapshot
+from quorate.servers.sentinel.monitor.agreement.replica import Replica, voter_of
 
 SENDER = voter_of(OUTSIDER, 2)
 BALLOT = ballot_of(1, SENDER.sid)

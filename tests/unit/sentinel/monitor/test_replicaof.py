@@ -3,10 +3,10 @@
 import pytest
 from tests.unit.sentinel.monitor_bench import DENIED, HISTORY, Bench
 
-from quorate.sentinel.monitor import replicaof
-from quorate.sentinel.monitor.links import LOST
-from quorate.sentinel.protocol.info_parser import ParsedInfo
-from quorate.sentinel.protocol.resp import ReplyError, Value
+from quorate.servers.sentinel.monitor import replicaof
+from quorate.servers.sentinel.monitor.links import LOST
+from quorate.servers.sentinel.protocol.info_parser import ParsedInfo
+from quorate.servers.sentinel.protocol.resp import ReplyError, Value
 
 ORDER, ABORT = "SLAVEOF NO ONE", "FAILOVER ABORT"
 TRANSACTION = ["MULTI", ORDER, "CONFIG REWRITE", "CLIENT KILL TYPE normal", "CLIENT KILL TYPE pubsub", "EXEC"]

@@ -2,8 +2,8 @@
 
 import pytest
 
-from quorate.sentinel.monitor.strict.orders import REPLICATION_USER
-from quorate.sentinel.monitor.strict.requirements import (
+from quorate.servers.sentinel.monitor.strict.orders import REPLICATION_USER
+from quorate.servers.sentinel.monitor.strict.requirements import (
     FORBIDDEN,
     LinkLimits,
     NotSetUpError,
@@ -11,7 +11,7 @@ from quorate.sentinel.monitor.strict.requirements import (
     check_users,
     user_queries,
 )
-from quorate.sentinel.protocol.resp import ReplyError, Value
+from quorate.servers.sentinel.protocol.resp import ReplyError, Value
 
 SERVER: list[Value] = [
     [b"epoch", b"text"],

@@ -3,10 +3,10 @@
 import pytest
 
 from quorate.common.address import is_address
-from quorate.sentinel.config.identifiers import is_name
-from quorate.sentinel.config.model import SentinelConfig
-from quorate.sentinel.monitor import resolver
-from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
+from quorate.servers.sentinel.config.identifiers import is_name
+from quorate.servers.sentinel.config.model import SentinelConfig
+from quorate.servers.sentinel.monitor import resolver
+from quorate.servers.sentinel.monitor.resolver import Endpoint, HostResolver
 
 
 def test_address_and_host_name_syntax() -> None:

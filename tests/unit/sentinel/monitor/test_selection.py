@@ -3,8 +3,8 @@
 import pytest
 from tests.unit.sentinel.monitor_bench import DENIED, HISTORY, Bench
 
-from quorate.sentinel.config.model import Address
-from quorate.sentinel.monitor.replicas.selection import candidates
+from quorate.servers.sentinel.config.model import Address
+from quorate.servers.sentinel.monitor.replicas.selection import candidates
 
 OTHER = "b" * 40
 EMPTY = {"keys": False, "link_up": False, "link_down_s": -1, "offset": 1, "replid": OTHER}

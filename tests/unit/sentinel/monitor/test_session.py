@@ -6,7 +6,7 @@ from tests.unit.sentinel.strict_bench import StrictBench, can_log_in, member
 
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
-from quorate.sentinel.protocol.resp import ReplyError, Value
+from quorate.servers.sentinel.protocol.resp import ReplyError, Value
 
 OURS = "0000000000000abc"
 

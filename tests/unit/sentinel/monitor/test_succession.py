@@ -6,7 +6,7 @@ import pytest
 from tests.unit.sentinel.monitor_bench import HISTORY
 from tests.unit.sentinel.strict_bench import StrictBench, at, member
 
-from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet
+from quorate.servers.sentinel.monitor.strict.in_sync_set import InSyncSet
 
 State = dict[str, Any]
 OTHER = "b" * 40

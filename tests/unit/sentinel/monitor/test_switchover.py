@@ -4,8 +4,8 @@ import pytest
 from tests.unit.sentinel.monitor_bench import DENIED, Bench, Server, change
 
 from quorate.common.time_units import MILLISECOND
-from quorate.sentinel.config.model import Address
-from quorate.sentinel.protocol.resp import CommandError, ReplyError, Value
+from quorate.servers.sentinel.config.model import Address
+from quorate.servers.sentinel.protocol.resp import CommandError, ReplyError, Value
 
 State = dict[str, object]
 FENCE, NEW, RESTORE = "127.0.0.1 1", "10.0.0.2 6379", "NO ONE"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.sentinel.protocol.glob import GlobPattern
+from quorate.servers.sentinel.protocol.glob import GlobPattern
 
 pytestmark = pytest.mark.slow
 

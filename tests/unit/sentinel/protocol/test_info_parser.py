@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.sentinel.protocol.info_parser import ParsedInfo
+from quorate.servers.sentinel.protocol.info_parser import ParsedInfo
 
 pytestmark = pytest.mark.slow
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.sentinel.protocol.rdb_versions import can_load_rdb
+from quorate.servers.sentinel.protocol.rdb_versions import can_load_rdb
 
 
 @pytest.mark.parametrize(

@@ -2,8 +2,8 @@
 
 import pytest
 
-from quorate.sentinel.protocol.requests import BYTES_MAX, RequestParser
-from quorate.sentinel.protocol.resp import ProtocolError, command
+from quorate.servers.sentinel.protocol.requests import BYTES_MAX, RequestParser
+from quorate.servers.sentinel.protocol.resp import ProtocolError, command
 
 pytestmark = pytest.mark.slow
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.sentinel.protocol.resp import (
+from quorate.servers.sentinel.protocol.resp import (
     NULL_ARRAY,
     ProtocolError,
     Push,

@@ -7,11 +7,11 @@ import pytest
 from tests.unit.sentinel.client_bench import Bench
 
 from quorate.errors import ConfigError
-from quorate.sentinel.config.model import SentinelConfig
-from quorate.sentinel.protocol.resp import ReplyError
-from quorate.sentinel.server.acl import RuleError, User
-from quorate.sentinel.server.command_table import ALL
-from quorate.sentinel.server.users import Users
+from quorate.servers.sentinel.config.model import SentinelConfig
+from quorate.servers.sentinel.protocol.resp import ReplyError
+from quorate.servers.sentinel.server.acl import RuleError, User
+from quorate.servers.sentinel.server.command_table import ALL
+from quorate.servers.sentinel.server.users import Users
 
 pytestmark = pytest.mark.slow
 

@@ -3,11 +3,11 @@
 import pytest
 from tests.unit.sentinel.client_bench import Bench, FakeConnection
 
-from quorate.sentinel.config.model import SentinelConfig
-from quorate.sentinel.monitor.persistence import SaveCallback
-from quorate.sentinel.protocol.resp import ReplyError, Value
-from quorate.sentinel.server.acl import password_hash
-from quorate.sentinel.server.process import ServerProcess
+from quorate.servers.sentinel.config.model import SentinelConfig
+from quorate.servers.sentinel.monitor.persistence import SaveCallback
+from quorate.servers.sentinel.protocol.resp import ReplyError, Value
+from quorate.servers.sentinel.server.acl import password_hash
+from quorate.servers.sentinel.server.process import ServerProcess
 
 pytestmark = pytest.mark.slow
 

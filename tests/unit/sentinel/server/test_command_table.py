@@ -3,9 +3,9 @@
 import pytest
 from tests.unit.sentinel.client_bench import Bench
 
-from quorate.sentinel.commands.dispatch import HANDLERS
-from quorate.sentinel.protocol.resp import ReplyError
-from quorate.sentinel.server.command_table import ALL, COMMANDS
+from quorate.servers.sentinel.commands.dispatch import HANDLERS
+from quorate.servers.sentinel.protocol.resp import ReplyError
+from quorate.servers.sentinel.server.command_table import ALL, COMMANDS
 
 pytestmark = pytest.mark.slow
 

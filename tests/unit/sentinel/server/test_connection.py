@@ -3,11 +3,11 @@
 import pytest
 from tests.unit.sentinel.client_bench import Bench
 
-from quorate.sentinel.commands import dispatch
-from quorate.sentinel.config.model import SentinelConfig
-from quorate.sentinel.protocol.resp import Push, ReplyError, command
-from quorate.sentinel.server.connection import UNREAD_LONG_MAX, UNREAD_MAX, Client
-from quorate.sentinel.server.responses import CommandResult
+from quorate.servers.sentinel.commands import dispatch
+from quorate.servers.sentinel.config.model import SentinelConfig
+from quorate.servers.sentinel.protocol.resp import Push, ReplyError, command
+from quorate.servers.sentinel.server.connection import UNREAD_LONG_MAX, UNREAD_MAX, Client
+from quorate.servers.sentinel.server.responses import CommandResult
 
 VOTE = "sentinel is-master-down-by-addr 10.0.0.1 6379 7 " + "a" * 40
 

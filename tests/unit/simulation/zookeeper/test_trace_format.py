@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from lab.simulation.zookeeper.trace_format import PortKind, ZooKeeperFormatter
 from quorate.common.jute import INT, LONG, pack_buffer, pack_string
-from quorate.consensus.zab.messages import (
+from quorate.servers.consensus.zab.messages import (
     REQUEST,
     REVALIDATE,
     SYNC,
@@ -31,14 +31,14 @@ from quorate.consensus.zab.messages import (
     Vote,
     ZabEntry,
 )
-from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, encode, encode_initial_message, encode_notification
-from quorate.zookeeper.persistence.snapshot import snapshot_stream
-from quorate.zookeeper.protocol.acl import OPEN_ACL, pack_acl
-from quorate.zookeeper.protocol.constants import Code, Event, Op
-from quorate.zookeeper.protocol.handshake import encode_connect_response, encode_expired_response
-from quorate.zookeeper.protocol.txns import Create, CreateSession, Error, Multi, Record, SetData, Txn
-from quorate.zookeeper.tree.data_tree import DataTree
-from quorate.zookeeper.tree.watches import event_frame
+from quorate.servers.consensus.zab.wire import SNAPSHOT_SIGNATURE, encode, encode_initial_message, encode_notification
+from quorate.servers.zookeeper.persistence.snapshot import snapshot_stream
+from quorate.servers.zookeeper.protocol.acl import OPEN_ACL, pack_acl
+from quorate.servers.zookeeper.protocol.constants import Code, Event, Op
+from quorate.servers.zookeeper.protocol.handshake import encode_connect_response, encode_expired_response
+from quorate.servers.zookeeper.protocol.txns import Create, CreateSession, Error, Multi, Record, SetData, Txn
+from quorate.servers.zookeeper.tree.data_tree import DataTree
+from quorate.servers.zookeeper.tree.watches import event_frame
 
 pytestmark = pytest.mark.slow
 

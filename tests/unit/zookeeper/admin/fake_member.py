@@ -5,11 +5,11 @@ from collections.abc import Collection, Mapping, Sequence
 from quorate.common.health import Health
 from quorate.common.process_usage import ProcessUsage
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.zab.configuration import ServerSpec, parse
-from quorate.zookeeper.admin.member_status import MemberStatus
-from quorate.zookeeper.protocol.constants import Op
-from quorate.zookeeper.server.stats import ConnectionStats, ServerStats
-from quorate.zookeeper.server.status import (
+from quorate.servers.consensus.zab.configuration import ServerSpec, parse
+from quorate.servers.zookeeper.admin.member_status import MemberStatus
+from quorate.servers.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.server.stats import ConnectionStats, ServerStats
+from quorate.servers.zookeeper.server.status import (
     ConfigSummary,
     ConnectionInfo,
     LearnerInfo,

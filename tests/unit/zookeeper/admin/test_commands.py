@@ -7,9 +7,9 @@ import pytest
 from tests.unit.zookeeper.admin.fake_member import FIRST, SECOND, WALL, Member
 
 from quorate import __version__, builds
-from quorate.net.http.message import Request, Response
-from quorate.zookeeper.admin.commands import COMMANDS, PRIVILEGED_METHODS, AdminCommands, run
-from quorate.zookeeper.server.status import Phase, Role
+from quorate.common.net.http.message import Request, Response
+from quorate.servers.zookeeper.admin.commands import COMMANDS, PRIVILEGED_METHODS, AdminCommands, run
+from quorate.servers.zookeeper.server.status import Phase, Role
 
 pytestmark = pytest.mark.slow
 

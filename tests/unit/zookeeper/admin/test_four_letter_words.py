@@ -8,10 +8,10 @@ from kazoo.client import ENVI_VERSION, ENVI_VERSION_KEY
 from tests.unit.zookeeper.admin.fake_member import Member
 
 from quorate import __version__, builds
-from quorate.zookeeper.admin.four_letter_words import execute, java_date
-from quorate.zookeeper.config.member_config import MemberConfig
-from quorate.zookeeper.protocol.constants import FOUR_LETTER_WORDS
-from quorate.zookeeper.server.status import Phase, Role
+from quorate.servers.zookeeper.admin.four_letter_words import execute, java_date
+from quorate.servers.zookeeper.config.member_config import MemberConfig
+from quorate.servers.zookeeper.protocol.constants import FOUR_LETTER_WORDS
+from quorate.servers.zookeeper.server.status import Phase, Role
 
 pytestmark = pytest.mark.slow
 

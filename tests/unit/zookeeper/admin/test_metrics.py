@@ -7,10 +7,10 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.unit.zookeeper.admin.fake_member import Member
 
 from quorate.common.metrics import CONTENT_TYPE
-from quorate.net.http.message import Request
-from quorate.zookeeper.admin.metrics import MetricsEndpoint, exposition
-from quorate.zookeeper.server.stats import COUNTERS
-from quorate.zookeeper.server.status import Phase, Role
+from quorate.common.net.http.message import Request
+from quorate.servers.zookeeper.admin.metrics import MetricsEndpoint, exposition
+from quorate.servers.zookeeper.server.stats import COUNTERS
+from quorate.servers.zookeeper.server.status import Phase, Role
 
 pytestmark = pytest.mark.slow
 

@@ -5,13 +5,13 @@ from random import Random
 
 import pytest
 
+from quorate.clients.zookeeper import Reply, UnsentError, WatchedEvent, requests
+from quorate.clients.zookeeper.session import OPEN_BYTES_MAX, ClientSession
+from quorate.clients.zookeeper.watches import ClientWatchManager
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper.client import Reply, UnsentError, WatchedEvent, requests
-from quorate.zookeeper.client.session import OPEN_BYTES_MAX, ClientSession
-from quorate.zookeeper.client.watches import ClientWatchManager
-from quorate.zookeeper.protocol.constants import PING_XID, Event, KeeperState, Op
-from quorate.zookeeper.protocol.handshake import (
+from quorate.servers.zookeeper.protocol.constants import PING_XID, Event, KeeperState, Op
+from quorate.servers.zookeeper.protocol.handshake import (
     NO_PASSWORD,
     decode_connect_request,
     encode_connect_response,

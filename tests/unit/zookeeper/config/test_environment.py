@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from quorate.common import mounts
-from quorate.consensus.zab.configuration import Address
 from quorate.errors import ConfigError
-from quorate.zookeeper.config import environment
-from quorate.zookeeper.config.member_config import MemberConfig
-from quorate.zookeeper.config.sasl import SASL_PROVIDER
+from quorate.servers.consensus.zab.configuration import Address
+from quorate.servers.zookeeper.config import environment
+from quorate.servers.zookeeper.config.member_config import MemberConfig
+from quorate.servers.zookeeper.config.sasl import SASL_PROVIDER
 
 pytestmark = pytest.mark.slow
 

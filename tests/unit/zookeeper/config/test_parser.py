@@ -12,13 +12,13 @@ from scripts import zookeeper_settings
 from tests.unit.zookeeper.config_text import read
 
 from quorate.common import properties
-from quorate.consensus.zab.configuration import Address, PeerType, ServerSpec
+from quorate.common.security.tls_settings import StoreFile, TlsSettings
 from quorate.errors import ConfigError
-from quorate.node.zookeeper.process import open_ports
-from quorate.security.tls_settings import StoreFile, TlsSettings
-from quorate.zookeeper.config import environment, parser, sasl, tls
-from quorate.zookeeper.config.member_config import MemberConfig
-from quorate.zookeeper.config.unsupported_keys import (
+from quorate.servers.consensus.zab.configuration import Address, PeerType, ServerSpec
+from quorate.servers.node.zookeeper.process import open_ports
+from quorate.servers.zookeeper.config import environment, parser, sasl, tls
+from quorate.servers.zookeeper.config.member_config import MemberConfig
+from quorate.servers.zookeeper.config.unsupported_keys import (
     CLIENT_TLS_UNSUPPORTED,
     MEMBER_TLS_UNSUPPORTED,
     REFUSE,
@@ -26,7 +26,7 @@ from quorate.zookeeper.config.unsupported_keys import (
     UNSUPPORTED_PREFIXES,
     Unsupported,
 )
-from quorate.zookeeper.protocol.constants import FOUR_LETTER_WORDS
+from quorate.servers.zookeeper.protocol.constants import FOUR_LETTER_WORDS
 
 pytestmark = pytest.mark.slow
 

@@ -2,11 +2,11 @@
 
 import pytest
 
+from quorate.common.security import jaas
 from quorate.errors import ConfigError
-from quorate.security import jaas
-from quorate.zookeeper.config import parser
-from quorate.zookeeper.config.member_config import MemberConfig
-from quorate.zookeeper.config.sasl import BUILT_IN, SASL_PROVIDER, ClientSasl, Logins
+from quorate.servers.zookeeper.config import parser
+from quorate.servers.zookeeper.config.member_config import MemberConfig
+from quorate.servers.zookeeper.config.sasl import BUILT_IN, SASL_PROVIDER, ClientSasl, Logins
 
 pytestmark = pytest.mark.slow
 

@@ -5,15 +5,15 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from quorate.common.disk import Disk, Done, Operation
-from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import StorageError
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.zookeeper.persistence.store import Recovered, Store, StoreSettings
-from quorate.zookeeper.protocol.acl import OPEN_ACL
-from quorate.zookeeper.protocol.constants import Op
-from quorate.zookeeper.protocol.txns import Create, SetData, Txn, unpack_txn
-from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.servers.consensus.zab.messages import ZabEntry
+from quorate.servers.zookeeper.persistence.store import Recovered, Store, StoreSettings
+from quorate.servers.zookeeper.protocol.acl import OPEN_ACL
+from quorate.servers.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.txns import Create, SetData, Txn, unpack_txn
+from quorate.servers.zookeeper.tree.data_tree import DataTree
 
 FOLDER = "version-2"
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from tests.unit.zookeeper.persistence.data_dir import FOLDER, Session, apply, create, recover, zxids
 
 from quorate.errors import StorageError
-from quorate.zookeeper.persistence.purge import Purger, is_valid_snapshot
+from quorate.servers.zookeeper.persistence.purge import Purger, is_valid_snapshot
 
 
 def fill(path: Path) -> None:

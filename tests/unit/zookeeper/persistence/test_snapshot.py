@@ -22,8 +22,8 @@ from tests.unit.zookeeper.tree_history import (
 
 from quorate.common.jute import INT, LONG, pack_buffer, pack_string
 from quorate.errors import CorruptionError, RemoteProtocolError
-from quorate.zookeeper.persistence.compression import GZIP, PLAIN, SNAPPY, compress
-from quorate.zookeeper.persistence.snapshot import (
+from quorate.servers.zookeeper.persistence.compression import GZIP, PLAIN, SNAPPY, compress
+from quorate.servers.zookeeper.persistence.snapshot import (
     MalformedSnapshotError,
     SnapshotParser,
     is_fuzzy,
@@ -32,11 +32,19 @@ from quorate.zookeeper.persistence.snapshot import (
     snapshot_file,
     snapshot_stream,
 )
-from quorate.zookeeper.protocol.acl import OPEN_ACL, PACKED_OPEN_ACL, READ_ACL, Acl, AclEntry, intern_acl, pack_acl
-from quorate.zookeeper.protocol.constants import CONTAINER_OWNER, Op
-from quorate.zookeeper.protocol.txns import CreateSession, Delete, SetAcl, SetData, Txn
-from quorate.zookeeper.tree.data_tree import DataTree
-from quorate.zookeeper.tree.quota import stats_path
+from quorate.servers.zookeeper.protocol.acl import (
+    OPEN_ACL,
+    PACKED_OPEN_ACL,
+    READ_ACL,
+    Acl,
+    AclEntry,
+    intern_acl,
+    pack_acl,
+)
+from quorate.servers.zookeeper.protocol.constants import CONTAINER_OWNER, Op
+from quorate.servers.zookeeper.protocol.txns import CreateSession, Delete, SetAcl, SetData, Txn
+from quorate.servers.zookeeper.tree.data_tree import DataTree
+from quorate.servers.zookeeper.tree.quota import stats_path
 
 
 def serialize(tree: DataTree) -> bytes:

@@ -22,11 +22,11 @@ from tests.unit.zookeeper.persistence.data_dir import (
 )
 
 from quorate.common.disk import Done, Operation, Sync
-from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import CorruptionError, StorageError, UsageError
 from quorate.runtime.disk.file_disk import FileDisk
-from quorate.zookeeper.persistence.store import Recovered, Store, StoreSettings
-from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.servers.consensus.zab.messages import ZabEntry
+from quorate.servers.zookeeper.persistence.store import Recovered, Store, StoreSettings
+from quorate.servers.zookeeper.tree.data_tree import DataTree
 
 EPOCH = 1 << 32
 
@@ -358,7 +358,7 @@ class TestSnapshots:
     @pytest.mark.patches
     def test_snapshot_is_due_by_the_configured_log_size(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         """The setting also applies if it is above the limit that the store would choose."""
-        monkeypatch.setattr("quorate.zookeeper.persistence.store._REPLAYED_BYTES", 10_000)
+        monkeypatch.setattr("quorate.servers.zookeeper.persistence.store._REPLAYED_BYTES", 10_000)
         settings = StoreSettings(preallocate=0, snap_count=100_000, snap_size=100_000)
         with Session(tmp_path, settings) as session:
             session.recover()
@@ -373,7 +373,7 @@ class TestSnapshots:
     def test_the_log_that_a_restart_reads_is_limited_by_the_size_of_the_tree(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, tree_bytes: int, least: int, most: int
     ) -> None:
-        monkeypatch.setattr("quorate.zookeeper.persistence.store._REPLAYED_BYTES", 100_000)
+        monkeypatch.setattr("quorate.servers.zookeeper.persistence.store._REPLAYED_BYTES", 100_000)
         with Session(tmp_path, StoreSettings(preallocate=0)) as session:
             tree, first = session.recover().tree, create(1, bytes(tree_bytes))
             session.append(first)

@@ -12,10 +12,10 @@ from tests.support.limits import TIMEOUT_S
 from tests.unit.zookeeper.persistence.data_dir import FOLDER, Session, create, recover, write_log, zxids
 
 from quorate.common.disk import Allocate, Done, Operation, Write
-from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import CorruptionError, LocalProtocolError, StorageError, UsageError
 from quorate.runtime.disk.file_disk import FileDisk
-from quorate.zookeeper.persistence.txn_log import (
+from quorate.servers.consensus.zab.messages import ZabEntry
+from quorate.servers.zookeeper.persistence.txn_log import (
     SECTOR,
     UNSYNCED_LIMIT,
     LogReader,

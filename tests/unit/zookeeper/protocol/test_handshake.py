@@ -7,14 +7,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper.protocol.handshake import (
+from quorate.servers.zookeeper.protocol.handshake import (
     MAX_REQUEST_BYTES,
     decode_connect_request,
     encode_connect_response,
     encode_expired_response,
     negotiate_timeout,
 )
-from quorate.zookeeper.protocol.session_password import session_password
+from quorate.servers.zookeeper.protocol.session_password import session_password
 
 pytestmark = pytest.mark.slow
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.zookeeper.protocol.paths import parent_path, valid_name, valid_path
+from quorate.servers.zookeeper.protocol.paths import parent_path, valid_name, valid_path
 
 pytestmark = pytest.mark.slow
 

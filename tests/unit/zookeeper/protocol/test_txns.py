@@ -9,10 +9,10 @@ from tests.support.fields import fields_of
 
 from quorate.common.jute import INT, LONG, pack_buffer, pack_string
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper.protocol import txns as txns_module
-from quorate.zookeeper.protocol.acl import OPEN_ACL, PACKED_OPEN_ACL, Acl, AclEntry, intern_acl
-from quorate.zookeeper.protocol.constants import Op
-from quorate.zookeeper.protocol.txns import (
+from quorate.servers.zookeeper.protocol import txns as txns_module
+from quorate.servers.zookeeper.protocol.acl import OPEN_ACL, PACKED_OPEN_ACL, Acl, AclEntry, intern_acl
+from quorate.servers.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.txns import (
     HEADER,
     Check,
     CloseSession,

@@ -4,11 +4,11 @@ import pytest
 from cryptography.x509.oid import NameOID
 from tests.unit.security.test_x509 import certificate
 
-from quorate.zookeeper.config.request_settings import RequestSettings
-from quorate.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id, intern_acl
-from quorate.zookeeper.protocol.constants import ADMIN, ALL, CREATE, DELETE, READ, WRITE, Code
-from quorate.zookeeper.protocol.requests import RequestError
-from quorate.zookeeper.server.auth import (
+from quorate.servers.zookeeper.config.request_settings import RequestSettings
+from quorate.servers.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id, intern_acl
+from quorate.servers.zookeeper.protocol.constants import ADMIN, ALL, CREATE, DELETE, READ, WRITE, Code
+from quorate.servers.zookeeper.protocol.requests import RequestError
+from quorate.servers.zookeeper.server.auth import (
     SUPER,
     authenticate,
     certificate_identities,
@@ -19,7 +19,7 @@ from quorate.zookeeper.server.auth import (
     mask_acl,
     user_name,
 )
-from quorate.zookeeper.tree.permissions import permitted
+from quorate.servers.zookeeper.tree.permissions import permitted
 
 LOCAL = Id("ip", "127.0.0.1")
 ALICE = Id("digest", digest_id("alice:secret"))

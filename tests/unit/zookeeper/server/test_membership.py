@@ -7,13 +7,13 @@ from tests.unit.consensus.zab.harness import configuration_of
 from tests.unit.zookeeper.config_text import read
 
 from quorate.common.jute import INT, LONG, pack_buffer
-from quorate.consensus.zab import configuration
-from quorate.consensus.zab.messages import Activate, ZabEntry
-from quorate.consensus.zab.wire import COMMITANDACTIVATE, INFORMANDACTIVATE, PacketDecoder
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper.protocol.constants import CONFIG_NODE, Op
-from quorate.zookeeper.protocol.txns import Multi, SetData, Txn, unpack_proposed
-from quorate.zookeeper.server.membership import (
+from quorate.servers.consensus.zab import configuration
+from quorate.servers.consensus.zab.messages import Activate, ZabEntry
+from quorate.servers.consensus.zab.wire import COMMITANDACTIVATE, INFORMANDACTIVATE, PacketDecoder
+from quorate.servers.zookeeper.protocol.constants import CONFIG_NODE, Op
+from quorate.servers.zookeeper.protocol.txns import Multi, SetData, Txn, unpack_proposed
+from quorate.servers.zookeeper.server.membership import (
     MembershipError,
     MembershipGuard,
     larger_list,
@@ -21,7 +21,7 @@ from quorate.zookeeper.server.membership import (
     published_list,
     quorums_overlap,
 )
-from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.servers.zookeeper.tree.data_tree import DataTree
 
 INITIAL, RECONFIG, LATER = 0x100000000, 0x100000005, 0x200000001
 THREE, FOUR, FIVE = (1, 2, 3), (1, 2, 3, 4), (1, 2, 3, 4, 5)

@@ -8,10 +8,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.common.jute import INT, LONG, pack_buffer, pack_string
-from quorate.consensus.zab.standalone import Standalone
-from quorate.zookeeper.config.member_config import MemberConfig
-from quorate.zookeeper.config.request_settings import RequestSettings
-from quorate.zookeeper.protocol.acl import (
+from quorate.servers.consensus.zab.standalone import Standalone
+from quorate.servers.zookeeper.config.member_config import MemberConfig
+from quorate.servers.zookeeper.config.request_settings import RequestSettings
+from quorate.servers.zookeeper.protocol.acl import (
     INTERNED_MAX,
     OPEN_ACL,
     PACKED_OPEN_ACL,
@@ -22,8 +22,8 @@ from quorate.zookeeper.protocol.acl import (
     intern_acl,
     pack_acl,
 )
-from quorate.zookeeper.protocol.constants import CONTAINER_OWNER, MAX_TTL, TTL_OWNER_MASK, Code, Op
-from quorate.zookeeper.protocol.txns import (
+from quorate.servers.zookeeper.protocol.constants import CONTAINER_OWNER, MAX_TTL, TTL_OWNER_MASK, Code, Op
+from quorate.servers.zookeeper.protocol.txns import (
     Check,
     CloseSession,
     Create,
@@ -36,15 +36,15 @@ from quorate.zookeeper.protocol.txns import (
     Txn,
     unpack_txn,
 )
-from quorate.zookeeper.server import prep_request_processor
-from quorate.zookeeper.server.auth import SUPER, digest_id
-from quorate.zookeeper.server.prep_request_processor import RECORD_SLACK, PrepRequestProcessor
-from quorate.zookeeper.server.reconfig import Reconfigurer
-from quorate.zookeeper.server.request import ServerRequest
-from quorate.zookeeper.server.server import Server
-from quorate.zookeeper.tree import data_tree
-from quorate.zookeeper.tree.data_tree import VERSIONS_SKIPPED, DataTree, TxnResult
-from quorate.zookeeper.tree.digest import node_digest
+from quorate.servers.zookeeper.server import prep_request_processor
+from quorate.servers.zookeeper.server.auth import SUPER, digest_id
+from quorate.servers.zookeeper.server.prep_request_processor import RECORD_SLACK, PrepRequestProcessor
+from quorate.servers.zookeeper.server.reconfig import Reconfigurer
+from quorate.servers.zookeeper.server.request import ServerRequest
+from quorate.servers.zookeeper.server.server import Server
+from quorate.servers.zookeeper.tree import data_tree
+from quorate.servers.zookeeper.tree.data_tree import VERSIONS_SKIPPED, DataTree, TxnResult
+from quorate.servers.zookeeper.tree.digest import node_digest
 
 LOCAL = Id("ip", "127.0.0.1")
 ALICE = Id("digest", digest_id("alice:secret"))

@@ -8,15 +8,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.common.jute import INT, LONG, Reader, pack_buffer, pack_string
-from quorate.zookeeper.config.request_settings import RequestSettings
-from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, AclEntry, Id, pack_acl, read_acl
-from quorate.zookeeper.protocol.constants import Code, Event, Op, WatcherType
-from quorate.zookeeper.protocol.requests import RequestError
-from quorate.zookeeper.protocol.txns import Create, Delete, Record, SetAcl, SetData, Txn
-from quorate.zookeeper.server.auth import SUPER, digest_id
-from quorate.zookeeper.server.reads import READS
-from quorate.zookeeper.tree.data_tree import DataTree
-from quorate.zookeeper.tree.watches import event_frame
+from quorate.servers.zookeeper.config.request_settings import RequestSettings
+from quorate.servers.zookeeper.protocol.acl import OPEN_ACL, Acl, AclEntry, Id, pack_acl, read_acl
+from quorate.servers.zookeeper.protocol.constants import Code, Event, Op, WatcherType
+from quorate.servers.zookeeper.protocol.requests import RequestError
+from quorate.servers.zookeeper.protocol.txns import Create, Delete, Record, SetAcl, SetData, Txn
+from quorate.servers.zookeeper.server.auth import SUPER, digest_id
+from quorate.servers.zookeeper.server.reads import READS
+from quorate.servers.zookeeper.tree.data_tree import DataTree
+from quorate.servers.zookeeper.tree.watches import event_frame
 
 pytestmark = pytest.mark.slow
 

@@ -3,11 +3,11 @@
 import pytest
 from tests.unit.consensus.zab.test_reconfiguration import join, member
 
-from quorate.consensus.zab.configuration import TEXT_MAX, Configuration
-from quorate.zookeeper.config.member_config import MemberConfig
-from quorate.zookeeper.protocol.constants import Code
-from quorate.zookeeper.protocol.requests import ReconfigRequest, RequestError
-from quorate.zookeeper.server import reconfig
+from quorate.servers.consensus.zab.configuration import TEXT_MAX, Configuration
+from quorate.servers.zookeeper.config.member_config import MemberConfig
+from quorate.servers.zookeeper.protocol.constants import Code
+from quorate.servers.zookeeper.protocol.requests import ReconfigRequest, RequestError
+from quorate.servers.zookeeper.server import reconfig
 
 
 def prepare(joining: str | None = None, leaving: str | None = None, members: str | None = None) -> Configuration:

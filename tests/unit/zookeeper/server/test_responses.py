@@ -3,10 +3,10 @@
 import pytest
 
 from quorate.common.jute import INT, pack_string
-from quorate.zookeeper.protocol.acl import OPEN_ACL
-from quorate.zookeeper.protocol.constants import Code, Op
-from quorate.zookeeper.protocol.requests import RequestError
-from quorate.zookeeper.protocol.txns import (
+from quorate.servers.zookeeper.protocol.acl import OPEN_ACL
+from quorate.servers.zookeeper.protocol.constants import Code, Op
+from quorate.servers.zookeeper.protocol.requests import RequestError
+from quorate.servers.zookeeper.protocol.txns import (
     Check,
     CloseSession,
     Create,
@@ -19,8 +19,8 @@ from quorate.zookeeper.protocol.txns import (
     SetData,
     Txn,
 )
-from quorate.zookeeper.server.responses import reply_body, sync_body
-from quorate.zookeeper.tree.data_tree import DataTree, TxnResult
+from quorate.servers.zookeeper.server.responses import reply_body, sync_body
+from quorate.servers.zookeeper.tree.data_tree import DataTree, TxnResult
 
 END = b"\xff\xff\xff\xff\x01\xff\xff\xff\xff"
 

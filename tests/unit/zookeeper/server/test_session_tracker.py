@@ -5,10 +5,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.common.time_units import MILLISECOND
-from quorate.consensus.contract import NEVER
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper.protocol.constants import Code
-from quorate.zookeeper.server.session_tracker import LearnerSessions, SessionIds, SessionTracker, parse_touches
+from quorate.servers.consensus.contract import NEVER
+from quorate.servers.zookeeper.protocol.constants import Code
+from quorate.servers.zookeeper.server.session_tracker import LearnerSessions, SessionIds, SessionTracker, parse_touches
 
 TICK = 2000
 TICK_NS = TICK * MILLISECOND

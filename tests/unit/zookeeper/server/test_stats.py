@@ -6,8 +6,8 @@ from hypothesis import strategies as st
 
 from quorate.common.histogram import Histogram
 from quorate.common.time_units import MILLISECOND
-from quorate.zookeeper.protocol.constants import Op
-from quorate.zookeeper.server.stats import (
+from quorate.servers.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.server.stats import (
     AMOUNTS,
     COUNTERS,
     LATENCIES,

@@ -9,11 +9,11 @@ from tests.support.fake_connection import FakeConnection
 from tests.support.zookeeper_wire import path_watch_body, set_body
 
 from quorate.common.jute import pack_buffer, pack_string
-from quorate.zookeeper.config.request_settings import RequestSettings
-from quorate.zookeeper.config.sasl import NO_LOGINS, Logins
-from quorate.zookeeper.protocol.constants import Op
-from quorate.zookeeper.server.connection import PENDING_MAX, ClientConnection
-from quorate.zookeeper.server.server import Replication, Server
+from quorate.servers.zookeeper.config.request_settings import RequestSettings
+from quorate.servers.zookeeper.config.sasl import NO_LOGINS, Logins
+from quorate.servers.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.server.connection import PENDING_MAX, ClientConnection
+from quorate.servers.zookeeper.server.server import Replication, Server
 
 
 def request(op: int, body: bytes) -> bytes:

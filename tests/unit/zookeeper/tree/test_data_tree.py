@@ -12,9 +12,9 @@ from tests.unit.zookeeper.tree_history import (
     everything,
 )
 
-from quorate.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Id
-from quorate.zookeeper.protocol.constants import CONTAINER_OWNER, Code, Event, Op
-from quorate.zookeeper.protocol.txns import (
+from quorate.servers.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Id
+from quorate.servers.zookeeper.protocol.constants import CONTAINER_OWNER, Code, Event, Op
+from quorate.servers.zookeeper.protocol.txns import (
     Check,
     CloseSession,
     Create,
@@ -27,8 +27,8 @@ from quorate.zookeeper.protocol.txns import (
     SetData,
     Txn,
 )
-from quorate.zookeeper.tree.data_node import DataNode
-from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.servers.zookeeper.tree.data_node import DataNode
+from quorate.servers.zookeeper.tree.data_tree import DataTree
 
 
 class Events:

@@ -5,12 +5,12 @@ from zlib import crc32
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.zookeeper.protocol.acl import OPEN_ACL, READ_ACL
-from quorate.zookeeper.protocol.constants import Op
-from quorate.zookeeper.protocol.txns import Create, CreateSession, Txn
-from quorate.zookeeper.tree.data_node import DataNode
-from quorate.zookeeper.tree.data_tree import DataTree
-from quorate.zookeeper.tree.digest import node_digest
+from quorate.servers.zookeeper.protocol.acl import OPEN_ACL, READ_ACL
+from quorate.servers.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.txns import Create, CreateSession, Txn
+from quorate.servers.zookeeper.tree.data_node import DataNode
+from quorate.servers.zookeeper.tree.data_tree import DataTree
+from quorate.servers.zookeeper.tree.digest import node_digest
 
 longs = st.integers(-(1 << 63), (1 << 63) - 1)
 ints = st.integers(-(1 << 31), (1 << 31) - 1)

@@ -4,11 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.zookeeper.protocol.acl import OPEN_ACL
-from quorate.zookeeper.protocol.constants import Op
-from quorate.zookeeper.protocol.txns import Create, Delete, Record, SetData, Txn
-from quorate.zookeeper.tree.data_tree import DataTree
-from quorate.zookeeper.tree.quota import (
+from quorate.servers.zookeeper.protocol.acl import OPEN_ACL
+from quorate.servers.zookeeper.protocol.constants import Op
+from quorate.servers.zookeeper.protocol.txns import Create, Delete, Record, SetData, Txn
+from quorate.servers.zookeeper.tree.data_tree import DataTree
+from quorate.servers.zookeeper.tree.quota import (
     covering,
     exceeds,
     format_stats,

@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from quorate.common.jute import INT, Reader
-from quorate.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id
-from quorate.zookeeper.protocol.constants import Event, WatcherType
-from quorate.zookeeper.tree.watches import WatchManager, event_frame
+from quorate.servers.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id
+from quorate.servers.zookeeper.protocol.constants import Event, WatcherType
+from quorate.servers.zookeeper.tree.watches import WatchManager, event_frame
 
 
 class Client:

@@ -4,13 +4,13 @@ import json
 from collections.abc import Sequence
 
 from quorate.cli.commands.tool.common import Parser, run, write
-from quorate.inspection.errors import InspectionError, UnreachableError
-from quorate.inspection.kafka import KafkaClient
-from quorate.inspection.kafka.connections import address_of, check
-from quorate.kafka.log.meta_properties import id_text
-from quorate.kafka.network.client_rules import broker_versions
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.protocol.apis import VERSIONS
+from quorate.cluster.inspection.errors import InspectionError, UnreachableError
+from quorate.cluster.inspection.kafka import KafkaClient
+from quorate.cluster.inspection.kafka.connections import address_of, check
+from quorate.servers.kafka.client.rules import broker_versions
+from quorate.servers.kafka.log.meta_properties import id_text
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.protocol.apis import VERSIONS
 
 
 def broker_api_versions(words: Sequence[str]) -> int:

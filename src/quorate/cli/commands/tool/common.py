@@ -10,14 +10,14 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, Final, NoReturn, TypeVar
 
+from quorate.cluster.inspection.errors import InspectionError, NotFoundError, UnreachableError
+from quorate.cluster.inspection.kafka import ClientProperties, KafkaClient, read_client_properties, topics
 from quorate.common import properties
 from quorate.common.address import split_host_port
 from quorate.common.text_table import printable
 from quorate.common.time_units import MILLISECOND, MINUTE
 from quorate.errors import UsageError
-from quorate.inspection.errors import InspectionError, NotFoundError, UnreachableError
-from quorate.inspection.kafka import ClientProperties, KafkaClient, read_client_properties, topics
-from quorate.kafka.protocol import Api, Message
+from quorate.servers.kafka.protocol import Api, Message
 
 Value = TypeVar("Value")
 
@@ -106,7 +106,7 @@ def with_ports(connect_string: str) -> str:
 
 async def _registered_brokers(connect_string: str, protocol: str) -> str:
     """Return the addresses that ZooKeeper-mode brokers have registered for a security protocol."""
-    from quorate.inspection.zookeeper import ZooKeeperClient
+    from quorate.cluster.inspection.zookeeper import ZooKeeperClient
 
     async with ZooKeeperClient(with_ports(connect_string)) as client:
         try:

@@ -7,10 +7,10 @@ from functools import partial
 from typing import Final
 
 from quorate.cli.commands.tool.common import Parser, describe_configs, only_with, request_about, run, write
+from quorate.cluster.inspection.kafka import KafkaClient
+from quorate.cluster.inspection.kafka.topics import BROKER, TOPIC, alter_configs
 from quorate.errors import UsageError
-from quorate.inspection.kafka import KafkaClient
-from quorate.inspection.kafka.topics import BROKER, TOPIC, alter_configs
-from quorate.kafka.security.login import SCRAM_HASHES
+from quorate.servers.kafka.client.login import SCRAM_HASHES
 
 _TYPES: Final = ("topics", "brokers", "users")
 _SOURCES: Final = {

@@ -11,11 +11,11 @@ from typing import Final
 from quorate.cli import connection, output
 from quorate.cli.commands.tool.common import Parser, client_settings, connect, write
 from quorate.cli.connection import number, pair
+from quorate.cluster.inspection.kafka import KafkaClient, NewRecord, Record
+from quorate.cluster.inspection.kafka.connections import check
 from quorate.errors import UsageError
-from quorate.inspection.kafka import KafkaClient, NewRecord, Record
-from quorate.inspection.kafka.connections import check
-from quorate.kafka.protocol import Api
-from quorate.kafka.protocol.compression import NAMES
+from quorate.servers.kafka.protocol import Api
+from quorate.servers.kafka.protocol.compression import NAMES
 
 _PRINTED: Final = ("timestamp", "partition", "offset", "headers", "key", "value")
 _NOT_TUNING: Final = ("group.id", "auto.offset.reset", "isolation.level", "compression.type", "partitioner.class")

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from quorate.cli.commands import group as group_command
 from quorate.cli.commands.tool.common import Parser, connect, only_with, write
 from quorate.cli.connection import number
+from quorate.cluster.inspection.errors import InspectionError, NoOffsetError
+from quorate.cluster.inspection.kafka import Group, KafkaClient
 from quorate.errors import UsageError
-from quorate.inspection.errors import InspectionError, NoOffsetError
-from quorate.inspection.kafka import Group, KafkaClient
 
 
 def main(words: Sequence[str]) -> int:

@@ -7,9 +7,9 @@ from http.client import HTTPConnection, HTTPException
 
 from quorate.cli.commands.tool.common import Parser, connect, wait_for, with_ports
 from quorate.cli.connection import number
+from quorate.cluster.inspection.errors import UnreachableError
+from quorate.cluster.inspection.zookeeper import ZooKeeperClient
 from quorate.errors import UsageError
-from quorate.inspection.errors import UnreachableError
-from quorate.inspection.zookeeper import ZooKeeperClient
 
 
 def main(words: Sequence[str]) -> int:

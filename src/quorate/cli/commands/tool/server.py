@@ -10,17 +10,22 @@ from collections.abc import Sequence
 from quorate.cli.commands import kafka
 from quorate.cli.commands.tool.common import Parser, write
 from quorate.errors import UsageError
-from quorate.kafka.config import variables
-from quorate.kafka.config.listeners import BOOTSTRAP_SERVERS, VOTERS
-from quorate.kafka.config.server import ScramUser, ServerConfig
-from quorate.kafka.controller.quotas_and_credentials import ITERATIONS_MAX, ITERATIONS_MIN, MECHANISMS, scram_record
-from quorate.kafka.log.meta_properties import id_from
-from quorate.kafka.metadata.checkpoint import Voter
-from quorate.kafka.protocol import Message
-from quorate.kafka.storage_format import FormatPlan
-from quorate.node.kafka import directories
-from quorate.node.maintenance import format_kafka
 from quorate.runtime.disk.secret_files import restrict_umask
+from quorate.servers.kafka.config import variables
+from quorate.servers.kafka.config.listeners import BOOTSTRAP_SERVERS, VOTERS
+from quorate.servers.kafka.config.server import ScramUser, ServerConfig
+from quorate.servers.kafka.controller.quotas_and_credentials import (
+    ITERATIONS_MAX,
+    ITERATIONS_MIN,
+    MECHANISMS,
+    scram_record,
+)
+from quorate.servers.kafka.log.meta_properties import id_from
+from quorate.servers.kafka.metadata.checkpoint import Voter
+from quorate.servers.kafka.protocol import Message
+from quorate.servers.kafka.storage_format import FormatPlan
+from quorate.servers.node.kafka import directories
+from quorate.servers.node.maintenance import format_kafka
 
 _VOTER = re.compile(r"([0-9]{1,9})@(?:\[([^\]]+)\]|([^:]+)):([0-9]{1,5}):(.*)")
 

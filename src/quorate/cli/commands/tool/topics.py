@@ -10,12 +10,12 @@ from typing import Final
 
 from quorate.cli.commands.tool.common import Parser, connect, describe_configs, only_with, write
 from quorate.cli.connection import number, pair
+from quorate.cluster.inspection.errors import AlreadyExistsError, InspectionError, NotFoundError, UnreachableError
+from quorate.cluster.inspection.kafka import KafkaClient, Topic
+from quorate.cluster.inspection.kafka.connections import check
+from quorate.cluster.inspection.kafka.topics import TOPIC
 from quorate.errors import UsageError
-from quorate.inspection.errors import AlreadyExistsError, InspectionError, NotFoundError, UnreachableError
-from quorate.inspection.kafka import KafkaClient, Topic
-from quorate.inspection.kafka.connections import check
-from quorate.inspection.kafka.topics import TOPIC
-from quorate.kafka.protocol import Api, Message
+from quorate.servers.kafka.protocol import Api, Message
 
 _DEFAULT_SOURCE: Final = 5
 _FILTERS: Final = ("under-replicated-partitions", "unavailable-partitions")

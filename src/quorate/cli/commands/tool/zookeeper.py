@@ -11,11 +11,11 @@ from typing import Final
 
 from quorate.cli import connection, output
 from quorate.cli.commands.tool.common import TIMEOUT, Parser, with_ports, write
+from quorate.cluster.inspection.errors import AlreadyExistsError, NotEmptyError, NotFoundError, UnreachableError
+from quorate.cluster.inspection.zookeeper import ZooKeeperClient
 from quorate.common.address import join_host_port
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
-from quorate.inspection.errors import AlreadyExistsError, NotEmptyError, NotFoundError, UnreachableError
-from quorate.inspection.zookeeper import ZooKeeperClient
 
 _COMMANDS: Final = "ls PATH, get PATH, create PATH [DATA], set PATH DATA, delete PATH, deleteall PATH, quit"
 _WORD: Final = re.compile(r""""([^"]*)"|'([^']*)'|(\S+)""")
@@ -23,7 +23,7 @@ _WORD: Final = re.compile(r""""([^"]*)"|'([^']*)'|(\S+)""")
 
 
 def server(words: Sequence[str]) -> int:
-    from quorate.zookeeper.config import environment
+    from quorate.servers.zookeeper.config import environment
 
     parser = Parser("zkServer.sh", description="In the images, start-foreground [ZOO.CFG] starts the server.")
     parser.add_argument("action", choices=["status"])
@@ -47,7 +47,7 @@ def server(words: Sequence[str]) -> int:
 
 
 def initialize(words: Sequence[str]) -> int:
-    from quorate.node.maintenance import zookeeper_directory
+    from quorate.servers.node.maintenance import zookeeper_directory
 
     parser = Parser("zkServer-initialize.sh")
     parser.add_argument("--configfile", metavar="ZOO.CFG", help="default: the variables of ZooKeeper's images")

@@ -14,8 +14,8 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
-from quorate.kafka.network.client_rules import RETRIABLE, next_backoff
-from quorate.kafka.protocol import Api, ErrorCode, Message, batches
+from quorate.servers.kafka.client.rules import RETRIABLE, next_backoff
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message, batches
 from quorate.transactions.errors import (
     ConfigurationError,
     ConnectionBrokenError,

@@ -22,7 +22,7 @@ from typing import Any
 
 from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
 from quorate.errors import RemoteProtocolError, UsageError
-from quorate.kafka.network.client_rules import partition_for
+from quorate.servers.kafka.client.rules import partition_for
 from quorate.transactions.errors import ConfigurationError, ParticipantError, UnknownBranchError, VotedNoError, describe
 from quorate.transactions.executors.semaphore import Slots
 from quorate.transactions.gtid import Gtid, check_name

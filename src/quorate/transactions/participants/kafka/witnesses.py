@@ -7,7 +7,7 @@ decisions (``database_log.losses``). The topic's retention deletes these records
 """
 
 from quorate.common.time_units import MINUTE, SECOND
-from quorate.kafka.protocol import batches
+from quorate.servers.kafka.protocol import batches
 from quorate.transactions.errors import ConfigurationError, VotedNoError
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participants.kafka.client import BATCH_BYTES, Client

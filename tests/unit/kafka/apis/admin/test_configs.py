@@ -11,11 +11,11 @@ import pytest
 from tests.support.clock import Clock
 from tests.unit.kafka.network.fake_client import Client
 
-from quorate.kafka.apis.admin.alter_configs import AlterConfigsApis
-from quorate.kafka.apis.admin.describe_configs import DescribeConfigsApis
-from quorate.kafka.config import groups
-from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.metadata.image import (
+from quorate.servers.kafka.apis.admin.alter_configs import AlterConfigsApis
+from quorate.servers.kafka.apis.admin.describe_configs import DescribeConfigsApis
+from quorate.servers.kafka.config import groups
+from quorate.servers.kafka.config.server import Listener, ServerConfig
+from quorate.servers.kafka.metadata.image import (
     BROKER,
     BROKER_LOGGER,
     CLIENT_METRICS,
@@ -25,10 +25,10 @@ from quorate.kafka.metadata.image import (
     MetadataImage,
     TopicImage,
 )
-from quorate.kafka.metadata.interfaces import ResponseCallback
-from quorate.kafka.network.dispatch import Dispatcher
-from quorate.kafka.network.socket_server import SocketServer
-from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message, decode_response, encode_request
+from quorate.servers.kafka.metadata.interfaces import ResponseCallback
+from quorate.servers.kafka.network.dispatch import Dispatcher
+from quorate.servers.kafka.network.socket_server import SocketServer
+from quorate.servers.kafka.protocol import Api, ErrorCode, KafkaError, Message, decode_response, encode_request
 
 pytestmark = pytest.mark.slow
 
@@ -267,7 +267,7 @@ def test_rejected_resource_does_not_affect_the_others() -> None:
 
 @pytest.fixture
 def logger() -> Iterator[logging.Logger]:
-    found = logging.getLogger("quorate.kafka.apis.admin.test")
+    found = logging.getLogger("quorate.servers.kafka.apis.admin.test")
     yield found
     found.setLevel(logging.NOTSET)
 

@@ -8,9 +8,9 @@ from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, fetch, produce, values
 
 from quorate.common.disk import Truncate, Write
-from quorate.kafka.log.file_names import LOG, parse_future, path_of
-from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.replication import log_dirs
+from quorate.servers.kafka.log.file_names import LOG, parse_future, path_of
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.replication import log_dirs
 
 pytestmark = pytest.mark.slow
 

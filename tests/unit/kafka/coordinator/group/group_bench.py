@@ -4,10 +4,10 @@ from random import Random
 from typing import Any
 
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.coordinator.group.classic.events import JoinRequest, SendResponse, StoreGroup
-from quorate.kafka.coordinator.group.classic.group import ClassicGroup
-from quorate.kafka.coordinator.group.settings import GroupSettings
-from quorate.kafka.protocol import ErrorCode, KafkaError, Message
+from quorate.servers.kafka.coordinator.group.classic.events import JoinRequest, SendResponse, StoreGroup
+from quorate.servers.kafka.coordinator.group.classic.group import ClassicGroup
+from quorate.servers.kafka.coordinator.group.settings import GroupSettings
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError, Message
 
 DEFAULTS = {
     "group.min.session.timeout.ms": 6_000,

@@ -5,7 +5,7 @@ from typing import Any
 from tests.unit.kafka.coordinator.coordinator_bench import Call, error
 from tests.unit.kafka.coordinator.transaction.transaction_bench import TransactionBench, identity
 
-from quorate.kafka.protocol import Api, ErrorCode, Message, pack, unpack
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message, pack, unpack
 
 
 def commit(

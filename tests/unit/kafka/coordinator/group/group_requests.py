@@ -6,7 +6,7 @@ from typing import Any
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.coordinator.group.group_bench import subscription
 
-from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
 
 
 def create(client: Client, topic: str, partitions: int = 1) -> None:

@@ -4,7 +4,7 @@ import pytest
 from tests.unit.kafka.coordinator.group.group_bench import Bench, subscription
 
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.protocol import ErrorCode, KafkaError
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError
 
 
 def test_first_rebalance_waits_for_the_initial_delay() -> None:

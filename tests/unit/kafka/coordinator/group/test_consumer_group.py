@@ -20,13 +20,13 @@ from tests.unit.kafka.coordinator.group.group_requests import (
 )
 
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.coordinator.group.consumer import records
-from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, PartitionSet
-from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, GroupChanges, MemberHeartbeat
-from quorate.kafka.coordinator.group.consumer.members import ConsumerGroupMember
-from quorate.kafka.coordinator.group.consumer.topics import TopicResolver, matcher
-from quorate.kafka.metadata.image import MetadataDelta, MetadataImage, TopicImage
-from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.servers.kafka.coordinator.group.consumer import records
+from quorate.servers.kafka.coordinator.group.consumer.assignors import ASSIGNORS, PartitionSet
+from quorate.servers.kafka.coordinator.group.consumer.group import ConsumerGroup, GroupChanges, MemberHeartbeat
+from quorate.servers.kafka.coordinator.group.consumer.members import ConsumerGroupMember
+from quorate.servers.kafka.coordinator.group.consumer.topics import TopicResolver, matcher
+from quorate.servers.kafka.metadata.image import MetadataDelta, MetadataImage, TopicImage
+from quorate.servers.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 pytestmark = pytest.mark.slow
 

@@ -8,13 +8,13 @@ from tests.unit.kafka.coordinator.coordinator_bench import set_leaders
 from tests.unit.kafka.coordinator.group.test_consumer_group import SESSION, Bench
 
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.coordinator.group.consumer import records
-from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet
-from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, GroupChanges, MemberHeartbeat
-from quorate.kafka.coordinator.group.consumer.members import ClassicMemberMetadata, ConsumerGroupMember
-from quorate.kafka.coordinator.group.consumer.topics import MemberAcls
-from quorate.kafka.metadata.image import MetadataDelta
-from quorate.kafka.protocol import ErrorCode, KafkaError, pack
+from quorate.servers.kafka.coordinator.group.consumer import records
+from quorate.servers.kafka.coordinator.group.consumer.assignors import PartitionSet
+from quorate.servers.kafka.coordinator.group.consumer.group import ConsumerGroup, GroupChanges, MemberHeartbeat
+from quorate.servers.kafka.coordinator.group.consumer.members import ClassicMemberMetadata, ConsumerGroupMember
+from quorate.servers.kafka.coordinator.group.consumer.topics import MemberAcls
+from quorate.servers.kafka.metadata.image import MetadataDelta
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError, pack
 
 CLASSIC = ClassicMemberMetadata(10_000, (("range", b"\0\0"),))
 

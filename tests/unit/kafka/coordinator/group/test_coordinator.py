@@ -16,8 +16,8 @@ from tests.unit.kafka.coordinator.group.group_requests import (
     sync,
 )
 
-from quorate.kafka.coordinator.internal_topics import partition_of
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.coordinator.internal_topics import partition_of
+from quorate.servers.kafka.protocol import Api, ErrorCode
 
 pytestmark = pytest.mark.slow
 

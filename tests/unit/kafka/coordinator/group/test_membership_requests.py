@@ -17,8 +17,8 @@ from tests.unit.kafka.coordinator.group.group_calls import (
     sync,
 )
 
-from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.coordinator.internal_topics import OFFSETS_TOPIC
+from quorate.servers.kafka.protocol import Api, ErrorCode
 
 pytestmark = pytest.mark.slow
 

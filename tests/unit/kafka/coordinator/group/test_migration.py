@@ -7,7 +7,7 @@ import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.coordinator.group.group_requests import consumer_heartbeat, coordinator, create
 
-from quorate.kafka.protocol import Api, ErrorCode, Message, pack, unpack
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message, pack, unpack
 
 
 class ClassicConsumer:

@@ -13,10 +13,10 @@ from tests.unit.kafka.coordinator.group.group_calls import (
 )
 from tests.unit.kafka.coordinator.transaction.transaction_bench import add_offsets, end
 
-from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC
-from quorate.kafka.coordinator.transaction.metadata import EMPTY
-from quorate.kafka.protocol import ErrorCode
-from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL
+from quorate.servers.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC
+from quorate.servers.kafka.coordinator.transaction.metadata import EMPTY
+from quorate.servers.kafka.protocol import ErrorCode
+from quorate.servers.kafka.protocol.batches import CONTROL, TRANSACTIONAL
 
 FIRST = [{"name": "t", "partition_indexes": [0]}]
 

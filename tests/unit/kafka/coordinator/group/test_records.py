@@ -6,11 +6,11 @@ import pytest
 
 from quorate.common.java_hashes import java_hash
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.coordinator.group import records
-from quorate.kafka.coordinator.group.offsets import CommittedOffset, OffsetStore
-from quorate.kafka.coordinator.group.subscription import all_subscribed_topics, subscribed_topics
-from quorate.kafka.coordinator.internal_topics import partition_of
-from quorate.kafka.protocol import pack
+from quorate.servers.kafka.coordinator.group import records
+from quorate.servers.kafka.coordinator.group.offsets import CommittedOffset, OffsetStore
+from quorate.servers.kafka.coordinator.group.subscription import all_subscribed_topics, subscribed_topics
+from quorate.servers.kafka.coordinator.internal_topics import partition_of
+from quorate.servers.kafka.protocol import pack
 
 pytestmark = pytest.mark.slow
 

@@ -18,13 +18,13 @@ from tests.unit.kafka.coordinator.group.group_calls import (
 )
 from tests.unit.kafka.coordinator.transaction.transaction_bench import end
 
-from quorate.kafka.coordinator.group import records
-from quorate.kafka.coordinator.group.offsets import CommittedOffset
-from quorate.kafka.coordinator.group.shard import GROUPS_PER_TURN
-from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC
-from quorate.kafka.coordinator.transaction.metadata import EMPTY
-from quorate.kafka.metadata.image import MetadataDelta, TopicImage
-from quorate.kafka.protocol import ErrorCode, unpack
+from quorate.servers.kafka.coordinator.group import records
+from quorate.servers.kafka.coordinator.group.offsets import CommittedOffset
+from quorate.servers.kafka.coordinator.group.shard import GROUPS_PER_TURN
+from quorate.servers.kafka.coordinator.internal_topics import OFFSETS_TOPIC
+from quorate.servers.kafka.coordinator.transaction.metadata import EMPTY
+from quorate.servers.kafka.metadata.image import MetadataDelta, TopicImage
+from quorate.servers.kafka.protocol import ErrorCode, unpack
 
 
 def old_offset(group: str, topic: str = "t", partition: int = 0) -> tuple[bytes, bytes]:

@@ -3,7 +3,7 @@
 import pytest
 from tests.unit.kafka.coordinator.group.group_bench import Bench, subscription
 
-from quorate.kafka.protocol import ErrorCode
+from quorate.servers.kafka.protocol import ErrorCode
 
 
 def group(bench: Bench, **more: object) -> dict[str, str]:

@@ -8,8 +8,8 @@ from tests.unit.kafka.coordinator.group.group_requests import committed, coordin
 from tests.unit.kafka.coordinator.transaction.transactional_client import Producer, read, start_cluster
 
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.coordinator.internal_topics import partition_of
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.coordinator.internal_topics import partition_of
+from quorate.servers.kafka.protocol import Api, ErrorCode
 
 
 @pytest.mark.parametrize("bumps_epoch", [False, True])

@@ -7,8 +7,8 @@ from tests.unit.kafka.client_requests import create
 from tests.unit.kafka.coordinator.transaction.test_held_requests import coordinator_id
 from tests.unit.kafka.coordinator.transaction.transactional_client import Producer, start_cluster
 
-from quorate.kafka.coordinator.internal_topics import STATE_TOPIC
-from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.servers.kafka.coordinator.internal_topics import STATE_TOPIC
+from quorate.servers.kafka.protocol import Api, ErrorCode, Message
 
 Outcome = Callable[[], set[int] | None]
 

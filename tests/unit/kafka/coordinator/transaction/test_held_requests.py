@@ -8,13 +8,13 @@ from tests.unit.kafka.client_requests import create
 from tests.unit.kafka.coordinator.transaction.transactional_client import Producer, read, start_cluster
 
 from quorate.common.time_units import MILLISECOND
-from quorate.kafka.coordinator.internal_topics import STATE_TOPIC
-from quorate.kafka.coordinator.transaction import shard
-from quorate.kafka.coordinator.transaction.metadata import STATE_NAMES, unpack_state
-from quorate.kafka.protocol import Api, ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import batches, records
-from quorate.kafka.replication.partition import Partition
-from quorate.kafka.timings import VERIFICATION_BACKOFF
+from quorate.servers.kafka.coordinator.internal_topics import STATE_TOPIC
+from quorate.servers.kafka.coordinator.transaction import shard
+from quorate.servers.kafka.coordinator.transaction.metadata import STATE_NAMES, unpack_state
+from quorate.servers.kafka.protocol import Api, ErrorCode, KafkaError
+from quorate.servers.kafka.protocol.batches import batches, records
+from quorate.servers.kafka.replication.partition import Partition
+from quorate.servers.kafka.timings import VERIFICATION_BACKOFF
 
 pytestmark = pytest.mark.slow
 

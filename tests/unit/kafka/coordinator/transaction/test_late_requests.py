@@ -8,11 +8,11 @@ from tests.unit.kafka.client_requests import batch, begin_produce, create, produ
 from tests.unit.kafka.coordinator.transaction.transaction_states import PARTITIONS, error_code, state
 from tests.unit.kafka.coordinator.transaction.transactional_client import Producer, read, start_cluster
 
-from quorate.kafka.coordinator.transaction import transitions
-from quorate.kafka.coordinator.transaction.metadata import COMPLETE_ABORT, EPOCH_MAX
-from quorate.kafka.coordinator.transaction_verification import AddPartitionsToTxnManager
-from quorate.kafka.protocol import Api, ErrorCode
-from quorate.kafka.protocol.batches import TRANSACTIONAL
+from quorate.servers.kafka.coordinator.transaction import transitions
+from quorate.servers.kafka.coordinator.transaction.metadata import COMPLETE_ABORT, EPOCH_MAX
+from quorate.servers.kafka.coordinator.transaction_verification import AddPartitionsToTxnManager
+from quorate.servers.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.protocol.batches import TRANSACTIONAL
 
 
 def start_producer(bumps_epoch: bool = False) -> tuple[Producer, Client]:

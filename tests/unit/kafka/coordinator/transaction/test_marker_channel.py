@@ -6,11 +6,11 @@ import pytest
 from tests.support.kafka_nodes import Nodes
 from tests.unit.kafka.coordinator.coordinator_bench import broker_config, set_leaders
 
-from quorate.kafka.coordinator.broker_client import BrokerClient
-from quorate.kafka.coordinator.transaction.marker_channel import PendingCompleteTxn, TransactionMarkerChannel
-from quorate.kafka.metadata.image import MetadataImage
-from quorate.kafka.network.purgatory import Purgatory
-from quorate.kafka.protocol import ErrorCode, Message
+from quorate.servers.kafka.coordinator.broker_client import BrokerClient
+from quorate.servers.kafka.coordinator.transaction.marker_channel import PendingCompleteTxn, TransactionMarkerChannel
+from quorate.servers.kafka.metadata.image import MetadataImage
+from quorate.servers.kafka.network.purgatory import Purgatory
+from quorate.servers.kafka.protocol import ErrorCode, Message
 
 
 class Bench:

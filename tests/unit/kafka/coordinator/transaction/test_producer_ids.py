@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from tests.unit.kafka.coordinator.transaction.transaction_states import error_code
 
-from quorate.kafka.coordinator.transaction.producer_ids import PREFETCH_THRESHOLD, ProducerIdManager
-from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.servers.kafka.coordinator.transaction.producer_ids import PREFETCH_THRESHOLD, ProducerIdManager
+from quorate.servers.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 
 class Controllers:

@@ -13,10 +13,16 @@ from tests.unit.kafka.coordinator.transaction.transaction_bench import (
     verify,
 )
 
-from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC, partition_of
-from quorate.kafka.coordinator.shards import KEY_MAX
-from quorate.kafka.coordinator.transaction.metadata import COMPLETE_COMMIT, EMPTY, EPOCH_MAX, ONGOING, unpack_state
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC, partition_of
+from quorate.servers.kafka.coordinator.shards import KEY_MAX
+from quorate.servers.kafka.coordinator.transaction.metadata import (
+    COMPLETE_COMMIT,
+    EMPTY,
+    EPOCH_MAX,
+    ONGOING,
+    unpack_state,
+)
+from quorate.servers.kafka.protocol import Api, ErrorCode
 
 
 def test_invalid_requests_are_rejected_and_write_nothing() -> None:

@@ -14,8 +14,8 @@ from tests.unit.kafka.coordinator.transaction.transaction_bench import (
     list_all,
 )
 
-from quorate.kafka.coordinator.internal_topics import STATE_TOPIC
-from quorate.kafka.coordinator.transaction.metadata import (
+from quorate.servers.kafka.coordinator.internal_topics import STATE_TOPIC
+from quorate.servers.kafka.coordinator.transaction.metadata import (
     COMPLETE_COMMIT,
     EMPTY,
     EPOCH_MAX,
@@ -26,11 +26,11 @@ from quorate.kafka.coordinator.transaction.metadata import (
     TransactionMetadata,
     transaction_key,
 )
-from quorate.kafka.coordinator.transaction.operation import OperationContext, TransactionOperation
-from quorate.kafka.coordinator.transaction.shard import TransactionShard
-from quorate.kafka.coordinator.turn_queue import TurnQueue
-from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL
+from quorate.servers.kafka.coordinator.transaction.operation import OperationContext, TransactionOperation
+from quorate.servers.kafka.coordinator.transaction.shard import TransactionShard
+from quorate.servers.kafka.coordinator.turn_queue import TurnQueue
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError
+from quorate.servers.kafka.protocol.batches import CONTROL, TRANSACTIONAL
 
 
 def expiring(*replicated: str) -> TransactionBench:
@@ -143,7 +143,7 @@ def test_unused_id_expires_and_stays_deleted() -> None:
 
 @pytest.mark.parametrize("resigns", [False, True])
 def test_ids_expire_in_turns(resigns: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.kafka.coordinator.transaction.shard.IDS_PER_TURN", 2)
+    monkeypatch.setattr("quorate.servers.kafka.coordinator.transaction.shard.IDS_PER_TURN", 2)
     bench = TransactionBench(
         transactional_id_expiration_ms=1000, transaction_remove_expired_transaction_cleanup_interval_ms=2000
     )

@@ -6,8 +6,8 @@ The error codes are Kafka's. The rows for ``transaction.version`` 2 were observe
 import pytest
 from tests.unit.kafka.coordinator.transaction.transaction_states import PARTITIONS, error_code, state
 
-from quorate.kafka.coordinator.transaction import timeouts, transitions
-from quorate.kafka.coordinator.transaction.metadata import (
+from quorate.servers.kafka.coordinator.transaction import timeouts, transitions
+from quorate.servers.kafka.coordinator.transaction.metadata import (
     COMPLETE_ABORT,
     COMPLETE_COMMIT,
     EMPTY,
@@ -19,7 +19,7 @@ from quorate.kafka.coordinator.transaction.metadata import (
     transaction_key,
     unpack_state,
 )
-from quorate.kafka.protocol import ErrorCode, pack, unpack
+from quorate.servers.kafka.protocol import ErrorCode, pack, unpack
 
 
 def test_transaction_metadata_round_trip() -> None:

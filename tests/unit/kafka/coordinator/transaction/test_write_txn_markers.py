@@ -3,9 +3,9 @@
 import pytest
 from tests.unit.kafka.coordinator.coordinator_bench import Call, CoordinatorBench, error, error_codes
 
-from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC
-from quorate.kafka.protocol import Api, ErrorCode
-from quorate.kafka.protocol.batches import TRANSACTIONAL
+from quorate.servers.kafka.coordinator.internal_topics import OFFSETS_TOPIC
+from quorate.servers.kafka.protocol import Api, ErrorCode
+from quorate.servers.kafka.protocol.batches import TRANSACTIONAL
 
 
 def marker(

@@ -7,8 +7,8 @@ from typing import Any
 
 from tests.unit.kafka.coordinator.coordinator_bench import Call, CoordinatorBench
 
-from quorate.kafka.coordinator.internal_topics import STATE_TOPIC
-from quorate.kafka.coordinator.transaction.metadata import (
+from quorate.servers.kafka.coordinator.internal_topics import STATE_TOPIC
+from quorate.servers.kafka.coordinator.transaction.metadata import (
     ONGOING,
     PREPARE_ABORT,
     PREPARE_COMMIT,
@@ -17,7 +17,7 @@ from quorate.kafka.coordinator.transaction.metadata import (
     transaction_key,
     unpack_state,
 )
-from quorate.kafka.protocol import Api, Message
+from quorate.servers.kafka.protocol import Api, Message
 
 
 def identity(name: str | None = "x", producer: int = 7, epoch: int = 3) -> Message:

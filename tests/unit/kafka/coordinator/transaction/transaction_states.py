@@ -4,12 +4,12 @@ from typing import Any
 
 import pytest
 
-from quorate.kafka.coordinator.transaction.metadata import (
+from quorate.servers.kafka.coordinator.transaction.metadata import (
     EMPTY,
     ONGOING,
     TransactionMetadata,
 )
-from quorate.kafka.protocol import ErrorCode, KafkaError
+from quorate.servers.kafka.protocol import ErrorCode, KafkaError
 
 PARTITIONS = frozenset({("t", 0), ("t", 2), ("u", 1)})
 

@@ -1,0 +1,1 @@
+"""The errors of Consul's HTTP API, and the decoding of its JSON bodies."""

@@ -1,0 +1,1 @@
+"""The network layer: the socket server, request dispatch, SASL, quotas and the purgatory."""

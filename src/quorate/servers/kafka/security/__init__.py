@@ -1,0 +1,1 @@
+"""Authorization with ACLs, principals from certificates, and OAUTHBEARER tokens."""
