@@ -10,7 +10,6 @@ from quorate.errors import UsageError
 from quorate.faults.adapter import Adapter, Protocol
 from quorate.faults.request import SUCCESS, Request, RequestOutcome
 from quorate.servers.kafka.client.network_client import SASL_CORRELATION_ID
-from quorate.servers.kafka.metadata.image import MetadataImage
 from quorate.servers.kafka.protocol import (
     Api,
     ErrorCode,
@@ -127,14 +126,14 @@ class KafkaAdapter(Adapter[KafkaRequest]):
 
     Args:
         topics: The names of topic ids. The adapters of a process share it, and fill it from Metadata responses.
-        image: The broker's metadata, if it runs in this process. A client may have learned its topic ids from another
-            broker.
+        broker_topic: Looks up a topic id in the broker's metadata, if the broker runs in this process. A client may
+            have learned its topic ids from another broker.
     """
 
     service = "kafka"
 
-    def __init__(self, topics: dict[object, str], image: MetadataImage | None = None) -> None:
-        self._topics, self._image = topics, image
+    def __init__(self, topics: dict[object, str], broker_topic: Callable[[bytes], str | None] | None = None) -> None:
+        self._topics, self._broker_topic = topics, broker_topic
         self._committed: list[Message] = []
         """The offsets of the last commit. An idle Java consumer commits the same ones again and again."""
 
@@ -197,14 +196,13 @@ class KafkaAdapter(Adapter[KafkaRequest]):
                         topic = name if selector == "topic" else topic
 
     def _topic(self, topic_id: Any) -> str:
-        if self._image is not None and topic_id in self._image.topic_ids:
-            return self._image.topic_ids[topic_id].name
-        return self._topics.get(topic_id, "")
+        name = self._broker_topic(topic_id) if self._broker_topic else None
+        return name or self._topics.get(topic_id, "")
 
     def outcome(self, request: KafkaRequest, response: bytes) -> RequestOutcome:
         header, operation = request.header, request.operation
         fields = decode_response(header.api, header.version, response[4:])[1]
-        if operation == "Metadata" and header.version >= 10 and self._image is None:
+        if operation == "Metadata" and header.version >= 10 and self._broker_topic is None:
             self._topics.update((row["topic_id"], row["name"]) for row in fields["topics"] if not row["error_code"])
         if operation in ("JoinGroup", "ConsumerGroupHeartbeat"):
             request.sessions = _memberships(request.fields, fields)

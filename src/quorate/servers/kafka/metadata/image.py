@@ -153,6 +153,10 @@ class MetadataImage:
         """Take over the contents of ``other``, which must not be used afterwards."""
         vars(self).update(vars(other))
 
+    def topic_name(self, topic_id: bytes) -> str | None:
+        found = self.topic_ids.get(topic_id)
+        return found.name if found is not None else None
+
     def partition(self, topic: str, partition: int) -> PartitionState | None:
         found = self.topics.get(topic)
         return found.partitions[partition] if found is not None and 0 <= partition < len(found.partitions) else None

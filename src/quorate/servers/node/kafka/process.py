@@ -110,7 +110,7 @@ class KafkaProcess:
                 from quorate.faults.protocols.kafka import KafkaAdapter
                 from quorate.servers.node.kafka.leader_reporter import LeaderReporter
 
-                adapter = partial(KafkaAdapter, {}, self.node.metadata.image)
+                adapter = partial(KafkaAdapter, {}, self.node.metadata.image.topic_name)
                 Injector(env.interception).intercept((listener.port for listener in config.listeners), adapter)
                 self.node.metadata.listen(LeaderReporter(config.node_id, self._report_election))
             if config.metrics is not None:
