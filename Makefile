@@ -3,9 +3,9 @@
 # make demo        watch the seven mechanisms work and survive faults (ARGS="paxos --step --lang zh")
 # make shop        let the search find two bugs in the README's shop, and none once they are fixed
 # make test-unit   run the unit tests
-# make test        run the unit, simulation and integration tests (ARGS="tests/unit/kafka -k isr" selects others)
+# make test        run the unit, simulation and integration tests (ARGS="tests/servers/unit/kafka -k isr" selects others)
 # make test-all    run every tier but soak: also test-slow, test-simulation, test-compiled, test-compat,
-#                  test-faults and test-mutation
+#                  test-faults and test-mutation (AREAS="explore libraries" runs only these folders of tests/)
 # make test-databases  run the transaction tests on MySQL 8.4, MySQL 9 and PostgreSQL 18; `make soak` ends with it
 # make test-long   run every case that CI leaves out of its matrices; `make soak` runs a sample
 # make record      record the responses of the pinned originals again (ARGS=FILE); `make test-originals` checks them
@@ -24,23 +24,26 @@ VENV := .venv
 BIN := $(VENV)/bin
 PIP := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-input
 ARGS ?=
+# The search comes first, because its test files take longest.
+AREAS ?= explore libraries tools servers
 MINUTES ?= 60
 DATABASES ?= mysql-8.4 mysql-9,postgresql-18
 
 PYTEST := $(BIN)/python -m pytest
-TESTS := tests/integration tests/simulation tests/unit
+# The folders of the given tiers, in all of AREAS.
+folders = $(wildcard $(foreach tier,$1,$(AREAS:%=tests/%/$(tier))))
 FAST := -m "not soak and not compat and not slow"
 # The tests of every service, and what else runs their code in a user's installation.
-COMPILED_TESTS := $(addprefix tests/integration/,kafka zookeeper kv consul registry sentinel consensus node) \
-	$(addprefix tests/integration/transactions/,test_kv_participant.py test_zookeeper_log.py) \
-	tests/simulation/test_every_protocol.py::test_fixed_seed_violates_no_invariant
+COMPILED_TESTS := $(addprefix tests/servers/integration/,kafka zookeeper kv consul registry sentinel consensus node) \
+	$(addprefix tests/libraries/integration/transactions/,test_kv_participant.py test_zookeeper_log.py) \
+	tests/servers/simulation/test_every_protocol.py::test_fixed_seed_violates_no_invariant
 # CI runs the fast ones, and those of the compiled disk code, metrics, checks and requests. `make soak` runs all.
 COMPILED_SLICE := not slow or test_log_recovery or test_deletions or test_metrics.py or test_check_runner \
 	or test_clients.py or test_security.py or test_validation.py or test_kazoo_recipes.py or test_pipelining.py \
 	or test_kv.py or test_reference_cycles.py
 # The modules of the standard library whose contents differ on macOS.
 SYSTEM_MODULES := ctypes|errno|fcntl|mmap|os|resource|select|selectors|signal|socket|stat|sys|termios|time
-RECORDED_TESTS := tests/compat tests/integration
+RECORDED_TESTS := $(call folders,compat integration)
 # macOS has no nproc.
 CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # The tests of one file share their servers, and they wait for them about half of the time.
@@ -51,9 +54,9 @@ CPU_BOUND := -n $(CPUS) --dist worksteal
 SHORT = --quiet --tb=short --disable-warnings -o console_output_style=classic --report build/reports/$@.txt
 TIERS := test-unit test test-slow test-simulation test-compiled test-compat test-faults test-mutation test-databases \
 	test-originals record test-long
-TRANSACTIONS := $(foreach tier,integration compat faults faults/chaos,tests/$(tier)/transactions)
-TRANSACTION_MATRICES := tests/compat/transactions \
-	$(addprefix tests/faults/chaos/transactions/,test_crash_points.py test_random_faults.py)
+TRANSACTIONS := $(foreach tier,integration compat faults faults/chaos,tests/libraries/$(tier)/transactions)
+TRANSACTION_MATRICES := tests/libraries/compat/transactions \
+	$(addprefix tests/libraries/faults/chaos/transactions/,test_crash_points.py test_random_faults.py)
 
 # pytest caches its rewritten assertions, even if the environment tells Python not to write bytecode.
 $(TIERS) soak coverage mutants: export PYTHONDONTWRITEBYTECODE =
@@ -107,32 +110,32 @@ deps-test deps-compile deps-compat deps-faults deps-mutation deps-images: $(VENV
 	@scripts/deps/install $(@:deps-%=%)
 
 test-unit:
-	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),tests/unit)
+	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),$(call folders,unit))
 
 # The compiler works while the packages are downloaded.
 test: $(VENV)/runtime.stamp
 	@$(MAKE) -s bytecode & $(MAKE) -s deps-test; status=$$?; wait $$! && exit $$status
 	@$(MAKE) -s $(VENV)/$(if $(ARGS),slow,collected).stamp
-	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),$(FAST_WORKERS) $(FAST) $(TESTS))
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),$(FAST_WORKERS) $(FAST) $(call folders,integration simulation unit))
 
 test-slow:
-	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and slow and not compat" tests/integration tests/unit)
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and slow and not compat" $(call folders,integration unit))
 
 test-simulation:
-	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),-m "not soak and slow" tests/simulation)
+	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),-m "not soak and slow" $(call folders,simulation))
 
 test-compiled:
 	@QUORATE_BUILD=full $(PYTEST) $(SHORT) $(BY_FILE) -m "not soak and not compat and not patches" \
 		$(or $(ARGS),-k "$(COMPILED_SLICE)" $(COMPILED_TESTS))
 
 test-compat:
-	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and compat" tests/compat tests/integration)
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and compat" $(call folders,compat integration))
 
 test-faults:
-	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),tests/faults)
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),$(call folders,faults))
 
 test-mutation:
-	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),tests/mutation)
+	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),$(call folders,mutation))
 
 test-all: test test-slow test-simulation test-compiled test-compat test-faults test-mutation
 
@@ -162,7 +165,7 @@ test-databases:
 coverage:
 	@$(BIN)/python -m compileall -q tests/support/measurement
 	$(if $(ARGS),,rm -rf build/coverage)
-	scripts/coverage $(BY_FILE) $(or $(ARGS),tests/integration tests/compat tests/faults)
+	scripts/coverage $(BY_FILE) $(or $(ARGS),$(call folders,integration compat faults))
 
 lint: $(VENV)/lint.stamp
 	$(BIN)/ruff check .
@@ -213,7 +216,8 @@ $(VENV)/%.stamp: requirements/%.txt requirements/demo.txt requirements/test.txt 
 $(VENV)/collected.stamp: $(VENV)/test.stamp
 	@echo "Compiling the tests"
 	@collect() { $(PYTEST) --collect-only -qq $(FAST) "$$@"; }; \
-		{ collect tests/unit --ignore tests/unit/kafka & collect tests/unit/kafka tests/integration tests/simulation; wait; } >/dev/null
+		{ collect tests/*/unit --ignore tests/servers/unit/kafka & \
+		collect tests/servers/unit/kafka tests/*/integration tests/*/simulation; wait; } >/dev/null
 	@touch $@
 
 clean:

@@ -18,8 +18,8 @@ from statistics import median
 from typing import NamedTuple
 from xml.etree import ElementTree
 
+from tests.explore.support.scenarios import EXPLORE, environment
 from tests.support.processes import ROOT
-from tests.support.scenarios import EXPLORE, environment
 
 
 class Application(NamedTuple):

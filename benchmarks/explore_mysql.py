@@ -14,9 +14,9 @@ import time
 from pathlib import Path
 from statistics import median
 
-from tests.support.mysql_recipes import port_recipe
+from tests.explore.support.mysql_recipes import port_recipe
+from tests.explore.support.scenarios import explore
 from tests.support.processes import ROOT
-from tests.support.scenarios import explore
 
 RECIPE = "sql_stale_row_saved"
 SERVICES = ["postgres", "mysql", "mariadb"]

@@ -53,7 +53,13 @@ os.environ["GOFLAGS"] = os.environ.get("GOFLAGS", "") + " '-gcflags=all=-N -l -d
 # Most conditions connect to a server, which slows down the server that they wait for.
 processes.POLL_MAX_SECONDS = 0.05
 
-CPU_BOUND_TIERS = ("tests/simulation/", "tests/mutation/", "tests/soak/")
+CPU_BOUND_TIERS = ("simulation", "mutation", "soak")
+
+
+def tier(item: pytest.Item) -> str:
+    """Return the tier of a test, whose file is in ``tests/<area>/<tier>/``."""
+    return item.nodeid.split("/")[2]
+
 
 UMASK = os.umask(0o022)
 os.umask(UMASK)
@@ -115,7 +121,7 @@ def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
     for name in GUARDED:
         logging.getLogger(name).addFilter(_note_internal_error)
     yield
-    simulated = "/test_seeds.py" in item.nodeid or item.nodeid.startswith(("tests/mutation/", "tests/soak/"))
+    simulated = "/test_seeds.py" in item.nodeid or tier(item) in ("mutation", "soak")
     if _internal_errors and item.get_closest_marker("planted_bugs") is None and not simulated:
         raise AssertionError(f"internal error: {logging.Formatter().format(_internal_errors[0])}")
 
@@ -146,7 +152,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.nodeid.startswith("tests/compat/"):
+    if tier(item) == "compat":
         item.add_marker(pytest.mark.compat)
 
 
@@ -154,7 +160,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run after the deselection of tests."""
     for item in items:
-        if item.nodeid.startswith(CPU_BOUND_TIERS):
+        if tier(item) in CPU_BOUND_TIERS:
             item.add_marker(pytest.mark.timeout(1200))
     if BUDGET is not None:
         BUDGET.order(items)

@@ -21,7 +21,7 @@ jobs:
         run: |
           .venv/bin/pip install --force-reinstall --no-deps dist/*.whl
           .venv/bin/pip install --constraint requirements/test.txt -r requirements/demo.txt py-consul py-eureka-client
-          .venv/bin/python tests/compat/packaging/smoke.py
+          .venv/bin/python tests/tools/compat/packaging/smoke.py
       - uses: actions/upload-artifact@v5
         with:
           name: wheel-plain

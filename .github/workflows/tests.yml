@@ -60,12 +60,12 @@ jobs:
           python -m venv "$RUNNER_TEMP/installed"
           "$RUNNER_TEMP/installed/bin/pip" install --constraint requirements/test.txt '.[standard]' \
             py-consul py-eureka-client
-          "$RUNNER_TEMP/installed/bin/python" tests/compat/packaging/smoke.py
+          "$RUNNER_TEMP/installed/bin/python" tests/tools/compat/packaging/smoke.py
       # Without CI, a test that needs root is skipped instead of failed.
       - if: runner.os == 'Linux'
         run: env -u CI make test test-slow test-simulation
       - if: runner.os == 'macOS'
-        run: env -u CI make test-unit ARGS="tests/unit tests/integration/testing"
+        run: env -u CI make test-unit ARGS="tests/*/unit tests/tools/integration/testing"
 
   dependencies-have-wheels:
     runs-on: ubuntu-24.04

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import psycopg
+from tests.libraries.support.debezium import Connect
 from tests.support.databases import Postgres
-from tests.support.debezium import Connect
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, ServerProcess, wait_until
 

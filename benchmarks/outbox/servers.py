@@ -13,8 +13,8 @@ import psutil
 import psycopg
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
+from tests.libraries.support.debezium import Connect
 from tests.support.databases import Postgres
-from tests.support.debezium import Connect
 from tests.support.kafka import APACHE, Cluster
 from tests.support.kv_cluster import KvCluster
 from tests.support.limits import TIMEOUT_S

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.faults.chaos.sentinel.scenarios import Writer
+from tests.servers.faults.chaos.sentinel.scenarios import Writer
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 from tests.support.redis import Address, DataServer, Events, Fleet

@@ -1,6 +1,6 @@
 """Counts the acknowledged writes that each fault loses.
 
-It runs the cases of tests/faults/chaos for each sentinel implementation, with plain writes and with WAIT 1.
+It runs the cases of tests/servers/faults/chaos for each sentinel implementation, with plain writes and with WAIT 1.
 """
 
 import statistics
@@ -8,7 +8,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.faults.chaos.sentinel.scenarios import CASES, Result, processes, run
+from tests.servers.faults.chaos.sentinel.scenarios import CASES, Result, processes, run
 from tests.support.namespaces import Network
 from tests.support.redis import OURS, REDIS, STRICT
 

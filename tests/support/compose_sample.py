@@ -1,4 +1,4 @@
-"""Runs the cases of ``tests/compat/node/compose/sample.yml``."""
+"""Runs the cases of ``tests/servers/compat/node/compose/sample.yml``."""
 
 import shutil
 import sys
@@ -12,7 +12,7 @@ from tests.support.containers import Container, compose_up
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT, wait_until
 
-_FILE = yaml.safe_load((ROOT / "tests/compat/node/compose/sample.yml").read_text())
+_FILE = yaml.safe_load((ROOT / "tests/servers/compat/node/compose/sample.yml").read_text())
 SAMPLE: dict[str, dict[str, Any]] = _FILE["sample"]
 _CASES: dict[str, dict[str, Any]] = SAMPLE | _FILE["others"]
 _IN_CI = (

@@ -37,8 +37,8 @@ SAFETY_CODE = """
     servers/sentinel/commands/acl.py servers/sentinel/server/acl.py servers/sentinel/server/users.py
     servers/zookeeper/protocol/acl.py servers/zookeeper/server/auth.py servers/zookeeper/tree/permissions.py
 """
-TIERS = ("tests/integration", "tests/simulation", "tests/unit")
-SELECTION = ("-m", "not soak and not compat", "--ignore=tests/integration/harness")
+TIERS = [str(path) for tier in ("integration", "simulation", "unit") for path in sorted(Path().glob(f"tests/*/{tier}"))]
+SELECTION = ("-m", "not soak and not compat", "--ignore=tests/tools/integration/harness")
 """The tests of ``make test test-slow test-simulation``. Those of the test tools expect the package in ``src``."""
 
 

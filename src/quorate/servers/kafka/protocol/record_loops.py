@@ -1,8 +1,8 @@
 """The loops over encoded batches and records. Every installation that has a C compiler compiles them with mypyc.
 
 The loops work on byte positions, and do not decode records into objects. ``log.validation`` and ``batches.records`` are
-the plain implementations of the same rules, and tests/unit/kafka/protocol/test_record_loops.py compares the loops with
-them.
+the plain implementations of the same rules, and tests/servers/unit/kafka/protocol/test_record_loops.py compares the
+loops with them.
 
 Compiled and interpreted code must give the same results. So a position or size is an ``i64`` that is compared with the
 length of the data before it is used, and a timestamp, which may have any value, is an ``int``. This module imports

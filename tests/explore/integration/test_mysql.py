@@ -1,0 +1,185 @@
+"""The search on real MySQL and MariaDB servers: their store, and the verdicts of the SQL recipes."""
+
+import asyncio
+import os
+import re
+from collections.abc import Iterator
+from contextlib import closing
+from itertools import product
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import pymysql
+import pytest
+from pymysql.constants import CLIENT
+from tests.explore.integration.test_recipes import DIAGNOSES
+from tests.explore.integration.test_stores import changes
+from tests.explore.support.mysql_recipes import port_recipe
+from tests.explore.support.scenarios import explore
+from tests.support import databases
+from tests.support.clusters import running_cluster
+
+from quorate.explore.footprints import Catalog, ForeignKey
+from quorate.explore.stores.mysql import MySqlStore
+from quorate.explore.stores.store import StoreBusyError
+from quorate.testing import Cluster
+
+pytestmark = [pytest.mark.compat, pytest.mark.timeout(1200)]
+
+SCHEMA = """
+    CREATE TABLE `Users` (id int AUTO_INCREMENT PRIMARY KEY, name text, size int AS (length(name)) STORED,
+        weight float, active bit(1), token binary(16), settings json, place point, born timestamp(6) NULL,
+        kind enum('2', '1'), city varchar(9) CHARACTER SET gbk);
+    CREATE TABLE history (id bigint AUTO_INCREMENT PRIMARY KEY, owner int, step text,
+        FOREIGN KEY (owner) REFERENCES `Users` (id) ON DELETE CASCADE);
+    CREATE TABLE users_seq (next_val bigint); INSERT INTO users_seq VALUES (1);
+    CREATE DATABASE `other %s`; CREATE TABLE `other %s`.stock (amount int); INSERT INTO `other %s`.stock VALUES (10);
+    CREATE TRIGGER z_first BEFORE INSERT ON `Users` FOR EACH ROW SET NEW.name = concat(NEW.name, 'n');
+    CREATE TRIGGER a_second BEFORE INSERT ON `Users` FOR EACH ROW SET NEW.name = concat(NEW.name, 'a');
+    CREATE TRIGGER added AFTER INSERT ON `Users` FOR EACH ROW
+        INSERT INTO history (owner, step) VALUES (NEW.id, NEW.name);
+    INSERT INTO `Users` VALUES (1, 'It''s \\\\An', DEFAULT, 1.2345678, 1, unhex(repeat('ff00', 8)), '{"a": [1]}',
+        point(1, 2), now(6), '1', '北京')
+"""
+
+
+@pytest.fixture(scope="module", autouse=True)
+def servers_on_path() -> Iterator[None]:
+    if reason := databases.why_no_mariadb() or databases.why_no_mysql():
+        pytest.skip(reason)
+    with pytest.MonkeyPatch.context() as patch:
+        for name in (databases.MYSQL_LTS, "mariadb"):
+            patch.setenv("PATH", str(databases.INSTALLED / name / "bin"), prepend=os.pathsep)
+        yield
+
+
+@pytest.fixture(scope="module", params=["mysql", "mariadb"])
+def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    with running_cluster(**{request.param: 1}) as started:
+        yield started
+
+
+@pytest.fixture
+def url(cluster: Cluster) -> str:
+    cluster.mysql.reset()
+    execute(cluster.mysql.url, SCHEMA).close()
+    return cluster.mysql.url
+
+
+def execute(url: str, script: str) -> "pymysql.Connection[Any]":
+    """Run statements on a new connection, and return it."""
+    address = urlsplit(url)
+    connection = pymysql.connect(
+        host=address.hostname,
+        port=address.port or 0,
+        user=address.username,
+        password=address.password or "",
+        database=address.path[1:],
+        autocommit=True,
+        client_flag=CLIENT.MULTI_STATEMENTS,
+    )
+    with connection.cursor() as cursor:
+        cursor.execute(script)
+    return connection
+
+
+def test_restore_fires_no_trigger_and_keeps_every_value(url: str) -> None:
+    writes = """
+        UPDATE `Users` SET active = 0; UPDATE `other %s`.stock SET amount = 9;
+        UPDATE users_seq SET next_val = next_val + 50;
+        INSERT INTO `Users` (name) VALUES ('Le')"""
+    found = changes(lambda: MySqlStore(url), lambda: execute(url, writes).close())
+    assert [line for line in found if not line.startswith("extra row Users")] == [
+        "changed row Users (id=1): active is 0, expected 1",
+        "changed row other %s.stock: amount is 9, expected 10",
+        "extra row history: id=<id>, owner=<id>, step=Lena",
+    ]
+
+
+def test_open_transaction_makes_the_store_busy_and_loses_no_trigger(url: str) -> None:
+    async def run() -> Catalog:
+        store = MySqlStore(url)
+        try:
+            saved = await store.save()
+            with (
+                closing(execute(url, "UPDATE `Users` SET active = 0; BEGIN; SELECT * FROM `Users`")),
+                pytest.raises(StoreBusyError),
+            ):
+                await store.restore(saved)
+            execute(url, "XA START 'left'; DELETE FROM `Users`; XA END 'left'; XA PREPARE 'left'").close()
+            await store.restore(saved)
+            assert await store.save() == saved
+            return await store.catalog()
+        finally:
+            await store.close()
+
+    assert asyncio.run(run()) == Catalog(
+        frozenset(), frozenset(["Users"]), (ForeignKey("history", "Users", cascades=True),)
+    )
+
+
+@pytest.mark.parametrize(
+    ("service", "name", "fixed"),
+    [
+        pytest.param(*case, marks=() if case == ("mariadb", "sql_check_then_act", False) else pytest.mark.soak)
+        for case in product(
+            ["mysql", "mariadb"], [name for name in DIAGNOSES if name.startswith("sql_")], [False, True]
+        )
+    ],
+)
+def test_recipe_has_the_same_verdict_as_on_postgres(tmp_path: Path, service: str, name: str, fixed: bool) -> None:
+    output = explore(port_recipe(name, tmp_path, service), 0 if fixed else 1, "--jobs=1", FIXED=str(int(fixed)))
+    assert re.findall(r"FINDING \d+: (.*?) \(", output) == ([] if fixed else [DIAGNOSES[name].title])
+
+
+def test_transaction_on_myisam_can_be_left_half_done(tmp_path: Path) -> None:
+    scenario = port_recipe("sql_check_then_act", tmp_path, "mariadb")
+    tables = "(free int) ENGINE = MyISAM; CREATE TABLE tickets (seat int)"
+    scenario.write_text("races = false\n" + scenario.read_text().replace("(free int)", tables))
+    app = scenario.with_suffix(".py")
+    insert = '        db.execute("INSERT INTO tickets VALUES (1)")\n'
+    app.write_text(app.read_text().replace("    return 200", f"{insert}    return 200"))
+    output = explore(scenario, 1, "--jobs=1", FIXED="1")
+    assert re.search(r"web: mysql UPDATE hall .* wrong", output)
+
+
+def test_upstream_server_needs_the_name_of_its_database(cluster: Cluster, tmp_path: Path) -> None:
+    options = f"--upstream=mysql={cluster.mysql.addresses[0]}", "--reset=true"
+    variables = cluster.mysql.env() | {"MYSQL_DATABASE": ""}
+    assert "MYSQL_DATABASE is not set" in explore(port_recipe("sql_check_then_act", tmp_path), 2, *options, **variables)
+
+
+def test_defaults_of_clients_do_not_lead_to_the_users_own_server(tmp_path: Path) -> None:
+    scenario = port_recipe("sql_check_then_act", tmp_path, "mariadb")
+    schema = """schema = 'echo "[$((MYSQL_PORT - MYSQL_TCP_PORT))] $MYSQL_UNIX_PORT"; false'"""
+    scenario.write_text(re.sub("schema = .*", schema, scenario.read_text()))
+    assert "[0] /dev/null/" in explore(scenario, 3, "--jobs=1", MYSQL_PORT="3306")
+
+
+def test_report_says_that_a_procedure_is_not_searched_inside(tmp_path: Path) -> None:
+    scenario = port_recipe("sql_check_then_act", tmp_path, "mariadb")
+    update = "UPDATE hall SET free = free - 1 WHERE free > 0"
+    procedure = f"(free int); CREATE PROCEDURE book() {update}"
+    scenario.write_text("races = false\n" + scenario.read_text().replace("(free int)", procedure))
+    app = scenario.with_suffix(".py")
+    app.write_text(app.read_text().replace(update, "CALL book()"))
+    assert "of a stored procedure, at web: mysql CALL book" in explore(scenario, 0, "--jobs=1", FIXED="1")
+
+
+@pytest.mark.parametrize("cluster", ["mariadb"], indirect=True)
+@pytest.mark.parametrize(("named", "status"), [("quorate", 1), ("other %s", 3)])
+def test_search_of_the_wrong_upstream_database_is_incomplete(
+    cluster: Cluster, url: str, tmp_path: Path, named: str, status: int
+) -> None:
+    execute(url, "CREATE TABLE hall (free int); CREATE TABLE `other %s`.hall (free int)").close()
+    scenario = port_recipe("sql_check_then_act", tmp_path)
+    scenario.write_text(re.sub("schema = .*", "", scenario.read_text()))
+    shared = tmp_path / "_shared.py"
+    shared.write_text(shared.read_text().replace("url.path[1:]", '"quorate"'))
+    reset = "--reset=python _shared.py 'DELETE FROM hall; INSERT INTO hall VALUES (1)'"
+    variables = cluster.mysql.env() | {"MYSQL_DATABASE": named, "FIXED": "0"}
+    app = scenario.with_suffix(".py")
+    app.write_text(app.read_text().replace("409", "200"))  # Only the data shows the bug.
+    output = explore(scenario, status, f"--upstream=mysql={cluster.mysql.addresses[0]}", reset, **variables)
+    assert ("MYSQL_DATABASE" in output) == (named != "quorate")

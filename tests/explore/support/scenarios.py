@@ -1,0 +1,72 @@
+"""Writes and runs scenarios for ``scenario_app``."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.support.processes import PACKAGES, ROOT
+
+from quorate.explore.footprints import Footprint
+from quorate.explore.plan import Experiment, ExperimentKind, Point, Schedule, Step
+
+EXPLORE = (sys.executable, "-m", "quorate", "explore")
+QUICK = "quiet = 0.2\nlater = false\n"
+SERIAL = QUICK + "races = false\n"
+
+
+def environment(**variables: str) -> dict[str, str]:
+    return {
+        **os.environ,
+        "PATH": os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]]),
+        "PYTHONPATH": PACKAGES,
+        "APP": str(ROOT / "tests/explore/support/scenario_app.py"),
+        "no_proxy": "127.0.0.1",
+        **variables,
+    }
+
+
+def write(folder: Path, app: str, action: str, keys: str = SERIAL) -> Path:
+    """Write a scenario with one app and one action. In it, @ stands for the command that runs ``scenario_app``."""
+    text = f"services = ['redis']\n{keys}\n[apps]\nweb = '{app}'\n[actions]\ngo = '{action}'\n"
+    path = folder / "explore.toml"
+    path.write_text(text.replace("@", 'python -IS "$APP"'))
+    return path
+
+
+def server(folder: Path, handler: str, keys: str = SERIAL) -> Path:
+    return write(folder, f"LISTEN=$PORT @ serve {handler}", "@ ask", keys)
+
+
+def http_server(folder: Path, handler: str, keys: str = QUICK) -> Path:
+    """Write a scenario whose server handles one request at a time."""
+    return write(folder, f"@ serve_http {handler} $PORT", "@ post", keys)
+
+
+def worker(folder: Path, handler: str, keys: str = SERIAL) -> Path:
+    return write(folder, f"@ work {handler}", "@ call LPUSH jobs a", keys)
+
+
+def replay(kind: ExperimentKind, request: str, *, competitor: str = "", schedule: Schedule = ("go",)) -> str:
+    """Return the option that runs only one experiment, at a request such as ``redis SET count``."""
+    service, operation, *resources = request.split()
+    step = Step(Point("web", service, operation, " ".join(resources)), 1, Footprint())
+    return f"--replay={Experiment(schedule, kind, step, competitor).id}"
+
+
+def explore(scenario: Path, status: int, *options: str, **variables: str) -> str:
+    """Return the output of a search that must exit with ``status``."""
+    command = [*EXPLORE, str(scenario), *options]
+    done = subprocess.run(command, env=environment(**variables), capture_output=True, text=True)
+    output = done.stderr + done.stdout
+    assert done.returncode == status, output
+    assert "Traceback" not in done.stderr, output
+    return output
+
+
+def with_traffic(folder: Path, keys: str = "traffic = '@ test'", apps: str = "") -> Path:
+    """Write a scenario for ``traffic_app``, for whose command @ stands."""
+    text = f"services = ['redis']\n{QUICK}{keys}\n[apps]\nweb = '@ serve $PORT'\n{apps}\n"
+    path = folder / "explore.toml"
+    path.write_text(text.replace("@", f'python -I "{ROOT}/tests/explore/support/traffic_app.py"'))
+    return path

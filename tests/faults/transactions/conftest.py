@@ -1,5 +1,0 @@
-"""Makes the bank fixtures available to the tests of this folder."""
-
-from tests.support.bank_fixtures import bank, decisions, servers
-
-__all__ = ["bank", "decisions", "servers"]

@@ -1,0 +1,370 @@
+"""Tests of the coordinator's connection pool: stale connections, session reset, limits and startup checks."""
+
+import asyncio
+import logging
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from inspect import isawaitable
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+from psycopg.rows import dict_row
+from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.support.databases import ON_MYSQL, why_no_postgres
+from tests.support.databases import Postgres as Server
+from tests.support.limits import TIMEOUT_S
+from tests.support.processes import free_ports
+
+from quorate.common.time_units import MINUTE
+from quorate.errors import UsageError
+from quorate.transactions import AbortedError, MariaDB, Postgres, aio
+from quorate.transactions.errors import ConfigurationError
+from quorate.transactions.sync import Coordinator
+
+pytestmark = pytest.mark.slow
+
+
+async def maybe_await(found: Any) -> Any:
+    return await found if isawaitable(found) else found
+
+
+def transfer(coordinator: Coordinator, account: int) -> None:
+    with coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx:
+        tx.enlist("orders").execute(f"update accounts set balance = balance - 1 where id = {account}")
+        with tx.enlist("stock").cursor() as cursor:
+            cursor.execute(f"update accounts set balance = balance + 1 where id = {account}")
+
+
+async def transfer_async(coordinator: aio.Coordinator, account: int) -> None:
+    async with coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx:
+        await (await tx.enlist("orders")).execute(f"update accounts set balance = balance - 1 where id = {account}")
+        async with (await tx.enlist("stock")).cursor() as cursor:
+            await cursor.execute(f"update accounts set balance = balance + 1 where id = {account}")
+
+
+def kill_connections(bank: Bank) -> None:
+    """Close all client connections on the servers, as an idle timeout, a failover or a restart would."""
+    bank.pg_run(
+        "select pg_terminate_backend(pid) from pg_stat_activity where pid <> pg_backend_pid() and client_port is not "
+        "null"
+    )
+    for (thread,) in bank.my_run(
+        "select id from information_schema.processlist where id <> connection_id() and user = 'tester'"
+    ):
+        bank.my_run(f"kill {thread}")
+
+
+def test_connections_closed_by_the_server_fail_no_transaction(bank: Bank, decisions: Path) -> None:
+    with (
+        Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator,
+        ThreadPoolExecutor(4) as threads,
+    ):
+        barrier = threading.Barrier(4)
+
+        def work(account: int) -> None:
+            barrier.wait(TIMEOUT_S)
+            transfer(coordinator, account)
+
+        for _ in range(3):
+            list(threads.map(work, range(1, 5)))
+            kill_connections(bank)
+    bank.check(moved=12)
+
+    async def main() -> None:
+        async with aio.Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+            for _ in range(3):
+                await asyncio.gather(*[transfer_async(coordinator, account) for account in range(1, 5)])
+                await asyncio.to_thread(kill_connections, bank)
+
+    asyncio.run(main())
+    bank.check(moved=24)
+
+
+def test_concurrent_first_transactions_check_the_servers_once(bank: Bank, decisions: Path) -> None:
+    seen: Counter[str] = Counter()
+    barrier = threading.Barrier(12)
+
+    def watch(when: str, point: str) -> None:
+        if when == "before":
+            seen[point] += 1
+
+    coordinator = Coordinator(decisions, bank.participants(), sweep_every=None, watch=watch)
+
+    def work(account: int) -> None:
+        barrier.wait(TIMEOUT_S)
+        transfer(coordinator, account)
+
+    with ThreadPoolExecutor(12) as threads:
+        list(threads.map(work, range(1, 13)))
+    coordinator.close()
+    assert (seen["orders: check recovery"], seen["stock: check engines"]) == (1, 1)
+    bank.check(moved=12)
+
+    async def main() -> None:
+        coordinator = aio.Coordinator(decisions, bank.participants(), sweep_every=None, watch=watch)
+        await asyncio.gather(*[transfer_async(coordinator, account) for account in range(1, 13)])
+        await coordinator.close()
+
+    seen.clear()
+    asyncio.run(main())
+    assert (seen["orders: check recovery"], seen["stock: check engines"]) == (1, 1)
+
+
+def test_sweep_skips_active_branches_of_its_own_coordinator(bank: Bank, decisions: Path) -> None:
+    """Otherwise the sweep would use or break a connection on which another thread is committing."""
+    swept: list[Any] = []
+    points = [("before", "orders: commit")]
+
+    def watch(when: str, reached: str) -> None:
+        if (when, reached) in points:
+            points.clear()
+            swept.append(coordinator.sweep().committed)
+
+    with Coordinator(decisions, bank.participants(), sweep_every=None, watch=watch) as coordinator:
+        transfer(coordinator, 1)
+    assert swept == [[]]
+    bank.check(moved=1)
+
+
+# ---- Session reset
+
+SESSION_CHANGES = {
+    "orders": (
+        "set search_path = nowhere",
+        "set statement_timeout = 0",
+        "listen news",
+        "select pg_advisory_lock(7)",
+        "create temporary table leftover (id int)",
+        "prepare leftover as select 1",
+        "declare leftover cursor with hold for select 1",
+        "set role nobody",
+    ),
+    "stock": (
+        "use elsewhere",
+        "set names latin1",
+        "set @kept = 8, sql_mode = ''",
+        "select get_lock('leftover', 0)",
+        "set lock_wait_timeout = 5",
+        # MySQL allows no temporary table in a branch.
+        *(() if ON_MYSQL else ("create temporary table leftover (id int)",)),
+        "prepare leftover from 'select 1'",
+    ),
+}
+SESSION_STATE_QUERIES = {
+    "orders": "select current_setting('search_path'), current_setting('statement_timeout'), "
+    "current_user::text, (select count(*) from pg_listening_channels()), "
+    "(select count(*) from pg_locks where locktype = 'advisory' and objid = 7), to_regclass('pg_temp.leftover')::text, "
+    "(select count(*) from pg_prepared_statements where from_sql), "
+    "(select count(*) from pg_cursors where is_holdable), pg_backend_pid()",
+    "stock": "select database(), @@character_set_client, @@character_set_results, "
+    "@@collation_connection, @@autocommit, @kept, @@sql_mode <> '', "
+    "is_free_lock('leftover'), @@lock_wait_timeout, connection_id()",
+}
+
+
+@pytest.mark.parametrize(
+    ("name", "own"),
+    [("orders", {}), ("stock", {}), ("stock", {"init_command": "set @kept = 7, lock_wait_timeout = 70"})],
+)
+@pytest.mark.parametrize("kind", [Coordinator, aio.Coordinator])
+def test_pooled_connection_is_reset_between_transactions(
+    bank: Bank, decisions: Path, kind: Any, name: str, own: dict[str, str]
+) -> None:
+    """Configured settings stay. The settings, locks and objects of the previous transaction are gone."""
+    bank.pg_run("drop role if exists nobody")
+    bank.pg_run("create role nobody")
+    bank.my_run("create database if not exists elsewhere")
+    options = "options='-c search_path=public,pg_catalog -c statement_timeout=70s'"
+    parameters: dict[str, Any] = {**bank.mariadb.parameters, **own}
+    participants = [
+        Postgres("orders", f"{bank.postgres.conninfo} {options}", max_open=1),
+        bank.mariadb.participant("stock", **parameters, max_open=1),
+    ]
+
+    async def main() -> None:
+        coordinator = kind(decisions, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT)
+
+        async def transact(*statements: str) -> Any:
+            """Run the statements in one transaction and return the rows of the last one."""
+            tx = coordinator.transaction()
+            connection = await maybe_await(tx.enlist(name))
+            rows: Any = None
+            for statement in statements:
+                cursor = await maybe_await(connection.cursor())
+                await maybe_await(cursor.execute(statement))
+                rows = await maybe_await(cursor.fetchall()) if cursor.description else None
+                await maybe_await(cursor.close())
+            if name == "orders":
+                connection.row_factory = dict_row
+            await maybe_await(tx.commit())
+            return rows
+
+        before = await transact(SESSION_STATE_QUERIES[name])
+        # Run it often enough that psycopg prepares it and keeps using the prepared statement.
+        balance = (
+            "select balance from public.accounts where id = 1"
+            if name == "orders"
+            else "select balance from test.accounts where id = 1"
+        )
+        await transact(*[balance] * 8, *SESSION_CHANGES[name])
+        assert await transact(SESSION_STATE_QUERIES[name]) == before
+        assert [int(value) for (value,) in await transact(balance)] == [1000]
+        await maybe_await(coordinator.close())
+
+    asyncio.run(main())
+    bank.pg_run("drop role nobody")
+    bank.my_run("drop database elsewhere")
+
+
+def test_application_may_deallocate_all_statements(bank: Bank, decisions: Path) -> None:
+    """This includes Quorate's statements, which the vote and the next transaction would use."""
+    orders = Postgres("orders", bank.postgres.conninfo, max_open=1)
+    with Coordinator(
+        decisions, [orders, bank.participants()[1]], sweep_every=None, timeout=TRANSACTION_TIMEOUT
+    ) as coordinator:
+        for _ in range(2):
+            with coordinator.transaction() as tx:
+                connection = tx.enlist("orders")
+                ((ours,),) = connection.execute("select count(*) from pg_prepared_statements where from_sql").fetchall()
+                connection.execute("update accounts set balance = balance - 1 where id = 1")
+                connection.execute("deallocate all")
+                with tx.enlist("stock").cursor() as cursor:
+                    cursor.execute("update accounts set balance = balance + 1 where id = 1")
+            assert (ours, tx.state) == (2, "committed")
+    bank.check(moved=2)
+
+
+def test_savepoint_rollback_after_a_prepared_statement(bank: Bank, decisions: Path) -> None:
+    """psycopg then deallocates all statements without going through a cursor."""
+    orders = Postgres("orders", bank.postgres.conninfo, max_open=1)
+    with Coordinator(
+        decisions, [orders, bank.participants()[1]], sweep_every=None, timeout=TRANSACTION_TIMEOUT
+    ) as coordinator:
+        for _ in range(2):
+            with coordinator.transaction() as tx:
+                connection = tx.enlist("orders")
+                connection.execute("select 1", prepare=True)
+                with connection.transaction(force_rollback=True):
+                    connection.execute("select 2")
+                tx.enlist("stock")
+            assert tx.state == "committed"
+
+
+# ---- Limits
+
+
+@pytest.fixture(scope="module")
+def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    """Yield a server with few connections and even fewer prepared transaction slots."""
+    if reason := why_no_postgres():
+        pytest.skip(reason)
+    settings = {"max_connections": "30", "max_prepared_transactions": "5"}
+    with Server(tmp_path_factory.mktemp("small") / "postgres", settings) as server:
+        for name in ("one", "two"):
+            with psycopg.connect(server.conninfo, autocommit=True) as connection:
+                connection.execute(f"create database {name}")
+            with psycopg.connect(server.conninfo, dbname=name, autocommit=True) as connection:
+                connection.execute("create table work (number int primary key)")
+        yield server
+
+
+REQUESTS = 60
+
+
+def count(server: Server, name: str) -> int:
+    with psycopg.connect(server.conninfo, dbname=name) as connection:
+        ((found,),) = connection.execute("select count(*) from work").fetchall()
+        connection.execute("truncate work")
+    return int(found)
+
+
+@pytest.mark.parametrize("max_open", [2, 10])
+def test_request_burst_waits_for_connections_and_slots(small: Server, tmp_path: Path, max_open: int) -> None:
+    """None of 60 concurrent transactions fails, whichever limit is reached."""
+
+    def participants() -> list[Postgres]:
+        return [Postgres(name, f"{small.conninfo} dbname={name}", max_open=max_open) for name in ("one", "two")]
+
+    with Coordinator(tmp_path / "decisions", participants(), timeout=TRANSACTION_TIMEOUT) as coordinator:
+
+        def request(number: int) -> None:
+            with coordinator.transaction() as tx:
+                for name in ("one", "two"):
+                    tx.enlist(name).execute("insert into work values (%s)", (number,))
+
+        with ThreadPoolExecutor(REQUESTS) as threads:
+            list(threads.map(request, range(REQUESTS)))
+    assert [count(small, name) for name in ("one", "two")] == [REQUESTS, REQUESTS]
+
+    async def main() -> None:
+        async with aio.Coordinator(tmp_path / "decisions", participants(), timeout=TRANSACTION_TIMEOUT) as coordinator:
+
+            async def request(number: int) -> None:
+                async with coordinator.transaction() as tx:
+                    for name in ("one", "two"):
+                        await (await tx.enlist(name)).execute("insert into work values (%s)", (number,))
+
+            await asyncio.gather(*[request(number) for number in range(REQUESTS)])
+
+    asyncio.run(main())
+    assert [count(small, name) for name in ("one", "two")] == [REQUESTS, REQUESTS]
+
+
+def test_pool_timeout_reports_max_open(bank: Bank, decisions: Path) -> None:
+    orders = Postgres("orders", bank.postgres.conninfo, max_open=1)
+    with Coordinator(decisions, [orders], sweep_every=None) as coordinator:
+        with coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx:
+            tx.enlist("orders")
+            with (
+                pytest.raises(AbortedError, match=r"orders: all 1 connections are in use \(max_open = 1\)"),
+                coordinator.transaction(timeout=0.2) as late,
+            ):
+                late.enlist("orders")
+        with coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx:
+            tx.enlist("orders").execute("select 1")
+
+
+@pytest.mark.parametrize("wrong", [0, -1, "8", True])
+def test_max_open_must_be_a_positive_integer(wrong: Any) -> None:
+    with pytest.raises(UsageError, match=r"max_open is .*, expected at least 1"):
+        Postgres("orders", "host=127.0.0.1", max_open=wrong)
+    with pytest.raises(UsageError, match=r"max_open is .*, expected at least 1"):
+        MariaDB("stock", database="shop", max_open=wrong)
+
+
+# ---- Startup
+
+
+def start_coordinator(kind: Any, decisions: Path, participants: list[Any]) -> None:
+    if kind is Coordinator:
+        with Coordinator(decisions, participants, sweep_every=None):
+            return
+
+    async def main() -> None:
+        async with aio.Coordinator(decisions, participants, sweep_every=None):
+            return
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("kind", [Coordinator, aio.Coordinator])
+def test_unusable_server_is_reported_at_startup(
+    small: Server, tmp_path: Path, kind: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorate.transactions.engine.CHECK_TIMEOUT", MINUTE)
+    (port,) = free_ports(1)
+    unreachable = Postgres("away", f"host=127.0.0.1 port={port} dbname=shop user=app")
+    with caplog.at_level(logging.WARNING, "quorate.transactions"):
+        start_coordinator(kind, tmp_path / "decisions", [unreachable])
+    assert "away cannot be checked now" in caplog.text
+    if kind is Coordinator:
+        # Restart the server only for the first parameter.
+        small.stop()
+        small.settings["max_prepared_transactions"] = "0"
+        small.start()
+    with pytest.raises(ConfigurationError, match="max_prepared_transactions is 0"):
+        start_coordinator(kind, tmp_path / "decisions", [Postgres("orders", small.conninfo)])

@@ -1,0 +1,89 @@
+"""The examples in docs/guides/transactions that use the reader's own databases. Only their addresses are replaced."""
+
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.support.clusters import running_cluster
+from tests.support.commands import Commands
+from tests.support.databases import MariaDB, Postgres, XaServer, why_no_mariadb, why_no_postgres
+from tests.support.limits import TIMEOUT_S
+from tests.support.snippets import snippet
+
+from quorate.testing import crash_coordinator
+from quorate.transactions.sync import Coordinator
+
+pytestmark = pytest.mark.slow
+
+FRAMEWORKS = "guides/transactions/frameworks.md"
+OPERATING = "guides/transactions/operating.md"
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Postgres, XaServer]]:
+    """Start separate databases, because other tests use the space ``shop`` with another decision log."""
+    if reason := why_no_postgres() or why_no_mariadb():
+        pytest.skip(reason)
+    folder = tmp_path_factory.mktemp("guides")
+    with Postgres(folder / "postgres") as postgres, MariaDB(folder / "mariadb") as mariadb:
+        yield postgres, mariadb
+
+
+@pytest.mark.parametrize("two_phase", [False, True], ids=["enlisted", "bound"])
+def test_sqlalchemy(bank: Bank, monkeypatch: pytest.MonkeyPatch, two_phase: bool) -> None:
+    bank.pg_run("drop table if exists orders")
+    bank.my_run("drop table if exists stock")
+    monkeypatch.setenv("ORDERS_URL", bank.postgres.url)
+    monkeypatch.setenv("STOCK_URL", bank.mariadb.url)
+    program = snippet(FRAMEWORKS, "class Order(Base)")
+    if two_phase:
+        program = program.partition("with Coordinator")[0] + snippet(FRAMEWORKS, "twophase=True")
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=TIMEOUT_S)
+    assert bank.pg_run("select item from orders") == [(7,)]
+    assert bank.my_run("select id, amount from stock") == [(7, 9)]
+
+
+def transfer(config: Path, watch: Any) -> None:
+    with (
+        Coordinator.from_file(config, watch=watch) as coordinator,
+        coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx,
+    ):
+        tx.enlist("orders").execute("update accounts set balance = balance - 1 where id = 3")
+        tx.enlist("stock").cursor().execute("update accounts set balance = balance + 1 where id = 3")
+
+
+def commands_of(mark: str) -> list[list[str]]:
+    """Return the arguments of each ``quorate`` command in a transcript."""
+    return [shlex.split(line)[2:] for line in snippet(OPERATING, mark, "text").splitlines() if line.startswith("$ ")]
+
+
+def test_an_operator_resolves_a_stuck_transaction(bank: Bank, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    config, quorate = tmp_path / "transactions.toml", Commands()
+    (tmp_path / "stock.password").touch(0o600)
+    stock = "\n".join(f"{name} = {value!r}" for name, value in bank.mariadb.parameters.items())
+    with running_cluster(kafka=1) as cluster:
+        config.write_text(
+            snippet(OPERATING, "[transactions]", "toml")
+            .replace("host=db1 dbname=shop user=app", bank.postgres.conninfo)
+            .replace('host = "db2"\ndatabase = "shop"\nuser = "app"', stock)
+            .replace("kafka1:9092,kafka2:9092", cluster.kafka.hosts)
+        )
+        crash_coordinator(transfer, config, after="stock: prepare")
+        monkeypatch.chdir(tmp_path)
+        monkeypatch.setenv("QUORATE_TXN", str(config))
+        (doctor,) = commands_of("txn doctor")
+        verdicts = snippet(OPERATING, "txn doctor", "text").partition("…\n")[2]
+        assert verdicts in quorate.output(*doctor).decode()
+
+        _, (gtid, *_) = quorate.rows("txn", "list")
+        output = b"".join(quorate.output(*argv[:2], gtid, *argv[3:]) for argv in commands_of("txn describe")).decode()
+    varying = ("$", "transaction", "began", "deadline")
+    for line in snippet(OPERATING, "txn describe", "text").splitlines():
+        if not line.startswith(varying):
+            assert line.removesuffix("…") in output
+    bank.check(moved=0)
