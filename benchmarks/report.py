@@ -4,7 +4,6 @@ import argparse
 import os
 import platform
 import statistics
-import subprocess
 import time
 from collections.abc import Sequence
 from importlib.util import find_spec
@@ -37,7 +36,7 @@ class Plot(NamedTuple):
 
 
 def machine(*programs: str) -> str:
-    """Describe the commit, the date, the machine and its load, without a final period. Call this before measuring.
+    """Describe the date, the machine and its load, without a final period. Call this before measuring.
 
     Args:
         programs: The names and versions of the other programs under test.
@@ -46,15 +45,7 @@ def machine(*programs: str) -> str:
     model = next((line.partition(": ")[2].strip() for line in cpuinfo if "model name" in line), "unknown")
     parts = [f"{os.cpu_count()} cores ({model})", f"Linux {platform.release()}", f"Python {platform.python_version()}"]
     load = f"load average {os.getloadavg()[0]:.1f} when the run began"
-    return f"Commit {_commit()}, {time.strftime('%Y-%m-%d')}; {', '.join([*parts, *programs])}; {load}"
-
-
-def _commit() -> str:
-    def git(*arguments: str) -> str:
-        return subprocess.run(["git", *arguments], cwd=DOCS.parent, capture_output=True, text=True).stdout.strip()
-
-    changes = " with changes" if git("status", "--porcelain", "src", "benchmarks") else ""
-    return (git("rev-parse", "--short=8", "HEAD") or "unknown") + changes
+    return f"Measured on {time.strftime('%Y-%m-%d')}; {', '.join([*parts, *programs])}; {load}"
 
 
 def parse(parser: argparse.ArgumentParser, *, plots: bool = True) -> argparse.Namespace:
