@@ -149,9 +149,6 @@ nav:
           - internals/verification/mutation-testing.md
           - internals/verification/bugs-found.md
           - internals/verification/public-projects.md
-          - internals/verification/traffic-of-public-projects.md
-          - internals/verification/libraries-in-public-projects.md
-          - internals/verification/job-queues.md
           - internals/verification/transaction-statements.md
       - Benchmarks:
           - Overview: internals/benchmarks.md
