@@ -5,6 +5,7 @@ Usage: conventions.py [PATH ...]. With paths, only the problems in those files a
 
 import ast
 import re
+import subprocess
 import sys
 from collections import defaultdict
 from collections.abc import Iterator
@@ -293,8 +294,28 @@ def check_package() -> Iterator[Problem]:
             yield folder, 0, f"the folder has {count} modules, expected at most {MODULES_MAX}"
 
 
+def check_install_commands() -> Iterator[Problem]:
+    """No text file tells the user to install ``quorate``, because that name on PyPI belongs to another project."""
+    with_extras = r"(?<![a-zA-Z0-9_./-])quorate\[[a-z…]"
+    installer = r"\b(?:pip[3x]?|uv|uv\s+tool|poetry|pdm|pipenv)\s+(?:install|add)(?: +[^\s`&|;#]+)*?"
+    runner = r"\b(?:uvx|pipx\s+run)"
+    pattern = re.compile(rf"""{with_extras}|(?:{installer}|{runner})(?: +| *\\\n *)["']?quorate(?![\w/-]|\.\w)""")
+    if Path(".git").exists():
+        names = subprocess.check_output(["git", "ls-files", "-z"], encoding="utf-8").split("\0")
+    else:  # A source archive has no index, so skip the folders that make creates.
+        names = [str(path) for path in Path().rglob("*") if path.parts[0] not in (".venv", ".deps", "build")]
+    for path in filter(Path.is_file, map(Path, names)):
+        text = path.read_text(encoding="utf-8", errors="replace")
+        if "quorate" not in text or "\0" in text:
+            continue
+        for match in pattern.finditer(text):
+            line = text.count("\n", 0, match.end()) + 1
+            yield path, line, "quorate on PyPI is another project; expected a path, as in 'PATH/TO/CLONE[test]'"
+
+
 def main(paths: list[str]) -> int:
-    problems = [each for each in check_package() if not paths or any(map(each[0].is_relative_to, paths))]
+    found = [*check_package(), *check_install_commands()]
+    problems = [each for each in found if not paths or any(map(each[0].is_relative_to, paths))]
     for path, line, text in sorted(problems):
         sys.stdout.write(f"{path}:{line}: {text}\n")
     return 1 if problems else 0

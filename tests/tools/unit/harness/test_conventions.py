@@ -75,3 +75,35 @@ def test_a_method_in_the_api_reference_describes_its_parameters(
         path.write_text(text)
     expected = [f"put is public; expected Args: for {missing}"] if missing else []
     assert [text for _, _, text in conventions.check_package()] == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "is_reported"),
+    [
+        ("This needs `NAME[postgres]`.", True),
+        ("请安装NAME[test]。", True),
+        ("pip install NAME", True),
+        ("Run pip install NAME.", True),
+        ("python -m pip install --upgrade pytest 'NAME>=0.1'", True),
+        ("uv tool install NAME", True),
+        ("uv add NAME", True),
+        ("uvx NAME up", True),
+        ("pip install 'PATH/TO/CLONE[test]'", False),
+        ("pip install '../NAME[test]'", False),
+        ('pipx install "NAME-server[standard] @ git+https://example.org/NAME"', False),
+        ("pip install . && NAME up", False),
+        ("pip install .\nNAME up", False),
+        ("Run `pip install .`, and then `NAME up`.", False),
+    ],
+)
+def test_no_file_installs_the_other_project_on_pypi(
+    text: str, is_reported: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path(".venv").mkdir()
+    for name in ("page.md", ".venv/page.md"):
+        # The cases have a placeholder, because the rule also applies to this file.
+        Path(name).write_text("# Title\n" + text.replace("NAME", "quorate"), encoding="utf-8")
+    assert conventions.main([]) == int(is_reported)
+    locations = [line.partition(": ")[0] for line in capsys.readouterr().out.splitlines()]
+    assert locations == (["page.md:2"] if is_reported else [])
