@@ -58,7 +58,7 @@ CPU_BOUND_TIERS = ("simulation", "mutation", "soak")
 
 def tier(item: pytest.Item) -> str:
     """Return the tier of a test, whose file is in ``tests/<area>/<tier>/``."""
-    return item.nodeid.split("/")[2]
+    return "".join(item.nodeid.split("/")[2:3])
 
 
 UMASK = os.umask(0o022)

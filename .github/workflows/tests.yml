@@ -4,17 +4,20 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 19 * * *"
 
 permissions:
   contents: read
 
 concurrency:
-  group: tests-${{ github.ref }}
+  group: tests-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  # Lint, documentation and all tiers, against the originals. The tests need Debian's packages, root and namespaces.
-  complete:
+  # Lint, documentation and the tiers that .ci/run chooses, or all tiers each night. The tests need Debian's packages,
+  # root and namespaces.
+  ci:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
@@ -35,7 +38,9 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: bash .ci/run
+      # The checkout belongs to the runner's user, and the container runs as root.
+      - run: git config --global --add safe.directory "$PWD"
+      - run: bash .ci/run ${{ github.event_name == 'schedule' && '--all' || '' }}
 
   pythons:
     name: Python ${{ matrix.python }} on ${{ matrix.os }}
@@ -63,7 +68,12 @@ jobs:
           "$RUNNER_TEMP/installed/bin/python" tests/tools/compat/packaging/smoke.py
       # Without CI, a test that needs root is skipped instead of failed.
       - if: runner.os == 'Linux'
-        run: env -u CI make test test-slow test-simulation
+        run: |
+          env -u CI make test
+          if [ "$GITHUB_EVENT_NAME" != schedule ] && .ci/servers unchanged; then
+            export AREAS="explore libraries tools"
+          fi
+          env -u CI make test-slow test-simulation
       - if: runner.os == 'macOS'
         run: env -u CI make test-unit ARGS="tests/*/unit tests/tools/integration/testing"
 
