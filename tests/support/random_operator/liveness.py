@@ -6,6 +6,10 @@
 Every majority overlaps the one that acknowledged a write, which is the proof for a replicated log. Kafka acknowledges
 records on its in-sync replicas, which can be fewer. So its proof needs a replica that cannot have fallen out of sync.
 Kafka does not flush records either. So a replica that has crashed counts only once no absent one can have more.
+
+The first rule has one exemption. A restored member and one that is behind can form a quorum before an intact member
+returns. If that late member has committed entries that they lack, it stops, and only the others must serve. See "A late
+member may stop" in docs/internals/verification/operator-matrix.md.
 """
 
 from collections.abc import Collection
@@ -25,13 +29,25 @@ class Liveness:
         """The members whose new disks have their complete partitions, and nothing else."""
         self.unclean: set[int] = set()
         """The members that have lacked the mark of a clean shutdown since the status was last green."""
+        self.restored: set[int] = set()
+        """The members whose disks were replaced with an old copy since the status was last green."""
+        self.late: set[int] = set()
+        """The members that have stopped under the exemption since the status was last green."""
+        self._ran_without: set[tuple[int, int]] = set()
+        """The pairs of members of which the first may have committed an entry while the second was down."""
 
     def reset(self) -> None:
         """Note that the status is green."""
         self.in_sync, self.moved, self.unclean = set(self._driver.members), set(), set()
+        self.restored, self.late, self._ran_without = set(), set(), set()
+
+    def note_quorum(self, started: set[int]) -> None:
+        """Note that these members may commit entries without the others."""
+        self.in_sync &= started
+        self._ran_without |= {(node, down) for node in started for down in self._driver.members if down not in started}
 
     def _has_returned(self, node: int) -> bool:
-        return self._driver.running(node) or "two histories" in self._driver.messages(node)
+        return self._driver.running(node) or self._has_refused(node)
 
     def _proves_records(self, holders: set[int], started: set[int]) -> bool:
         members = set(self._driver.members)
@@ -44,13 +60,44 @@ class Liveness:
 
     def check_intact(self, started: set[int], damaged: set[int], acknowledged: set[str]) -> None:
         """Check the first rule."""
+        damaged = damaged | self.late
         if not self._is_majority(started - damaged):
             return
         holders = started - (damaged - self.moved)
+        held = self._provable(holders, started, acknowledged)
+        if ahead := {node for node in started - damaged if self._may_be_ahead(node, started - {node})}:
+            # A broker may respond before it notices the conflict, so one poll must cover all members.
+            in_time = self._driver.wait(lambda: self._has_exited(holders) or self._all_serve(holders, held))
+            if in_time and not self._has_exited(holders):
+                return
+            # Exemption: a late member refuses to join a quorum that lacks its committed entries.
+            if late := set(filter(self._has_refused, ahead)):
+                self.late |= late
+                held = self._provable(holders - late, started, acknowledged)
+                self.require(dict.fromkeys(started - late, held), "only the late member may stop")
+                return
+        self.require(dict.fromkeys(holders, held), "a majority runs with intact disks")
+
+    def _may_be_ahead(self, node: int, others: set[int]) -> bool:
+        """Return whether the others are a quorum in which each member was restored or was down while this one ran."""
+        behind = {other for other in others if (node, other) in self._ran_without}
+        return self._is_majority(others) and bool(others & self.restored) and others <= self.restored | behind
+
+    def _has_refused(self, node: int) -> bool:
+        return not self._driver.running(node) and "two histories" in self._driver.messages(node)
+
+    def _has_exited(self, nodes: set[int]) -> bool:
+        return not all(map(self._driver.running, nodes))
+
+    def _all_serve(self, nodes: set[int], items: set[str]) -> bool:
+        return all(self._served(node, items) == items for node in sorted(nodes))
+
+    def _provable(self, holders: set[int], started: set[int], acknowledged: set[str]) -> set[str]:
+        """Return the acknowledged items that the disks of ``holders`` provably hold."""
         held = acknowledged & set().union(*map(self._volumes.mounted_items, holders))
         if self._driver.has_partitions and not self._proves_records(holders, started):
             held = {item for item in held if not item.startswith("item")}
-        self.require(dict.fromkeys(holders, held), "a majority runs with intact disks")
+        return held
 
     def serving_majority(self, items: set[str]) -> dict[int, set[str]]:
         """Return the items that each member serves, for the second rule. It is empty unless a majority serves."""

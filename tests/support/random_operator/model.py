@@ -183,7 +183,7 @@ class Operator:
         """``serving`` has the items that the members of a majority must go on serving."""
         started = set(self._started)
         if self.driver.may_have_a_quorum(started):
-            self._liveness.in_sync &= started
+            self._liveness.note_quorum(started)
         # A sound cluster is green. An edit may need a command, or the restart of members that have not read it.
         if self._is_sound() or self._edited:
             return
@@ -242,6 +242,7 @@ class Operator:
     def _damage(self, node: int) -> None:
         self._damaged.add(node)
         self._liveness.moved.discard(node)
+        self._liveness.restored.discard(node)
 
     def _after_damage(self, node: int, existed: set[str]) -> None:
         self._damage(node)
@@ -394,6 +395,7 @@ class Operator:
         self._destroyed.clear()
         self._empty.discard(node)
         self._after_damage(node, existed)
+        self._liveness.restored.add(node)
 
     def copy(self) -> None:
         """Hold a restore drill: start the backups on other ports, and write to both clusters."""
@@ -571,7 +573,11 @@ class Operator:
         for node in self.driver.members:
             self.stop(node)
         root = f"{self.driver.root}/"
-        for node in sorted((self._damaged | self._forked) - {self._best}):
+        second = (self._damaged | self._forked) - {self._best}
+        # The others have every acknowledged item and may have taken new writes, so a late member gives up its history.
+        if self._liveness.late and not self._forked:
+            second = self._liveness.late
+        for node in sorted(second):
             self.driver.run(re.sub(rf"{re.escape(root)}\d+", f"{root}{node}", command))
 
     def _recover(self) -> None:

@@ -39,6 +39,8 @@ SEEDS = {"store": 2, "consul": 1, "zookeeper": 2, "kafka-static": 1, "kafka-dyna
 STEPS = 8
 SEQUENCE_S = 10.0
 """The usual duration of a random sequence."""
+WITHOUT_THE_THIRD = "restore 1; repair; kill 2; kill 3; restore 1; start 1; start 2"
+"""A restored member and one that is behind form a quorum, which lacks entries that member 3 has committed."""
 
 
 def replay(cluster: str, sequence: str, root: Path) -> None:
@@ -108,6 +110,45 @@ def test_zookeeper_reports_the_writes_that_a_late_mount_hides(tmp_path: Path) ->
     with Operator(CLUSTERS["zookeeper-standalone"](tmp_path, VirtualSystem())) as operator:
         operator.replay("stop 1; unmount 1 log; start 1; write; repair")
         assert operator.repairs[-1].remedies == ["recover"]
+
+
+@pytest.mark.parametrize(
+    "cluster",
+    ["zookeeper", *[pytest.param(name, marks=pytest.mark.soak) for name in ("store", "consul", "kafka-static")]],
+)
+def test_late_member_stops_and_the_others_keep_their_writes(cluster: str, tmp_path: Path) -> None:
+    with Operator(CLUSTERS[cluster](tmp_path, VirtualSystem())) as operator:
+        operator.replay(f"{WITHOUT_THE_THIRD}; write; start 3")
+        assert not operator.driver.running(3)
+        operator.replay("repair")
+        assert operator.repairs[-1].had_two_histories
+        # Kafka's partition may be waiting for member 3 during the third write, but the topic is created.
+        assert {"item-0003", "topic-0003"} & operator.repairs[-1].served
+
+
+def test_late_member_is_not_exempt_without_the_refusal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Operator(CLUSTERS["zookeeper"](tmp_path, VirtualSystem())) as operator:
+        operator.replay(WITHOUT_THE_THIRD)
+        monkeypatch.setattr(operator.driver, "messages", lambda _: "another error")
+        with pytest.raises(AssertionError, match="member 3 has exited"):
+            operator.replay("start 3")
+
+
+def test_refusal_is_not_exempt_if_no_member_was_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Operator(CLUSTERS["zookeeper"](tmp_path, VirtualSystem())) as operator:
+        operator.replay("outage; restore 1; start 1; start 2")
+        monkeypatch.setattr(operator.driver, "start", lambda _: None)
+        monkeypatch.setattr(operator.driver, "messages", lambda _: "the ensemble has two histories")
+        with pytest.raises(AssertionError, match="member 3 has exited"):
+            operator.replay("start 3")
+
+
+def test_others_must_serve_after_a_late_member_stops(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Operator(CLUSTERS["zookeeper"](tmp_path, VirtualSystem())) as operator:
+        operator.replay(WITHOUT_THE_THIRD)
+        monkeypatch.setattr(operator.driver, "read", lambda *_: {})
+        with pytest.raises(AssertionError, match="only the late member may stop, but member 1 does not serve"):
+            operator.replay("start 3")
 
 
 @pytest.mark.parametrize(("cluster", "sequence"), SEQUENCES)
