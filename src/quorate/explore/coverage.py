@@ -4,10 +4,11 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from quorate.explore import waits
+from quorate.explore.case import Profile
 from quorate.explore.oracle import Oracle
-from quorate.explore.plan import OCCURRENCES, AppTraits, Later, Workload
-from quorate.explore.runner import Profile, Runner
+from quorate.explore.runner import Runner
 from quorate.explore.verdict.findings import Result, route_of
+from quorate.explore.workload import OCCURRENCES, AppTraits, Later, Workload
 from quorate.runtime.process.faketime import MISSING
 
 

@@ -9,7 +9,6 @@ To avoid false alarms, a difference is reported only if it remains after three c
 If a check ends with an error, the difference is still reported, together with that error.
 """
 
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
@@ -17,13 +16,16 @@ from typing import Final, NamedTuple
 
 from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
+from quorate.explore.application.idle import now
+from quorate.explore.case import Case
 from quorate.explore.data import ActionResult, ChangeKind, Observation
+from quorate.explore.experiment import Experiment
 from quorate.explore.oracle import Oracle
-from quorate.explore.plan import Experiment, Later
-from quorate.explore.runner import Case, ExperimentRun, Runner
+from quorate.explore.runner import ExperimentRun, Runner
 from quorate.explore.stores.store import StoreError
 from quorate.explore.verdict.findings import ExperimentOutcome, Verdict
 from quorate.explore.verdict.ranking import severity_of
+from quorate.explore.workload import Later
 from quorate.runtime.process.faketime import MISSING
 
 _REPLAYS: Final = 2
@@ -50,7 +52,7 @@ def untried(experiment: Experiment, case: Case, command: str) -> ExperimentOutco
     names = [name for name in (*experiment.schedule, experiment.competitor) if isinstance(name, str) and name]
     is_first_effect = step.point in list(case.profile.effects.get(str(task), ()))[:1] and step.in_request
     return ExperimentOutcome(
-        experiment.kind.value,
+        experiment.kind.label,
         str(step.point),
         Verdict.NOT_TESTED,
         actions=[ActionResult(name, False) for name in names],
@@ -84,7 +86,7 @@ class Examination:
         self._runner = runner
         self.oracle = oracle
         self._blank = untried(experiment, oracle.case, command)
-        self._started_at = time.monotonic()
+        self._started_at = now()
         self._snapshots: list[_Snapshot] = []
         """The states of the run before and during recovery. The run passes if any of these states is correct."""
 
@@ -172,7 +174,7 @@ class Examination:
             # Events are kept only for wrong outcomes, because their captured bytes use a lot of memory.
             events=run.events if verdict is Verdict.WRONG else (),
             tolerated=tolerated,
-            duration=time.monotonic() - self._started_at,
+            duration=now() - self._started_at,
         )
         if verdict is not Verdict.WRONG:
             return outcome
@@ -185,13 +187,17 @@ class Examination:
         run = await runner.run(self.experiment, self.oracle.checker(runner, self.experiment).has_failed)
         snapshot = await self._snapshot(run._replace(events=list(run.events)))
         if not profile.is_synchronous and self._may_recover(self._compare(snapshot)):
-            await runner.linger(profile.longest_sleep + waits.START_QUIET)
+            await runner.latest_run.linger(profile.longest_sleep + waits.START_QUIET)
             snapshot = await self._snapshot(run._replace(events=list(run.events)))
         return snapshot
 
     async def _snapshot(self, run: ExperimentRun, recovery: Sequence[Later] = ()) -> _Snapshot:
         return _Snapshot(
-            run, await self._runner.observe(run.actions), await self._runner.check(), recovery, self._runner.clock_shift
+            run,
+            await self._runner.observe(run.actions),
+            await self._runner.check(),
+            recovery,
+            self._runner.servers.clock_shift,
         )
 
     # ---- Confirming a wrong outcome
@@ -248,7 +254,7 @@ class Examination:
                 # A short wait is enough after a race in a synchronous application. Such an application retries only
                 # after an error, and a race injects no error.
                 is_final = self.experiment.kind.is_race and runner.profile.is_synchronous
-                await runner.linger(waits.START_QUIET if is_final else runner.timer_wait)
+                await runner.latest_run.linger(waits.START_QUIET if is_final else runner.deployment.timer_wait)
                 late = await self._snapshot(snapshot.run)
                 if self._compare(late).verdict is not Verdict.WRONG:
                     self._snapshots = [late]
@@ -268,7 +274,7 @@ class Examination:
         runner, outcome = self._runner, self.verdict()
         if not runner.profile.recovering_apps or not self._may_recover(outcome):
             return
-        await runner.let_consumers_commit()
+        await runner.latest_run.let_consumers_commit()
         await self._restart(Later())
         # Do not advance the clock if the wrong keys would simply expire, because that would hide the bug. The same
         # applies to a race in which only the user's check has failed, because an expiring key may have caused that
@@ -288,7 +294,7 @@ class Examination:
         if not self._is_wrong():
             return False
         previous = self._snapshots[-1]
-        has_written = await self._runner.pass_time(later)
+        has_written = await self._runner.latest_run.pass_time(later)
         self._snapshots.append(await self._snapshot(previous.run, (*previous.recovery, later)))
         return has_written
 

@@ -9,12 +9,14 @@ from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 
 from quorate.explore.application.apps import ApplicationError
+from quorate.explore.case import Case
 from quorate.explore.data import DataEntry, EntryKind, Observation
+from quorate.explore.experiment import Experiment
 from quorate.explore.footprints import union
-from quorate.explore.plan import Experiment, Later, Point, Schedule, Step
-from quorate.explore.runner import Case, Recording, Runner, effects_of
+from quorate.explore.runner import Recording, Runner
 from quorate.explore.verdict.comparison import Checker
 from quorate.explore.verdict.noise import Noise
+from quorate.explore.workload import Later, Point, Schedule, Step, effects_of
 
 
 class Oracle:

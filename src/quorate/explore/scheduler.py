@@ -1,25 +1,21 @@
 """Distributes the experiments among the runners, and skips the runs whose results are already known."""
 
 import asyncio
-import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from quorate.explore import plan
+from quorate.explore.application.idle import now
 from quorate.explore.events import Cleared, Confirmed, Progressed, SearchEvent, Suspected
 from quorate.explore.examination import RUN_ERRORS, Examination, untried
+from quorate.explore.experiment import Experiment
 from quorate.explore.oracle import Oracle
-from quorate.explore.plan import Experiment, ExperimentKind, Workload
 from quorate.explore.runner import Runner
 from quorate.explore.selection import Selection
 from quorate.explore.verdict.findings import ExperimentOutcome, Result, Severity, Verdict, same_cause
-
-_EQUIVALENT_KILLS: Final = {
-    ExperimentKind.ERROR: ExperimentKind.KILL_BEFORE,
-    ExperimentKind.LOST_RESPONSE: ExperimentKind.KILL_AFTER,
-}
+from quorate.explore.workload import Workload
 
 
 class Limits(NamedTuple):
@@ -109,7 +105,7 @@ class Scheduler:
             await runner.watch_for_late_work()
             self._may_report = True
             self._report()
-        while time.monotonic() < self._limits.deadline:
+        while now() < self._limits.deadline:
             if self._limits.selection.replay and self._planned:
                 self.sources.clear()
             if not self._queue and not self.sources:
@@ -236,7 +232,7 @@ class Scheduler:
         The application wrote nothing after the error, so a kill would leave the same data.
         """
         experiment, profile = examination.experiment, examination.oracle.case.profile
-        kill = experiment._replace(kind=_EQUIVALENT_KILLS.get(experiment.kind, experiment.kind))
+        kill = experiment._replace(kind=experiment.kind.equivalent_kill or experiment.kind)
         entry = _Entry(examination.oracle, kill)
         has_ended = examination.stopped_at_fault and not any(action.succeeded for action in outcome.actions)
         if has_ended and profile.is_synchronous and not profile.recovering_apps and entry in self._queue:

@@ -8,29 +8,28 @@ assumption, because each kind of request is watched by itself.
 
 import asyncio
 import math
-import tempfile
-import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
 
-from quorate.cluster.data_dir import reserved_ports, unavailable_reason
-from quorate.cluster.description import ClusterDescription
 from quorate.common import internal_errors
 from quorate.errors import QuorateError, UsageError
-from quorate.explore import coverage, known_findings, plan, recording, timers, waits
-from quorate.explore.application.apps import HOST, ApplicationError
+from quorate.explore import coverage, known_findings, plan, waits
+from quorate.explore.application.apps import ApplicationError
+from quorate.explore.application.deployment import Deployment
+from quorate.explore.application.idle import now
+from quorate.explore.application.interface import Application
 from quorate.explore.application.web_client import WebRequest
+from quorate.explore.case import Case, LateWorkError, Profile
 from quorate.explore.events import SearchEvent, StageStarted
+from quorate.explore.learn import idle_work, survey, timers
 from quorate.explore.oracle import Oracle
-from quorate.explore.plan import Schedule
 from quorate.explore.recorded import archive
 from quorate.explore.recorded.cases import TrafficCases
 from quorate.explore.recorded.kinds import RecordedTraffic, classify
 from quorate.explore.recorded.recorder import Recorder
-from quorate.explore.runner import Case, LateWorkError, Profile, Runner, RunnerSettings
+from quorate.explore.runner import Runner
 from quorate.explore.scenario import Scenario
 from quorate.explore.scheduler import Batch, Limits, Scheduler, Source
 from quorate.explore.secrets import Secrets
@@ -38,15 +37,16 @@ from quorate.explore.selection import Selection
 from quorate.explore.tasks import together
 from quorate.explore.verdict.findings import Result
 from quorate.explore.verdict.noise import Noise
+from quorate.explore.workload import AppTraits, Schedule
 from quorate.runtime.loop import log_failure
-from quorate.runtime.process import faketime
 
 
 @dataclass(frozen=True)
 class Options:
     """The settings of a search."""
 
-    cluster: ClusterDescription
+    open_application: Callable[[], AbstractAsyncContextManager[Application]]
+    """Provides another application, with its own servers."""
     runners: int
     synchronous_runners: int
     """The number of runners for a synchronous application, whose runs compute more than they wait."""
@@ -74,12 +74,11 @@ class Search:
         self._scenario = scenario
         self._options = options
         self._emit = emit
-        self._started_at = time.monotonic()
-        self._ports = (port for port in reserved_ports() if not unavailable_reason(port, HOST))
+        self._started_at = 0.0
         self._stacks: list[AsyncExitStack] = []
         self._has_traffic = bool(scenario.traffic or options.records_user or options.recording)
         self._is_recording_user = False
-        self._apps: Mapping[str, plan.AppTraits] = {}
+        self._apps: Mapping[str, AppTraits] = {}
 
     def end_recording(self) -> bool:
         """End the recording of the user's requests, so that the search begins. Return whether it was running."""
@@ -91,34 +90,29 @@ class Search:
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(log_failure)
         earlier_errors = internal_errors.total()
-        with (
-            tempfile.TemporaryDirectory(prefix="quorate-explore-") as folder,
-            internal_errors.counted(loop.call_soon_threadsafe),
-        ):
-            library = faketime.find_library() if self._scenario.later else None
-            clock = faketime.FakeClock(library, Path(folder)) if library else None
+        self._started_at = now()
+        with internal_errors.counted(loop.call_soon_threadsafe):
             has_only_web_apps = all(app.is_web_app for app in self._scenario.apps)
             try:
-                await self._search(clock, is_synchronous=has_only_web_apps and not self._has_traffic)
+                await self._search(is_synchronous=has_only_web_apps and not self._has_traffic)
             except LateWorkError:
                 self._emit(StageStarted("the application also works outside requests, so the search begins again"))
                 self.result = Result(self.result.name)
-                await self._search(clock, is_synchronous=False)
+                await self._search(is_synchronous=False)
         if internal_errors.total() > earlier_errors:
             # A proxy that fails only drops its connection, so the experiment may have passed without its fault.
             self.result.gaps.append("The runs in which Quorate had an internal error. Please report its traceback.")
 
-    async def _search(self, clock: faketime.FakeClock | None, *, is_synchronous: bool) -> None:
+    async def _search(self, *, is_synchronous: bool) -> None:
+        """Run the phases in order: start, record, plan, experiment and report."""
         scenario, options = self._scenario, self._options
         quiet = scenario.quiet or waits.QUIET_MIN
-        profile = Profile(is_synchronous, quiet, longest_sleep=quiet)
-        settings = RunnerSettings(scenario, options.cluster, self._ports, options.reset, clock, profile)
+        assumed = Profile(is_synchronous, quiet, longest_sleep=quiet)
         try:
-            traffic = await self._record_user(settings) if options.records_user else options.recording
+            traffic = await self._record_user(assumed) if options.records_user else options.recording
             async with self._within_budget():
-                runners = await self._start_runners(
-                    settings, options.synchronous_runners if is_synchronous else options.runners
-                )
+                runners = await self._start_runners(assumed)
+                profile = runners[0].profile
                 if traffic is None and scenario.traffic:
                     traffic = await self._record_command(runners[0])
                 scheduler = Scheduler(runners[0], self.result, self._limits(), self._emit)
@@ -126,22 +120,24 @@ class Search:
                 if scenario.actions:
                     await self._plan_actions(Case(scenario.actions, profile), runners, scheduler)
                 if traffic and not options.selection.replay:
-                    recording.require_traffic(runners)
-
-            async def serve_further_runner() -> None:
-                await scheduler.serve(await self._start_runner(settings))
-
-            further = 0 if profile.is_synchronous else options.runners - len(runners)
+                    survey.require_traffic(runners)
             try:
-                await together([*map(scheduler.serve, runners), *(serve_further_runner() for _ in range(further))])
+                await self._experiment(scheduler, runners, profile)
             finally:
                 scheduler.conclude()
                 self.result.limits += cases.limits() if cases else ()
                 coverage.describe(self.result, runners[0], profile, scheduler.workloads, self._apps, scheduler.oracles)
             self._require_experiments(scheduler)
         finally:
-            self.result.duration = time.monotonic() - self._started_at
+            self.result.duration = now() - self._started_at
             await together(stack.aclose() for stack in self._stacks)
+
+    async def _experiment(self, scheduler: Scheduler, runners: Sequence[Runner], profile: Profile) -> None:
+        async def serve_further_runner() -> None:
+            await scheduler.serve(await self._start_runner(profile, self._new_stack()))
+
+        further = 0 if profile.is_synchronous else self._options.runners - len(runners)
+        await together([*map(scheduler.serve, runners), *(serve_further_runner() for _ in range(further))])
 
     def _limits(self) -> Limits:
         options = self._options
@@ -152,7 +148,7 @@ class Search:
 
     @asynccontextmanager
     async def _within_budget(self) -> AsyncIterator[None]:
-        remaining = self._started_at + self._options.budget - time.monotonic()
+        remaining = self._started_at + self._options.budget - now()
         try:
             async with asyncio.timeout(remaining if math.isfinite(remaining) else None) as budget:
                 yield
@@ -161,17 +157,30 @@ class Search:
                 raise
             raise QuorateError("the budget ended during the start and the recordings, so nothing was tested") from None
 
-    async def _start_runners(self, settings: RunnerSettings, count: int) -> list[Runner]:
+    # ---- The start
+
+    async def _start_runners(self, assumed: Profile) -> list[Runner]:
+        """Start the first runners, and give them all one profile."""
+        count = self._options.synchronous_runners if assumed.is_synchronous else self._options.runners
         self._emit(StageStarted(f"starting {', '.join(app.name for app in self._scenario.apps)} (--jobs {count})"))
-        runners = await together(self._start_runner(settings) for _ in range(count))
-        if not settings.profile.is_synchronous and not all(runner.knows_background for runner in runners):
-            raise LateWorkError
+        runners = await together(self._start_runner(assumed, self._new_stack()) for _ in range(count))
+        profile = assumed.with_idle_work(runner.profile for runner in runners)
+        if any(runner.profile.is_synchronous != profile.is_synchronous for runner in runners):
+            raise LateWorkError  # One runner has not learned the polls that another has seen.
+        for runner in runners:
+            runner.case.profile = profile
         return runners
 
-    async def _start_runner(self, settings: RunnerSettings) -> Runner:
-        stack = AsyncExitStack()
-        self._stacks.append(stack)
-        return await stack.enter_async_context(Runner.started(settings))
+    async def _start_runner(self, assumed: Profile, stack: AsyncExitStack) -> Runner:
+        """Start a runner, whose processes end when ``stack`` closes."""
+        deployment = Deployment(self._scenario, await stack.enter_async_context(self._options.open_application()))
+        await idle_work.start(deployment, self._options.reset)
+        profile = await idle_work.learn(deployment, assumed)
+        return Runner(deployment, profile, await deployment.servers.save(), self._options.reset)
+
+    def _new_stack(self) -> AsyncExitStack:
+        self._stacks.append(AsyncExitStack())
+        return self._stacks[-1]
 
     # ---- The scenario's actions
 
@@ -180,25 +189,25 @@ class Search:
         oracle = Oracle(case, Noise(self._scenario.ignore))
         await together(map(oracle.load, runners))
         try:
-            survey = await recording.survey(runners, oracle)
+            surveyed = await survey.survey(runners, oracle)
             if not self._has_traffic:
-                recording.require_traffic(runners)
+                survey.require_traffic(runners)
         except ApplicationError:
             await runners[0].watch_for_late_work()  # The work that seems to be missing may only be late.
             raise
-        self._apps = survey.apps
-        await timers.learn_housekeeping(runners, oracle.noise, survey)
-        experiments = partial(plan.experiments, apps=survey.apps, races=self._scenario.races)
-        scheduler.add(Batch(oracle, experiments(survey.workloads), survey.workloads))
-        probe = timers.TimerProbe(oracle, survey)
+        self._apps = surveyed.apps
+        await timers.learn_housekeeping(runners, oracle.noise, surveyed)
+        experiments = partial(plan.experiments, apps=surveyed.apps, races=self._scenario.races)
+        scheduler.add(Batch(oracle, experiments(surveyed.workloads), surveyed.workloads))
+        probe = timers.TimerProbe(oracle, surveyed)
 
         async def probe_timers(actions: Schedule, runner: Runner) -> Batch | None:
             workload = await probe.probe(runner, actions)
-            return Batch(oracle, experiments([*survey.workloads, workload]), [workload]) if workload else None
+            return Batch(oracle, experiments([*surveyed.workloads, workload]), [workload]) if workload else None
 
         if runners[0].can_pass_time and case.profile.recovering_apps:
             name = "Work that a timer starts. Set later = false to do without it. With a later clock"
-            schedules = [(), *(workload.schedule for workload in survey.workloads)]
+            schedules = [(), *(workload.schedule for workload in surveyed.workloads)]
             scheduler.sources.extend(Source(name, partial(probe_timers, schedule)) for schedule in schedules)
 
     # ---- Recorded traffic
@@ -209,23 +218,22 @@ class Search:
         await recorder.record_command(self._scenario.traffic)
         return self._save(recorder)
 
-    async def _record_user(self, settings: RunnerSettings) -> RecordedTraffic:
+    async def _record_user(self, assumed: Profile) -> RecordedTraffic:
         """Record the user's requests until Ctrl-C.
 
         The recording has its own runner, which is stopped afterwards, so an open browser tab cannot disturb the search.
         """
 
-        def announce() -> None:
-            environment = runner.deployment.entrances[0].environment
+        def announce(environment: Mapping[str, str]) -> None:
             urls = [f"{app.name} at {environment[app.variable]}" for app in self._scenario.apps if app.is_web_app]
             self._is_recording_user = True
             self._emit(StageStarted(f"recording {', '.join(urls)}\nUse it in a browser, then press Ctrl-C to search."))
 
         self._emit(StageStarted("starting the application"))
-        async with Runner.started(settings) as runner:
-            recorder = Recorder(runner, self._note_request)
+        async with AsyncExitStack() as stack:
+            recorder = Recorder(await self._start_runner(assumed, stack), self._note_request)
             await recorder.record_user(announce, lambda: not self._is_recording_user)
-            self._started_at = time.monotonic()
+            self._started_at = now()
             return self._save(recorder)
 
     def _note_request(self, request: WebRequest) -> None:

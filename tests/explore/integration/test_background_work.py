@@ -8,7 +8,11 @@ import pytest
 from tests.explore.support.scenarios import QUICK, explore, http_server, replay, write
 from tests.support.databases import why_no_postgres
 
-from quorate.explore.plan import ExperimentKind, Later
+from quorate.explore.experiments.failed_request import REFUSAL
+from quorate.explore.experiments.kill import KILL_BEFORE
+from quorate.explore.experiments.race import PAUSE
+from quorate.explore.experiments.sigterm import SIGTERM
+from quorate.explore.workload import Later
 from quorate.runtime.process import faketime
 
 pytestmark = pytest.mark.slow
@@ -16,7 +20,7 @@ pytestmark = pytest.mark.slow
 
 def test_work_after_the_response_restarts_the_search(tmp_path: Path) -> None:
     scenario = http_server(tmp_path, "postpone", "quiet = 0.4\nlater = false\nraces = false")
-    output = explore(scenario, 1, replay(ExperimentKind.ERROR, "redis SET done"))
+    output = explore(scenario, 1, replay(REFUSAL, "redis SET done"))
     assert "the search begins again" in output
     assert "missing Redis key done" in output
 
@@ -24,13 +28,13 @@ def test_work_after_the_response_restarts_the_search(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("shutdown", "findings"), [("abrupt", 1), pytest.param("graceful", 0, marks=pytest.mark.soak)])
 def test_a_worker_must_finish_its_job_after_sigterm(tmp_path: Path, shutdown: str, findings: int) -> None:
     scenario = write(tmp_path, f"@ work_until_sigterm {shutdown}", "@ call LPUSH jobs a")
-    output = explore(scenario, findings, replay(ExperimentKind.SIGTERM, "redis SET alice"))
+    output = explore(scenario, findings, replay(SIGTERM, "redis SET alice"))
     assert ("missing Redis key bob" if findings else "1 passed") in output
 
 
 def test_the_statistics_of_each_worker_are_not_compared(tmp_path: Path) -> None:
     scenario = write(tmp_path, "@ work_with_statistics", "@ call LPUSH jobs a", QUICK)
-    assert "1 passed" in explore(scenario, 0, replay(ExperimentKind.PAUSE, "redis INCR count", competitor="go"))
+    assert "1 passed" in explore(scenario, 0, replay(PAUSE, "redis INCR count", competitor="go"))
 
 
 @pytest.fixture
@@ -54,13 +58,13 @@ def job_table(tmp_path: Path) -> Path:
 @pytest.mark.parametrize(("lease", "findings"), [("10 minutes", 0), pytest.param("1 year", 1, marks=pytest.mark.soak)])
 def test_a_lease_on_the_clock_of_the_database_expires(job_table: Path, lease: str, findings: int) -> None:
     claim = f"UPDATE jobs SET claimed = now() WHERE claimed IS NULL OR claimed < now() - interval '{lease}' RETURNING 1"
-    output = explore(job_table, findings, replay(ExperimentKind.KILL_BEFORE, "redis INCR count"), CLAIM=claim)
+    output = explore(job_table, findings, replay(KILL_BEFORE, "redis INCR count"), CLAIM=claim)
     assert ("missing Redis key count" if findings else "1 passed after recovery") in output
 
 
 @pytest.mark.soak
 def test_two_schedulers_run_a_due_job_twice(job_table: Path) -> None:
-    pause = replay(ExperimentKind.PAUSE, "redis INCR count", schedule=("go", Later(3600)))
+    pause = replay(PAUSE, "redis INCR count", schedule=("go", Later(3600)))
     output = explore(job_table, 1, pause, CLAIM="SELECT 1 FROM jobs WHERE added < now() - interval '30 minutes'")
     assert "is 2, expected 1" in output
     assert re.search(r"except for these writes of timers: [^.]*redis INCR count", " ".join(output.split()))

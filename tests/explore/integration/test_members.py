@@ -11,7 +11,7 @@ from tests.explore.support.scenarios import QUICK, explore, http_server, replay
 from tests.support import macos
 from tests.support.processes import free_ports
 
-from quorate.explore.plan import ExperimentKind
+from quorate.explore.experiments.race import PAUSE
 from quorate.runtime.process import host_names
 
 pytestmark = pytest.mark.slow
@@ -30,7 +30,7 @@ def test_race_in_a_second_redis_is_found_through_its_published_port(tmp_path: Pa
     (port,) = free_ports(1)
     services = f"cache: {{image: redis}}, store: {{image: redis, ports: ['{port}:6379']}}"
     scenario = with_compose(tmp_path, services, f"[env]\nREDIS_HOSTS = '127.0.0.1:{port}'")
-    output = explore(scenario, 1, replay(ExperimentKind.PAUSE, "redis SET count", competitor="go"))
+    output = explore(scenario, 1, replay(PAUSE, "redis SET count", competitor="go"))
     assert "store/count: value is 1, expected 2" in output
     assert "second web -> redis" in output
 
@@ -52,7 +52,7 @@ def test_name_and_variables_of_a_member_lead_through_the_proxy(tmp_path: Path, a
     file = tmp_path / "other.yaml"
     file.write_text("services: {cache: {image: redis}, store: {image: redis}}")
     scenario = http_server(tmp_path, "count", f"{QUICK}[env]\nREDIS_HOSTS = '{address}'")
-    output = explore(scenario, 1, replay(ExperimentKind.PAUSE, "redis SET count", competitor="go"), f"--compose={file}")
+    output = explore(scenario, 1, replay(PAUSE, "redis SET count", competitor="go"), f"--compose={file}")
     assert "store/count: value is 1, expected 2" in output
 
 

@@ -5,12 +5,12 @@ from pathlib import Path
 import pytest
 from tests.explore.support.scenarios import QUICK, explore, http_server, replay, server, write
 
-from quorate.explore.plan import ExperimentKind
+from quorate.explore.experiments.race import PAUSE, PAUSE_RESPONSE
 
 pytestmark = pytest.mark.slow
 
 ONE_COPY = QUICK + "one_copy = true"
-PAUSED_WRITE = replay(ExperimentKind.PAUSE, "redis SET count", competitor="go")
+PAUSED_WRITE = replay(PAUSE, "redis SET count", competitor="go")
 
 
 def test_a_single_threaded_server_does_not_hide_a_race(tmp_path: Path) -> None:
@@ -34,7 +34,7 @@ def test_each_copy_has_its_own_scratch_folder(tmp_path: Path) -> None:
 
 
 def test_the_requests_of_one_copy_race_on_a_shared_connection(tmp_path: Path) -> None:
-    paused_read = replay(ExperimentKind.PAUSE_RESPONSE, "redis LLEN guests", competitor="go")
+    paused_read = replay(PAUSE_RESPONSE, "redis LLEN guests", competitor="go")
     output = explore(server(tmp_path, "book_on_shared_connection", ONE_COPY), 1, paused_read)
     assert "doubled Redis key guests" in output
     assert "second web" not in output
@@ -50,5 +50,5 @@ def test_a_race_without_an_overlap_is_not_tested(tmp_path: Path) -> None:
 
 
 def test_a_race_must_not_double_a_mail(tmp_path: Path) -> None:
-    output = explore(http_server(tmp_path, "welcome"), 1, replay(ExperimentKind.PAUSE, "smtp DATA", competitor="go"))
+    output = explore(http_server(tmp_path, "welcome"), 1, replay(PAUSE, "smtp DATA", competitor="go"))
     assert "doubled outgoing mail: to=ann@example.com, subject=Welcome" in output

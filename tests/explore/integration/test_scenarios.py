@@ -14,7 +14,7 @@ from tests.explore.support.scenarios import EXPLORE, QUICK, SERIAL, environment,
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import restore_signals, wait_until
 
-from quorate.explore.plan import ExperimentKind
+from quorate.explore.experiments.failed_request import LOST_RESPONSE, REFUSAL
 
 pytestmark = pytest.mark.slow
 
@@ -37,7 +37,7 @@ def test_a_lost_update_is_found_and_a_failed_action_is_not_accused(tmp_path: Pat
 )
 def test_an_error_in_the_proxy_is_not_a_pass(after: str, tmp_path: Path) -> None:
     planted = f"from quorate.faults import kinds; kinds.DropResponse.after = {after}; import quorate.cli.main as cli"
-    arguments = ["explore", str(server(tmp_path, "count")), replay(ExperimentKind.LOST_RESPONSE, "redis SET count")]
+    arguments = ["explore", str(server(tmp_path, "count")), replay(LOST_RESPONSE, "redis SET count")]
     command = [sys.executable, "-c", f"{planted}; raise SystemExit(cli.main())", *arguments]
     done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 3, done.stdout + done.stderr
@@ -46,7 +46,7 @@ def test_an_error_in_the_proxy_is_not_a_pass(after: str, tmp_path: Path) -> None
 
 
 def test_the_pop_with_the_job_gets_the_fault_and_computing_is_not_idle(tmp_path: Path) -> None:
-    output = explore(worker(tmp_path, "compute"), 1, replay(ExperimentKind.LOST_RESPONSE, "redis BRPOP jobs"))
+    output = explore(worker(tmp_path, "compute"), 1, replay(LOST_RESPONSE, "redis BRPOP jobs"))
     assert "lost response at web: redis BRPOP jobs" in output
     assert "missing Redis key done" in output
     assert "did not move their clock" in output
@@ -55,9 +55,7 @@ def test_the_pop_with_the_job_gets_the_fault_and_computing_is_not_idle(tmp_path:
 @pytest.mark.parametrize(("accepted", "status"), [("missing bob", 0), ("missing carol", 1)])
 def test_accept_covers_only_its_own_difference(tmp_path: Path, accepted: str, status: int) -> None:
     scenario = server(tmp_path, "transfer", f"{SERIAL}accept = ['{accepted}']")
-    assert ("1 wrong" if status else "1 accepted") in explore(
-        scenario, status, replay(ExperimentKind.ERROR, "redis SET bob")
-    )
+    assert ("1 wrong" if status else "1 accepted") in explore(scenario, status, replay(REFUSAL, "redis SET bob"))
 
 
 def test_a_budget_that_ends_during_the_start_is_no_pass(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from tests.explore.support.scenarios import SERIAL, explore, replay, server, worker
 
-from quorate.explore.plan import ExperimentKind
+from quorate.explore.experiments.failed_request import LOST_RESPONSE, REFUSAL
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
 
@@ -48,9 +48,7 @@ def test_a_check_judges_ignored_data_after_the_setup(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("handler", ["dawdle", "stall"])
 def test_a_sleep_amid_the_work_is_measured(tmp_path: Path, handler: str) -> None:
-    output = explore(
-        worker(tmp_path, handler, "later = false\nraces = false"), 1, replay(ExperimentKind.ERROR, "redis SET done")
-    )
+    output = explore(worker(tmp_path, handler, "later = false\nraces = false"), 1, replay(REFUSAL, "redis SET done"))
     assert "missing Redis key done" in output
 
 
@@ -83,9 +81,9 @@ def test_the_restart_for_recovery_does_not_bring_back_a_dropped_record(tmp_path:
         apps.web = "python consumer.py"
         actions.go = "echo t1 | kcat -P -b $KAFKA_BOOTSTRAP_SERVERS -t transfers"
     """)
-    assert "missing Redis key bob" in explore(scenario, 1, replay(ExperimentKind.LOST_RESPONSE, "redis SET alice"))
+    assert "missing Redis key bob" in explore(scenario, 1, replay(LOST_RESPONSE, "redis SET alice"))
 
 
 def test_a_rare_heartbeat_does_not_prevent_a_verdict(tmp_path: Path) -> None:
-    output = explore(server(tmp_path, "beat"), 1, replay(ExperimentKind.LOST_RESPONSE, "redis SET alice"))
+    output = explore(server(tmp_path, "beat"), 1, replay(LOST_RESPONSE, "redis SET alice"))
     assert "missing Redis key bob" in output

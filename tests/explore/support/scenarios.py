@@ -7,8 +7,9 @@ from pathlib import Path
 
 from tests.support.processes import PACKAGES, ROOT
 
+from quorate.explore.experiment import Experiment, ExperimentKind
 from quorate.explore.footprints import Footprint
-from quorate.explore.plan import Experiment, ExperimentKind, Point, Schedule, Step
+from quorate.explore.workload import Point, Schedule, Step
 
 EXPLORE = (sys.executable, "-m", "quorate", "explore")
 QUICK = "quiet = 0.2\nlater = false\n"

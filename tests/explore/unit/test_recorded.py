@@ -8,17 +8,19 @@ import pytest
 
 from quorate.errors import UsageError
 from quorate.explore import known_findings
-from quorate.explore.application.servers import Snapshot
+from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
+from quorate.explore.experiment import Experiment
+from quorate.explore.experiments.race import PAUSE, races_between
 from quorate.explore.footprints import Footprint
-from quorate.explore.plan import AppTraits, Experiment, ExperimentKind, Point, Step, Workload, races_between
 from quorate.explore.recorded import archive, pairs, reduction
 from quorate.explore.recorded.kinds import classify
 from quorate.explore.recorded.recorder import RecordedRequest
 from quorate.explore.selection import Selection
 from quorate.explore.verdict.findings import ExperimentOutcome, Result, Verdict
 from quorate.explore.verdict.ranking import severity_of
+from quorate.explore.workload import AppTraits, Point, Step, Workload
 
 
 def row(table: str, **fields: object) -> DataEntry:
@@ -118,7 +120,7 @@ def test_a_read_is_raced_only_if_the_other_request_affects_it(later_digest: int 
 @pytest.mark.parametrize(("operations", "is_needed"), [("SELECT UPDATE", False), ("INSERT UPDATE", True)])
 def test_the_commit_of_two_writes_is_paused(operations: str, is_needed: bool) -> None:
     steps = [step(operation, "addresses") for operation in [*operations.split(), "COMMIT"]]
-    race = Experiment(("add",), ExperimentKind.PAUSE, steps[-1], "add")
+    race = Experiment(("add",), PAUSE, steps[-1], "add")
     assert reduction.is_needed(race, steps, steps[-1].footprint) == is_needed
 
 

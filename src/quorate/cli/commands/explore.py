@@ -22,6 +22,7 @@ from quorate.cluster.services import mysql
 from quorate.cluster.uniform.producer import UniformCluster
 from quorate.errors import QuorateError, UsageError
 from quorate.explore import known_findings
+from quorate.explore.application.local import Launcher
 from quorate.explore.recorded import archive
 from quorate.explore.recorded.kinds import RecordedTraffic
 from quorate.explore.reports import html, json_report, junit
@@ -99,8 +100,9 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError(
             "--upstream and --reset need [actions]: recorded traffic needs servers that the search may restore"
         )
+    launcher = Launcher(scenario, _cluster(scenario, arguments))
     options = Options(
-        cluster=_cluster(scenario, arguments),
+        open_application=launcher.open,
         runners=_runner_count(scenario, arguments, per_processor=2),
         synchronous_runners=_runner_count(scenario, arguments, per_processor=1),
         command=_command(arguments),
@@ -123,7 +125,8 @@ def run(arguments: argparse.Namespace) -> int:
         logging.getLogger(name).setLevel(logging.ERROR)
     terminal = TerminalReport(sys.stderr if arguments.json == "-" else sys.stdout, report)
     search: Search = Search(scenario, options, lambda event: terminal.handle(masked(event, search.secrets)))
-    was_interrupted = asyncio.run(_run_until_signal(search))
+    with launcher:
+        was_interrupted = asyncio.run(_run_until_signal(search))
     result = masked(search.result, search.secrets)
     _write_reports(arguments, result)
     terminal.finish(result)

@@ -83,14 +83,31 @@ class Command:
 class AppProcess:
     """Starts, signals and stops one copy of an app. The same object is used across restarts."""
 
-    def __init__(self, app: App, port: int, environment: Mapping[str, str], folder: Path) -> None:
+    def __init__(
+        self, app: App, port: int, environment: Mapping[str, str], folder: Path, clock: faketime.FakeClock | None = None
+    ) -> None:
         self.app = app
         self.tree: ReapedProcess | None = None
         """The present process tree, unless the app is stopped."""
         self.port = port
         self._environment = {"PYTHONUNBUFFERED": "1", **environment, **({"PORT": str(port)} if port else {})}
         self._folder = folder
+        self._clock = clock
         self._has_listened = False
+
+    @property
+    def is_started(self) -> bool:
+        return self.tree is not None
+
+    def exit_status(self) -> int | None:
+        return self.tree.poll() if self.tree else None
+
+    def allows_fast_clock(self) -> bool:
+        return not faketime.has_librdkafka(self.pids())
+
+    def clock_variables(self, seconds: int, speed: int) -> Mapping[str, str]:
+        assert self._clock is not None
+        return self._clock.variables(self.pids(), seconds, speed)
 
     async def start(self, variables: Mapping[str, str]) -> None:
         """Start the app. The extra environment ``variables`` apply only to the app, and not to its reaper."""
@@ -130,8 +147,13 @@ class AppProcess:
         with suppress(ProcessLookupError):
             os.kill(self._main_pid(), signal.SIGTERM)
 
-    def signal_all(self, number: int) -> None:
-        """Send a signal to each of the app's processes."""
+    def freeze(self) -> None:
+        self._signal_all(signal.SIGSTOP)
+
+    def thaw(self) -> None:
+        self._signal_all(signal.SIGCONT)
+
+    def _signal_all(self, number: int) -> None:
         for pid in self.pids():
             with suppress(ProcessLookupError):
                 os.kill(pid, number)

@@ -5,9 +5,10 @@ a processor. So the search measures silence in idle time, in which no thread of 
 servers was ready to run. Without procfs(5), all time is idle time.
 """
 
+import asyncio
 import os
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from quorate.runtime.process.syscalls import cpu_count, process_ids, process_status, thread_ids
@@ -23,6 +24,7 @@ If the search was delayed, its proxies were delayed too, so the application may 
 """
 _SLOWDOWN_MAX: Final = 5.0
 """The largest factor by which load can extend a timeout. It is limited because a container sees the host's load."""
+_PROCESSORS: Final = cpu_count()
 _POLLING_RATE: Final = 0.1
 """The speed of the idle clock while the application is busy with polls that find nothing.
 
@@ -83,6 +85,21 @@ class _ProcessTable:
 process_tree: Final = _ProcessTable().tree
 
 
+def is_idle(root: int) -> bool:
+    """Return whether no thread of a process or its descendants is ready to run."""
+    return not any(map(_can_run, process_tree(root)))
+
+
+def slowdown() -> float:
+    """Return the factor by which the machine's load extends a timeout."""
+    return min(max(1.0, os.getloadavg()[0] / _PROCESSORS), _SLOWDOWN_MAX)
+
+
+def now() -> float:
+    """Return the time of the event loop in seconds. It is the monotonic clock, except in a simulation."""
+    return asyncio.get_running_loop().time()
+
+
 class IdleClock:
     """Measures the idle time of several process trees, in seconds.
 
@@ -95,23 +112,29 @@ class IdleClock:
         self.now = 0.0
         self.fair_time = 0.0
         """The time that has passed, divided by the load per processor. Timeouts use it."""
-        self._processors = cpu_count()
-        self._sampled_at = time.monotonic()
+        self._sampled_at = now()
         self._seen_idle: set[int] = set()
 
     def skip(self) -> None:
         """Leave out the time since the previous sample, in which the application is known to have worked."""
-        self._sampled_at = time.monotonic()
+        self._sampled_at = now()
 
-    def sample(self, roots: Iterable[int], interval: float, *, has_polled: bool) -> None:
+    def sample(
+        self,
+        roots: Iterable[int],
+        is_idle: Callable[[int], bool],
+        interval: float,
+        *,
+        slowdown: float,
+        has_polled: bool,
+    ) -> None:
         """Account for the time since the previous sample. ``interval`` is the planned time between the two."""
-        previous, self._sampled_at = self._sampled_at, time.monotonic()
+        previous, self._sampled_at = self._sampled_at, now()
         step = min(self._sampled_at - previous, interval + _DELAY_MAX)
-        slowdown = min(max(1.0, os.getloadavg()[0] / self._processors), _SLOWDOWN_MAX)
         self.fair_time += step / slowdown
 
         awaited = set(roots) - self._seen_idle
-        self._seen_idle |= {root for root in awaited if not any(map(_can_run, process_tree(root)))}
+        self._seen_idle |= set(filter(is_idle, awaited))
         if awaited <= self._seen_idle:
             self._seen_idle.clear()
             self.now += step

@@ -4,7 +4,7 @@ import asyncio
 import warnings
 
 from quorate.explore.application.apps import HOST
-from quorate.explore.application.traffic import Injection, Tap
+from quorate.explore.application.traffic import PAUSE, Injection, Tap
 from quorate.explore.stores import messages
 from quorate.faults.request import Request, RequestOutcome
 
@@ -38,7 +38,7 @@ class _Handler:
         call = self._tap.call("smtp", Request("DATA", {}, write=True))
         try:
             injection = traffic.before(call)
-            if injection is Injection.REFUSE:
+            if injection and injection.failure:
                 return "451 4.3.0 Refused by quorate explore"
             await self._pause_for(injection)
             traffic.messages.add(messages.mail(envelope.rcpt_tos, envelope.original_content or b""))
@@ -46,12 +46,12 @@ class _Handler:
             await self._pause_for(injection)
         finally:
             traffic.abandon(call)  # aiosmtpd cancels this method if the client disconnects.
-        if injection is Injection.LOSE_RESPONSE and server.transport:
+        if injection and injection.failure and server.transport:
             server.transport.close()
         return "250 OK"
 
     async def _pause_for(self, injection: Injection | None) -> None:
-        if injection is Injection.PAUSE:
+        if injection is PAUSE:
             released = asyncio.Event()
             self._tap.traffic.run.pauses.append(released.set)
             await released.wait()

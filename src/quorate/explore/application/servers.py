@@ -16,6 +16,7 @@ from quorate.cluster.services.database import CLOCK_SHIFT
 from quorate.common.address import join_host_port, split_host_port
 from quorate.errors import UsageError
 from quorate.explore.application.apps import HOST
+from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.sessions import ClientSessions
 from quorate.explore.application.web_client import relocate
 from quorate.explore.data import DataEntry
@@ -26,7 +27,7 @@ from quorate.explore.stores.consul import ConsulStore
 from quorate.explore.stores.kafka import KafkaStore
 from quorate.explore.stores.messages import MessageStore
 from quorate.explore.stores.redis import RedisStore
-from quorate.explore.stores.store import Contents, Store
+from quorate.explore.stores.store import Store
 from quorate.explore.stores.store_set import PlacedStore, StoreSet
 from quorate.explore.stores.zookeeper import ZooKeeperStore
 from quorate.faults.http_recorder import HttpRecorder, HttpResponse
@@ -52,14 +53,6 @@ Without it, MySQL's C library would connect to the socket of the user's own serv
 """
 
 
-class Snapshot(NamedTuple):
-    """The data of all stores at one moment. Any runner can restore it."""
-
-    stores: Mapping[str, Contents]
-    ports: Mapping[str, int]
-    """The ports of ``$WEB`` and similar variables in the runner that took the snapshot. They may occur in the data."""
-
-
 class Destination(NamedTuple):
     """A server's port. ``protocol`` names the service, or is empty for a port without data, such as an admin page."""
 
@@ -67,7 +60,7 @@ class Destination(NamedTuple):
     address: str
 
 
-class Servers:
+class LocalServers:
     """The servers of one runner, which the constructor starts. Call ``connect`` first, and always call ``close``."""
 
     def __init__(self, description: ClusterDescription, fake_port: int) -> None:
@@ -276,6 +269,11 @@ class Servers:
             while sessions.consul:
                 await ConsulStore(self.variables).client.destroy_session(sessions.consul.pop())
             await asyncio.to_thread(self._advance, _LOCK_DELAY, "consul")
+
+    async def skip_earlier_runs(self, sessions: ClientSessions) -> None:
+        """Keep a process that will start or rejoin from consuming the Kafka records of earlier runs."""
+        if self.kafka:
+            await sessions.skip_earlier_runs(self.kafka.client, self.kafka.starts)
 
     def _expire_in_zookeeper(self, session: tuple[int, bytes]) -> None:
         # ``expire`` has to take the session over, which fails if the session has already ended. Ignore that error.

@@ -8,7 +8,6 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from enum import Enum
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -18,9 +17,9 @@ from quorate.explore.application.request_labels import RequestLabels
 from quorate.explore.application.sessions import ClientSessions
 from quorate.explore.data import ActionResult
 from quorate.explore.footprints import Catalog, Footprint, footprint_of, has_written_without_commit
-from quorate.explore.plan import OCCURRENCES, Experiment, ExperimentKind, Point, Step
 from quorate.explore.stores.messages import MessageStore, publication
 from quorate.explore.verdict.findings import Event
+from quorate.explore.workload import OCCURRENCES, Point, Step
 from quorate.faults import kinds
 from quorate.faults.clients import Sender
 from quorate.faults.hold_commit import HoldCommit
@@ -36,21 +35,26 @@ _SUBSCRIPTIONS: Final = ("LISTEN", "SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "add
 _UPKEEP: Final = ("Heartbeat", "ConsumerGroupHeartbeat", "ping", "PING")
 
 
-class Injection(Enum):
-    """The fault that a proxy must inject into a request. The value is its label in reports."""
+class Injection(NamedTuple):
+    """What a proxy must do to a request."""
 
-    PAUSE = "paused"
-    PAUSE_COMMIT = "paused before its commit"
-    REFUSE = "refused"
-    LOSE_RESPONSE = "response lost"
+    label: str
+    """Its name in reports."""
+    failure: Callable[[Exchange], Fault] | None = None
+    """Creates the fault that makes the request fail. It is None for a pause, which ``Traffic.release`` ends."""
 
 
-_INJECTIONS: Final = {
-    ExperimentKind.PAUSE_COMMIT: Injection.PAUSE_COMMIT,
-    ExperimentKind.LOST_RESPONSE: Injection.LOSE_RESPONSE,
-    ExperimentKind.ERROR: Injection.REFUSE,
-}
-"""The injection for each kind of experiment. The other kinds pause the request, so that the runner can act."""
+PAUSE: Final = Injection("paused")
+PAUSE_COMMIT: Final = Injection("paused before its commit")
+
+
+class Target(NamedTuple):
+    """The step at which to inject a fault."""
+
+    step: Step
+    injection: Injection
+    at_response: bool
+    """Whether the fault is injected after the server has executed the request."""
 
 
 class Signature(NamedTuple):
@@ -92,8 +96,8 @@ class Call:
 class Trace:
     """The record of a run. Times are those of the idle clock."""
 
-    experiment: Experiment | None = None
-    """The experiment whose fault is still to be injected."""
+    target: Target | None = None
+    """The fault that is still to be injected."""
     events: list[Event] = field(default_factory=list)
     steps: list[Step] = field(default_factory=list)
     """The steps of the present task."""
@@ -150,10 +154,10 @@ class Traffic:
         self.run = Trace()
         return self.run
 
-    def begin_task(self, experiment: Experiment | None = None) -> None:
-        """Count the steps from here, and inject the experiment's fault at one of them."""
+    def begin_task(self, target: Target | None = None) -> None:
+        """Count the steps from here, and inject a fault at one of them."""
         run = self.run
-        run.experiment, run.steps, run.direct, run.occurrences = experiment, [], [], Counter()
+        run.target, run.steps, run.direct, run.occurrences = target, [], [], Counter()
         run.sleeps, run.silences = [], []
 
     def release(self) -> None:
@@ -225,7 +229,7 @@ class Traffic:
             run.direct.append(call.footprint)
             return None
         if run.defers_background and call.footprint and (not call.in_request or self._is_poll(call)):
-            return Injection.PAUSE
+            return PAUSE
         return self._injection(call, run.occurrences[point] + in_flight + 1, at_response=False)
 
     def after(self, call: Call, outcome: RequestOutcome) -> Injection | None:
@@ -239,15 +243,14 @@ class Traffic:
             if call.in_request:  # An HTTP handler may send the same read as a polling thread does.
                 run.direct.append(call.footprint)
             return None
-        is_offset_commit = request.operation == "OffsetCommit"
-        is_effect = request.write and outcome.effect and (bool(call.footprint) or is_offset_commit)
+        is_effect = request.write and outcome.effect and (bool(call.footprint) or point.commits_offsets)
         is_effect |= has_written_without_commit(request, self.catalog)
         is_effect &= point not in self.ambient or run.occurrences[point] > 0
         run.silences.append(Sleep(point.app, self.clock.now - self.active_at, self._is_poll(call)))
         self.active_at = self.clock.now
         if is_effect:
             self._forget_reads()
-        if is_effect and not is_offset_commit:  # Kafka clients commit offsets on a timer, long after the work.
+        if is_effect and not point.commits_offsets:
             run.sleeps += [(silence, point) for silence in run.silences]
             run.silences.clear()
         if not outcome.error:
@@ -274,9 +277,9 @@ class Traffic:
 
         A poll that has found no rows is not held, because the experiment targets the poll that finds work.
         """
-        if self.run.experiment is None or (self.run.experiment.step.is_poll and not has_rows):
+        if self.run.target is None or (self.run.target.step.is_poll and not has_rows):
             return False
-        self._hit(call, Injection.PAUSE_COMMIT.value)
+        self._hit(call, PAUSE_COMMIT.label)
         return True
 
     def _step(self, call: Call, *, is_effect: bool) -> Step:
@@ -317,19 +320,18 @@ class Traffic:
         return signature.outcome.effect or self._reads[signature] <= _READS_MAX
 
     def _injection(self, call: Call, occurrence: int, *, at_response: bool) -> Injection | None:
-        experiment = self.run.experiment
-        if experiment is None or not call.can_fault or experiment.at_response != at_response:
+        target = self.run.target
+        if target is None or not call.can_fault or target.at_response != at_response:
             return None
-        if call.point != experiment.step.point or occurrence < experiment.step.occurrence:
+        if call.point != target.step.point or occurrence < target.step.occurrence:
             return None
-        injection = _INJECTIONS.get(experiment.kind, Injection.PAUSE)
-        if injection is Injection.PAUSE_COMMIT:
-            return injection if _is_transaction(call.request) else None
-        self._hit(call, "response paused" if at_response and injection is Injection.PAUSE else injection.value)
-        return injection
+        if target.injection is PAUSE_COMMIT:
+            return PAUSE_COMMIT if _is_transaction(call.request) else None
+        self._hit(call, "response paused" if at_response and target.injection is PAUSE else target.injection.label)
+        return target.injection
 
     def _hit(self, call: Call, label: str) -> None:
-        self.run.hit, self.run.experiment = call, None
+        self.run.hit, self.run.target = call, None
         self.run.events.append(call.event(fault=label))
         self.changed.set()
         self.touch()
@@ -409,9 +411,9 @@ class Tap(FaultPolicy):
 
     def responded(self, exchange: Exchange, outcome: RequestOutcome) -> Fault | None:
         self.sessions.note(exchange)
-        if exchange.request.operation == "OffsetCommit":
-            self.committed_at = self.traffic.clock.now
         call = self._calls.pop(exchange)
+        if call.point.commits_offsets:
+            self.committed_at = self.traffic.clock.now
         call.can_fault = exchange.can_fault
         fault = self._fault(self.traffic.after(call, outcome), exchange)
         return self._held_commits.pop(exchange, None) or fault
@@ -424,19 +426,16 @@ class Tap(FaultPolicy):
         return self.is_stopped
 
     def _fault(self, injection: Injection | None, exchange: Exchange) -> Fault | None:
-        match injection:
-            case Injection.REFUSE:
-                return kinds.failure_for(exchange)
-            case Injection.LOSE_RESPONSE:
-                return kinds.DropResponse()
-            case Injection.PAUSE:
-                hold = kinds.Hold()
-                self.traffic.run.pauses.append(hold.release)
-                return hold
-            case Injection.PAUSE_COMMIT:
-                self._held_commits[exchange] = HoldCommit(partial(self._executed, exchange))
-                return self._held_commits[exchange]
-        return None
+        if injection is None:
+            return None
+        if injection.failure:
+            return injection.failure(exchange)
+        if injection is PAUSE_COMMIT:
+            self._held_commits[exchange] = HoldCommit(partial(self._executed, exchange))
+            return self._held_commits[exchange]
+        hold = kinds.Hold()
+        self.traffic.run.pauses.append(hold.release)
+        return hold
 
     def _executed(self, exchange: Exchange, has_rows: bool) -> None:
         hold = self._held_commits[exchange]

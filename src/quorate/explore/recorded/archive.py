@@ -14,11 +14,11 @@ from typing import Any, Final
 import msgpack
 
 from quorate.errors import UsageError
-from quorate.explore.application.servers import Snapshot
+from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.web_client import WebRequest
-from quorate.explore.plan import Point
 from quorate.explore.recorded.kinds import Contender, RecordedTraffic, RequestKind, Sample
 from quorate.explore.recorded.references import Column, Reference, Slot
+from quorate.explore.workload import Point
 
 _FORMAT: Final = "quorate recording 1"
 

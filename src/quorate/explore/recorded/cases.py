@@ -19,17 +19,20 @@ from functools import partial
 from itertools import combinations, cycle
 from typing import Final, NamedTuple
 
-from quorate.explore import plan, recording, timers
+from quorate.explore import plan
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.web_client import WebRequest
+from quorate.explore.case import Case, Profile
 from quorate.explore.examination import RUN_ERRORS
+from quorate.explore.experiment import Experiment
+from quorate.explore.experiments.race import races_between
+from quorate.explore.learn import idle_work, survey, timers
+from quorate.explore.learn.survey import Survey
 from quorate.explore.oracle import Oracle
-from quorate.explore.plan import AppTraits, Experiment, Workload
 from quorate.explore.recorded import pairs, reduction
 from quorate.explore.recorded.kinds import Contender, RecordedTraffic, RequestKind, Sample, own_steps
 from quorate.explore.recorded.pairs import Login, Pair
-from quorate.explore.recording import Survey
-from quorate.explore.runner import Case, Profile, Recording, Runner, effects_of
+from quorate.explore.runner import Recording, Runner
 from quorate.explore.scheduler import Batch, Source
 from quorate.explore.selection import Selection, case_id
 from quorate.explore.tasks import together
@@ -37,6 +40,7 @@ from quorate.explore.verdict.comparison import changes_between
 from quorate.explore.verdict.findings import Result, route_of
 from quorate.explore.verdict.noise import Noise, Writes
 from quorate.explore.verdict.ranking import is_only_a_time
+from quorate.explore.workload import AppTraits, Workload, effects_of
 
 _REFUSED_LOGIN: Final = (200, 302, 303, 401, 403, 419)
 """The statuses with which applications refuse a login. Some do that with an error in the body, or with a redirect."""
@@ -147,7 +151,7 @@ class TrafficCases:
                 else "has succeeded and has written any data"
             )
             raise ApplicationError(f"none of the {self._traffic.request_count} recorded requests {reason}")
-        self.apps = recording.traits(self._runners[0])
+        self.apps = survey.traits(self._runners[0])
         await self._learn_idle_noise()
 
     async def _replay_share(self, runner: Runner, waiting: list[RequestKind]) -> None:
@@ -162,7 +166,7 @@ class TrafficCases:
             snapshots = [sample.snapshot for kind in self._traffic.kinds for sample in kind.samples]
             fullest = max(snapshots, key=lambda snapshot: sum(map(len, snapshot.stores.values())))
             await runner.load(Case({}, self._profile, fullest))
-            await runner.learn_polls()
+            await idle_work.learn_polls(runner.deployment)
         share = []
         while waiting:
             share.append(waiting.pop())
@@ -178,7 +182,7 @@ class TrafficCases:
             await replayed.oracle.load(runner)
             await runner.record(replayed.workload.schedule)
             expected += replayed.step_count
-        await runner.deployment.wait_at_most(runner.timer_wait)
+        await runner.deployment.wait_at_most(runner.deployment.timer_wait)
         return runner.deployment.traffic.step_count != expected
 
     async def _replay_kind(self, runner: Runner, kind: RequestKind, *, waits_long: bool) -> None:
@@ -198,14 +202,14 @@ class TrafficCases:
         oracle = Oracle(case, Noise(self._ignore))
         await oracle.load(runner)
         require_success = partial(_require_success, sample, must_write=kind.has_written)
-        repetition = await recording.record_twice(runner, kind.name, oracle, require_success, waits_long=waits_long)
-        workload = recording.common_steps(repetition.first.workload, repetition.second.workload)
+        repetition = await survey.record_twice(runner, kind.name, oracle, require_success, waits_long=waits_long)
+        workload = survey.common_steps(repetition.first.workload, repetition.second.workload)
         step_count = len(workload.steps)
-        recording.require_stable_data(repetition, oracle)
+        survey.require_stable_data(repetition, oracle)
         steps = [*repetition.first.workload.steps, *repetition.second.workload.steps]
         wakes_worker = workload.footprint.conflicts_with(profile.polled)
         if all(step.in_request for step in steps) and not wakes_worker and sample.status != 202:
-            profile.is_synchronous, profile.synchronous_actions = True, frozenset([kind.name])
+            case.profile = replace(case.profile, is_synchronous=True, synchronous_actions=frozenset([kind.name]))
         workload = workload._replace(steps=own_steps(workload.steps, kind.ambient))
         writes = Writes(runner.seed, repetition.second.observation.data)
         return _Replayed(kind, oracle, workload, writes, step_count)
@@ -217,16 +221,16 @@ class TrafficCases:
         writes = [replayed.writes for replayed in replays]
         await together(map(replays[0].oracle.load, self._runners))
         restarts: list[Writes] = []
-        self._start = await recording.record_restarts(self._runners[0], restarts)
+        self._start = await survey.record_restarts(self._runners[0], restarts)
         for restart in restarts:
             self._idle_noise.learn_restart(*restart, writes)
         await timers.learn_housekeeping(self._runners, self._idle_noise, Survey((), self.apps, writes, self._start))
         for replayed in self._replayed.values():
             replayed.oracle.noise.adopt(self._idle_noise)
-            profile = replayed.oracle.case.profile
-            profile.spared_tables = self._idle_noise.process_resources
-            if profile.is_synchronous and not replayed.workload.footprint.conflicts_with(self._start.footprint):
-                profile.recovering_apps = set()
+            case = replayed.oracle.case
+            case.profile = replace(case.profile, spared_tables=frozenset(self._idle_noise.process_resources))
+            if case.profile.is_synchronous and not replayed.workload.footprint.conflicts_with(self._start.footprint):
+                case.profile = replace(case.profile, recovering_apps=frozenset())
 
     # ---- The sources of experiments
 
@@ -281,7 +285,7 @@ class TrafficCases:
         if not self._scenario.races:
             return []
         races = []
-        for race in plan.races_between(first, second, self.apps):
+        for race in races_between(first, second, self.apps):
             paused, competitor = (first, second) if race.schedule == first.schedule else (second, first)
             is_in_login = all(
                 step.point in self._ambient and step.occurrence == 1 and not step.footprint.writes
@@ -302,7 +306,7 @@ class TrafficCases:
             probe = timers.TimerProbe(oracle, Survey(workloads, self.apps, [replayed.writes], self._start))
             workloads += filter(None, [await probe.probe_without_seed(runner, replayed.workload.schedule)])
         experiments = plan.experiments(workloads, self.apps, races=self._scenario.races)
-        others = set(plan.races_between(replayed.workload, replayed.workload, self.apps))
+        others = set(races_between(replayed.workload, replayed.workload, self.apps))
         if (
             not runner.profile.recovering_apps
             and runner.profile.is_synchronous
@@ -361,7 +365,7 @@ class TrafficCases:
         host = _serial_runs(host_first[0], guest_first[1], self._replayed[pair.host.name])
         guest = _serial_runs(guest_first[0], host_first[1], self._replayed[pair.guest.name])
         for name, runs in zip(oracle.case.actions, (host, guest), strict=True):
-            oracle.case.profile.effects[name] = effects_of(runs.alone.steps)
+            oracle.case.profile = oracle.case.profile.with_effects(name, effects_of(runs.alone.steps))
         return Batch(oracle, self._races(*reduction.dependent_steps(host, guest)))
 
 

@@ -14,14 +14,14 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 from quorate.explore import waits
-from quorate.explore.application.servers import Snapshot
+from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.data import DataEntry, EntryKind, differing_fields
 from quorate.explore.footprints import KEYS, Footprint, stable_name, union
-from quorate.explore.plan import Point, Step
 from quorate.explore.recorded.recorder import RecordedRequest
 from quorate.explore.recorded.references import Column, Reference, columns_of, links_of, references, slots, substitute
 from quorate.explore.verdict.noise import without_times
+from quorate.explore.workload import Point, Step
 from quorate.faults.protocols.http import SAFE_METHODS
 
 _SAMPLES_MAX: Final = 12
@@ -291,7 +291,7 @@ def _signature(analysis: _Analysis, steps: Sequence[Step], bookkeeping: set[Colu
     # For added and removed entries, ignore the table, because the tables that a deletion reaches depend on the data.
     names = {name if name in (_ADDED, _REMOVED) else f"{table}.{name}" for table, name in changes}
     return tuple(
-        sorted(names | {str(step.point) for step in steps if step.is_effect and step.point.operation != "OffsetCommit"})
+        sorted(names | {str(step.point) for step in steps if step.is_effect and not step.point.commits_offsets})
     )
 
 

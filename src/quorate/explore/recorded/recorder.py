@@ -9,7 +9,7 @@ A request that stays open while the application is idle would stop all others. I
 
 import asyncio
 from collections import defaultdict, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -19,13 +19,15 @@ import h11
 
 from quorate.explore import waits
 from quorate.explore.application.apps import HOST, ApplicationError, Command, with_output
+from quorate.explore.application.interface import Snapshot
+from quorate.explore.application.local import LocalApplication
 from quorate.explore.application.reverse_proxy import WebExchange
-from quorate.explore.application.servers import Snapshot
 from quorate.explore.application.web_client import HEAD_MAX, READ_BYTES, WebRequest, response_to
 from quorate.explore.data import DataEntry
 from quorate.explore.footprints import stable_name
-from quorate.explore.plan import Point, Step
-from quorate.explore.runner import Runner, effects_of
+from quorate.explore.run import Run
+from quorate.explore.runner import Runner
+from quorate.explore.workload import Point, Step, effects_of
 from quorate.faults.protocols.http import SAFE_METHODS
 
 _FAMILIAR: Final = 2
@@ -72,6 +74,9 @@ class Recorder:
         self._streams: set[str] = set()
         self._runner = runner
         self._deployment = runner.deployment
+        application = runner.deployment.application
+        assert isinstance(application, LocalApplication), "only real processes can be recorded"
+        self._application = application
         self._on_request = on_request
         self._queue: deque[_Waiting] = deque()
         self._silences: dict[tuple[str, frozenset[Point]], list[float]] = defaultdict(list)
@@ -89,7 +94,7 @@ class Recorder:
 
         with ExitStack() as stack:
             await self._listen(stack)
-            command = Command(text, self._deployment.entrances[0].environment, scenario.folder)
+            command = Command(text, self._application.entrances[0].environment, scenario.folder)
             with closing(command):
                 await self._record(has_ended)
                 status = command.status
@@ -110,11 +115,14 @@ class Recorder:
             )
             self.gaps.append(self._deployment.with_outputs(with_output(problem, command.output)))
 
-    async def record_user(self, on_ready: Callable[[], None], has_ended: Callable[[], bool]) -> None:
-        """Record what the user does in a browser. Raises ApplicationError if there is no request."""
+    async def record_user(self, on_ready: Callable[[Mapping[str, str]], None], has_ended: Callable[[], bool]) -> None:
+        """Record what the user does in a browser. Raises ApplicationError if there is no request.
+
+        ``on_ready`` gets the variables with the URLs of the web apps.
+        """
         with ExitStack() as stack:
             await self._listen(stack)
-            on_ready()
+            on_ready(self._application.entrances[0].environment)
             await self._record(has_ended)
         if not self.requests:
             raise ApplicationError("no request was recorded; use the application at its URL before you press Ctrl-C")
@@ -125,10 +133,10 @@ class Recorder:
             if app.is_web_app:
                 server = await asyncio.start_server(partial(self._accept, app.name), HOST, 0)
                 stack.callback(server.close)
-                self._deployment.recorder_ports[app.name] = server.sockets[0].getsockname()[1]
+                self._application.recorder_ports[app.name] = server.sockets[0].getsockname()[1]
 
     def _disconnect(self) -> None:
-        self._deployment.recorder_ports.clear()
+        self._application.recorder_ports.clear()
         for connection in self._connections:
             connection.cancel()
 
@@ -147,41 +155,40 @@ class Recorder:
         deployment, servers, request = self._deployment, self._runner.servers, waiting.request
         await servers.mark()
         snapshot, before = await servers.save(), await servers.read()
-        run = deployment.traffic.begin_run()
-        deployment.open_requests.add(id(waiting))
+        run = Run(deployment, self._runner.case)
+        self._application.open_requests.add(id(waiting))
         waiting.may_start.set()
         await deployment.wait_until(lambda: waiting.has_ended or self._is_stalled(waiting))
-        deployment.open_requests.discard(id(waiting))
+        self._application.open_requests.discard(id(waiting))
         if waiting.has_ended:
             name = _name(request)
             is_file = "." in name.rpartition("/")[2]
             if request.method in SAFE_METHODS and name not in self._seen and not is_file:
                 await deployment.wait_until_idle(waits.QUIET_MIN)  # A page may count its visit after the response.
             self._seen.add(name)
-            has_written = any(step.footprint.writes for step in run.steps)
+            has_written = any(step.footprint.writes for step in run.trace.steps)
             if request.method not in SAFE_METHODS or (has_written and self._runner.profile.background_apps):
-                await self._wait_for_work(name)
+                await self._wait_for_work(run, name)
             after = await servers.read() if has_written or request.method not in SAFE_METHODS else before
             status = waiting.response.status
-            self.requests.append(RecordedRequest(request, status, snapshot, before, after, list(run.steps)))
+            self.requests.append(RecordedRequest(request, status, snapshot, before, after, list(run.trace.steps)))
         else:
             self._set_aside(waiting)
         waiting.may_respond.set()
 
-    async def _wait_for_work(self, name: str) -> None:
+    async def _wait_for_work(self, run: Run, name: str) -> None:
         """Wait for a request's background work.
 
         If similar requests have been seen, wait only as long as they needed.
         """
-        run = self._deployment.traffic.run
-        silences = self._silences[name, frozenset(effects_of(step for step in run.steps if step.in_request))]
+        silences = self._silences[name, frozenset(effects_of(step for step in run.trace.steps if step.in_request))]
         starts_jobs = self._runner.profile.background_apps and any(silences)
         if len(silences) < _FAMILIAR or starts_jobs:
-            await self._runner.wait_for_unknown_work()
+            await run.wait_for_unknown_work()
         else:
             await self._deployment.wait_until_idle(max(silences))
-        longest_sleep = max((sleep.seconds for sleep, _ in run.sleeps), default=0.0)
-        has_late_effect = any(step.is_effect and not step.in_request for step in run.steps)
+        longest_sleep = max((sleep.seconds for sleep, _ in run.trace.sleeps), default=0.0)
+        has_late_effect = any(step.is_effect and not step.in_request for step in run.trace.steps)
         silences.append(waits.SETTLE + waits.SLEEP_MARGIN * longest_sleep if has_late_effect else 0.0)
 
     def _is_stalled(self, waiting: _Waiting) -> bool:
@@ -225,7 +232,7 @@ class Recorder:
                 self._on_request(request)
                 if request.header(b"upgrade").lower() == b"websocket":
                     self._streams.add(_name(request))
-                    await _tunnel(request, self._deployment.port_of(app, 0), reader, writer)
+                    await _tunnel(request, self._application.port_of(app, 0), reader, writer)
                     return
                 await self._relay(request, parser, writer)
                 parser.start_next_cycle()  # This raises if the connection cannot be used again.
@@ -267,7 +274,7 @@ class Recorder:
 
         releasing = asyncio.create_task(release())
         try:
-            async for event in response_to(request, self._deployment.port_of(request.app, 0)):
+            async for event in response_to(request, self._application.port_of(request.app, 0)):
                 waiting.response.add(event)
                 waiting.has_head = True
                 data = parser.send(_for_client(event)) or b""
@@ -280,7 +287,7 @@ class Recorder:
                     held += data
         finally:
             waiting.has_ended = True
-            self._deployment.open_requests.discard(id(waiting))
+            self._application.open_requests.discard(id(waiting))
             self._deployment.traffic.changed.set()
         await releasing
         writer.write(parser.send(h11.EndOfMessage()))

@@ -13,9 +13,13 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Final, NamedTuple
 
+from quorate.explore.experiment import Experiment
+from quorate.explore.experiments.kill import KILL_AFTER, KILL_BEFORE
+from quorate.explore.experiments.race import PAUSE_COMMIT
+from quorate.explore.experiments.sigterm import SIGTERM
 from quorate.explore.footprints import Footprint, union
-from quorate.explore.plan import Experiment, ExperimentKind, Step, Workload
 from quorate.explore.scenario import SQL_SERVICES
+from quorate.explore.workload import Step, Workload
 
 _LOOP_MIN: Final = 3
 """A statement that is sent at least this often counts as a loop, and only its first occurrence is paused.
@@ -99,7 +103,7 @@ def is_needed(race: Experiment, paused: Sequence[Step], competitor: Footprint) -
     step = race.step
     if step.occurrence > 1 and Counter(other.point for other in paused)[step.point] >= _LOOP_MIN:
         return False
-    if race.kind is ExperimentKind.PAUSE_COMMIT:
+    if race.kind is PAUSE_COMMIT:
         return not _is_blind_write(step)
     is_bare_commit = step.point.operation == "COMMIT" and not step.point.variant
     if not is_bare_commit:
@@ -120,9 +124,9 @@ def needless_kills(experiments: Sequence[Experiment], workload: Workload) -> Ite
     """
     effects = [step for step in workload.steps if step.is_effect]
     for experiment in experiments:
-        is_after_last = experiment.kind is ExperimentKind.KILL_AFTER and experiment.step == effects[-1]
-        has_no_gap = experiment.kind is ExperimentKind.SIGTERM and len(effects) == 1
-        if experiment.kind is ExperimentKind.KILL_BEFORE or is_after_last or has_no_gap:
+        is_after_last = experiment.kind is KILL_AFTER and experiment.step == effects[-1]
+        has_no_gap = experiment.kind is SIGTERM and len(effects) == 1
+        if experiment.kind is KILL_BEFORE or is_after_last or has_no_gap:
             yield experiment
 
 

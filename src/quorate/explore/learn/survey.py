@@ -2,18 +2,20 @@
 
 import json
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.deployment import SecondCopyError
+from quorate.explore.case import LateWorkError
 from quorate.explore.oracle import Oracle
-from quorate.explore.plan import AppTraits, Later, Workload
-from quorate.explore.runner import LateWorkError, Recording, Runner, effects_of
+from quorate.explore.runner import Recording, Runner
 from quorate.explore.tasks import together
 from quorate.explore.verdict.findings import ANY_APP
 from quorate.explore.verdict.noise import Writes
+from quorate.explore.workload import AppTraits, Later, Workload, effects_of
 
 _VARIABLES: Final = {
     "postgres": "DATABASE_URL",
@@ -44,12 +46,12 @@ class Repetition(NamedTuple):
 
 
 async def survey(runners: Sequence[Runner], oracle: Oracle) -> Survey:
-    """Record each action twice, and a restart of the idle apps. This also completes the runners' ``profile``.
+    """Record each action twice, and a restart of the idle apps. This also completes the profile of the oracle's case.
 
     Raises:
         ApplicationError: An action or the check fails, or the data differs between runs.
     """
-    scenario, profile = runners[0].scenario, runners[0].profile
+    scenario, profile = runners[0].scenario, oracle.case.profile
     actions = list(scenario.actions)
     # For a synchronous application, the first runner runs all actions, because that runner later checks that none of
     # them starts background work.
@@ -81,7 +83,7 @@ async def survey(runners: Sequence[Runner], oracle: Oracle) -> Survey:
     writes = [Writes(runner.seed, second.observation.data) for runner, _, second in repetitions]
     for restart in restarts:
         oracle.noise.learn_restart(*restart, writes)
-    profile.spared_tables = oracle.noise.process_resources
+    oracle.case.profile = replace(oracle.case.profile, spared_tables=frozenset(oracle.noise.process_resources))
     for repetition in repetitions:
         require_stable_data(repetition, oracle)
 
@@ -96,7 +98,7 @@ async def record_twice(
     runner: Runner, action: str, oracle: Oracle, require_success: Callable[[Recording], None], *, waits_long: bool
 ) -> Repetition:
     """Record an action twice, and once on the second copies. Raises ApplicationError if it does not always work."""
-    scenario, profile = runner.scenario, runner.profile
+    scenario, case = runner.scenario, oracle.case
 
     async def record(silence: float) -> Recording:
         (recording,) = await runner.record((action,), silence=silence)
@@ -108,12 +110,13 @@ async def record_twice(
 
     first_silence = (scenario.quiet or waits.TIMER_WAIT) if waits_long else 0.0
     first = await record(first_silence)
-    profile.effects[action] = effects_of(first.workload.steps)
-    silence = 0.0 if profile.is_synchronous else profile.longest_sleep
+    case.profile = case.profile.with_effects(action, effects_of(first.workload.steps))
+    silence = 0.0 if case.profile.is_synchronous else case.profile.longest_sleep
     second = await record(silence)
     if len(first.observation.data) != len(second.observation.data):
         first = await record(first_silence)  # A process's first job is often slower or different.
-    profile.effects[action] = effects_of(first.workload.steps) & effects_of(second.workload.steps)
+    effects = effects_of(first.workload.steps) & effects_of(second.workload.steps)
+    case.profile = case.profile.with_effects(action, effects)
     oracle.add(runner, first)
     oracle.add(runner, second)
 
@@ -121,7 +124,7 @@ async def record_twice(
         # Check that the action works on the second copy. If it did nothing there, for example because its login is
         # rejected, every race would pass.
         (other,) = await runner.record((action,), first_entrance=1, silence=silence)
-        if other.failure or profile.effects[action].keys() - effects_of(other.workload.steps).keys():
+        if other.failure or effects.keys() - effects_of(other.workload.steps).keys():
             problem = other.failure or f"{action} does not cause the same writes there"
             raise SecondCopyError(runner.standing_copies[0], f"does not work like the first: {problem}")
         oracle.add(runner, other)
@@ -141,8 +144,7 @@ async def record_restarts(runner: Runner, restarts: list[Writes]) -> Workload:
     must not be reported as the damage of a fault.
     """
     (killed,) = await runner.record((Later(),))
-    await runner.restart_gracefully()
-    terminated = await runner.observe(())
+    terminated = await runner.record_graceful_restart()
     restarts += [Writes(runner.seed, killed.observation.data), Writes(killed.observation.data, terminated.data)]
     return killed.workload
 
@@ -153,7 +155,7 @@ def common_steps(first: Workload, second: Workload) -> Workload:
     steps = []
     for step in first.steps:
         # Kafka consumers commit offsets on a timer, and only the first recording waits long enough to see that.
-        is_first_offset_commit = step.point.operation == "OffsetCommit" and step.occurrence == 1
+        is_first_offset_commit = step.point.commits_offsets and step.occurrence == 1
         again = repeated.get((step.point, step.occurrence, step.is_effect), step if is_first_offset_commit else None)
         if again:
             steps.append(again._replace(in_request=step.in_request and again.in_request))

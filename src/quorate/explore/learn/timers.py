@@ -14,13 +14,13 @@ from contextlib import suppress
 from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.data import Change, ChangeKind, DataEntry
+from quorate.explore.learn.survey import Survey, common_steps
 from quorate.explore.oracle import Oracle
-from quorate.explore.plan import Later, Point, Schedule, Workload
-from quorate.explore.recording import Survey, common_steps
-from quorate.explore.runner import Recording, Runner, effects_of
+from quorate.explore.runner import Recording, Runner
 from quorate.explore.tasks import together
 from quorate.explore.verdict.comparison import changes_between
 from quorate.explore.verdict.noise import Noise, without_ids_and_times
+from quorate.explore.workload import Later, Point, Schedule, Workload, effects_of
 
 
 class TimerProbe:
@@ -51,7 +51,7 @@ class TimerProbe:
 
     async def _probe(self, runner: Runner, actions: Schedule) -> Workload | None:
         await self._oracle.load(runner)
-        polling = max(map(runner.poll_interval, runner.profile.recovering_apps))
+        polling = max(map(runner.deployment.poll_interval, runner.profile.recovering_apps))
         later = Later(runner.scenario.later, wait=waits.SLEEP_MARGIN * polling)
         fast = (Later(speed=waits.FAST_CLOCK),) if runner.uses_fast_clock else ()
         recordings = await runner.record((*actions, later, *fast))

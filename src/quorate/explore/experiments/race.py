@@ -1,0 +1,160 @@
+"""A race pauses one request, and lets a competitor run meanwhile.
+
+One such preemption exposes most concurrency bugs (Musuvathi and Qadeer, "Iterative Context Bounding", 2007). A pause is
+planned only where it can change the result: the competitor must conflict both with something before the pause and with
+something after it.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from quorate.explore.application import traffic
+from quorate.explore.application.deployment import SecondCopyError
+from quorate.explore.experiment import Experiment, ExperimentKind, Surroundings
+from quorate.explore.footprints import Footprint, union
+from quorate.explore.run import Run
+from quorate.explore.workload import OCCURRENCES, AppTraits, Later, Step, Workload
+
+
+class Race(ExperimentKind):
+    """Pauses a request, its response, or its commit."""
+
+    is_race = True
+
+    @classmethod
+    def plan(cls, workload: Workload, surroundings: Surroundings) -> Iterator[Experiment]:
+        if surroundings.allows_races:
+            yield from _races_with_own_work(workload, surroundings.apps)
+            for competitor in surroundings.competitors:
+                yield from _races_with_action(workload, competitor, surroundings.apps)
+
+    async def perform(self, experiment: Experiment, run: Run) -> str | None:
+        untested_reason = await compete(experiment, run)
+        run.resume()
+        return untested_reason
+
+    async def wait_for_consequences(self, experiment: Experiment, run: Run, *, has_failed: bool) -> None:
+        await run.deployment.wait_until_idle(run.settle_time)
+
+
+PAUSE: Final = Race("PAUSE", "pause", rank=0)
+PAUSE_RESPONSE: Final = Race("PAUSE_RESPONSE", "paused response", rank=0, at_response=True)
+PAUSE_COMMIT: Final = Race("PAUSE_COMMIT", "pause before the commit", rank=0, injection=traffic.PAUSE_COMMIT)
+
+
+def races_between(first: Workload, second: Workload, apps: Mapping[str, AppTraits]) -> list[Experiment]:
+    """Return the races in which one of two actions is paused, and the other runs meanwhile."""
+    races = dict.fromkeys([*_races_with_action(first, second, apps), *_races_with_action(second, first, apps)])
+    return [race for race in races if race.step.occurrence <= OCCURRENCES]
+
+
+def _races_with_action(workload: Workload, competitor: Workload, apps: Mapping[str, AppTraits]) -> Iterator[Experiment]:
+    used = list(dict.fromkeys(step.point.app for step in competitor.steps))
+    for name, app in apps.items():
+        # A worker with only one copy handles the competitor's background jobs after the paused one, so they cannot
+        # race.
+        is_only_worker = not app.is_web_app and not app.has_second_copy
+        concurrent = [step for step in competitor.steps if not (is_only_worker and step.point.app == name)]
+        footprint = competitor._replace(steps=concurrent).footprint
+        for kind, step in _pauses(workload, name, footprint, shares_process=app.is_web_app and not app.has_second_copy):
+            occupied = [other for other in used if other == name or (step.in_request and apps[other].is_web_app)]
+            copies = tuple(other for other in occupied if apps[other].has_second_copy)
+            yield Experiment(workload.schedule, kind, step, str(competitor.schedule[-1]), copies, workload.footprint)
+
+
+def _races_with_own_work(workload: Workload, apps: Mapping[str, AppTraits]) -> Iterator[Experiment]:
+    """Yield the races that need no second action.
+
+    Either two workers take the same background job, or a background job overtakes the request that created it.
+    """
+    for name, app in apps.items():
+        own = [step for step in workload.steps if step.point.app == name]
+        pauses: dict[tuple[ExperimentKind, Step], tuple[str, ...]] = {}
+        for index, step in enumerate(own[1:], 1):
+            following = workload.steps[workload.steps.index(own[0]) :]
+            background = [other for other in following if not other.in_request]
+            concurrent = [other for other in background if other.point.app != name or step.in_request]
+            may_have_started = any(other.is_effect for other in own[:index]) or not own[-1].in_request
+            conflicts = any(step.footprint.conflicts_with(other.footprint) for other in concurrent)
+            if may_have_started and conflicts and not step.is_poll:
+                pauses[PAUSE, step] = ()
+        is_timer = isinstance(workload.schedule[-1], Later)
+        if (app.works_in_background or is_timer) and app.has_second_copy:
+            job_steps = [step for step in own if not step.in_request]
+            footprint = union(step.footprint for step in job_steps)
+            pauses |= dict.fromkeys(_pauses(workload._replace(steps=job_steps), name, footprint), (name,))
+        for (kind, step), copies in pauses.items():
+            yield Experiment(workload.schedule, kind, step, second_copies=copies)
+
+
+def _pauses(
+    workload: Workload, app: str, competitor: Footprint, *, shares_process: bool = False
+) -> Iterator[tuple[ExperimentKind, Step]]:
+    """Yield one pause for each gap between an app's requests in which a competitor can change the result."""
+    has_conflicted = workload.direct.conflicts_with(competitor)
+    previous: Step | None = None
+    for step in workload.steps:
+        conflicts = step.footprint.conflicts_with(competitor)
+        if step.point.app == app:
+            # Also pause after a conflicting write. A competitor that sees the write may run code that no recording
+            # covers.
+            follows_write = bool(previous and previous.is_effect and previous.footprint.conflicts_with(competitor))
+            # Requests of one process may share a connection, on which the competitor would wait behind the paused one.
+            may_block = shares_process and step.point.service not in ("postgres", "mysql", "http", "smtp")
+            if has_conflicted and (conflicts or follows_write):
+                if previous and (step.is_poll or may_block):
+                    yield PAUSE_RESPONSE, previous
+                elif not step.is_poll:
+                    yield PAUSE, step
+            if conflicts and step.is_effect and step.is_transaction:
+                yield PAUSE_COMMIT, step
+            previous = step
+        has_conflicted |= conflicts
+
+
+async def compete(experiment: Experiment, run: Run) -> str | None:
+    """Let the competitor run until it ends or is blocked.
+
+    Return None if it really raced with the paused request, and otherwise the reason why it did not.
+    """
+    try:
+        await run.deployment.start_second_copies(list(experiment.second_copies))
+    except SecondCopyError as error:
+        if run.deployment.is_starting:
+            await run.deployment.stop(*run.deployment.second_copies.values())
+        return str(error)
+    return await (_run_action if experiment.competitor else _let_workers_run)(experiment, run)
+
+
+async def _run_action(experiment: Experiment, run: Run) -> str | None:
+    run.trace.after_hit.clear()
+    caller = run.call(experiment.competitor, entrance=1)
+    await run.wait_until_blocked(caller)
+    if _has_overlapped(experiment, run):
+        return None
+    await run.deployment.wait_at_most(run.deployment.timer_wait, lambda: _has_overlapped(experiment, run))
+    await run.wait_until_blocked(caller)
+    if _has_overlapped(experiment, run):
+        return None
+    state = "ended" if caller.has_ended() else "waited inside the application"
+    return f"{experiment.competitor} {state}, and sent no conflicting request during the pause"
+
+
+async def _let_workers_run(experiment: Experiment, run: Run) -> str | None:
+    deployment, task = run.deployment, experiment.schedule[-1]
+    await deployment.wait_at_most(task.wait if isinstance(task, Later) else 0.0)
+    await deployment.wait_until_idle(run.profile.longest_sleep)
+    for app in experiment.second_copies:
+        copy = deployment.second_copies[app]
+        if not any(call.tap is copy.tap and call.footprint for call in run.trace.after_hit):
+            return str(SecondCopyError(app, "did not look for work" if copy.is_running else copy.last_exit))
+    return None
+
+
+def _has_overlapped(experiment: Experiment, run: Run) -> bool:
+    hit = run.trace.hit
+    calls = [call for call in run.trace.after_hit if not call.is_empty_poll]
+    if hit and experiment.step.in_request and experiment.step.point.app in experiment.second_copies:
+        # Requests from the paused copy do not come from the competitor.
+        calls = [call for call in calls if call.tap is not hit.tap]
+    return any(call.footprint.conflicts_with(experiment.contested) for call in calls)

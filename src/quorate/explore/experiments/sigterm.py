@@ -1,0 +1,28 @@
+"""SIGTERM asks a process to stop in the middle of its work, as a deployment of a new version does."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from quorate.explore.experiment import Experiment, ExperimentKind, Surroundings
+from quorate.explore.run import Run
+from quorate.explore.workload import Workload
+
+
+class Sigterm(ExperimentKind):
+    """Sends SIGTERM to the sender while its request is paused, and restarts it once it has ended."""
+
+    @classmethod
+    def plan(cls, workload: Workload, surroundings: Surroundings) -> Iterator[Experiment]:
+        last_effects = {step.point.app: step for step in workload.effects}
+        for step in workload.effects:
+            # On SIGTERM, a web app either finishes its open requests or drops them. One experiment at the last effect
+            # is enough to show which.
+            is_needed = not step.in_request or step is last_effects[step.point.app]
+            if is_needed and surroundings.apps[step.point.app].handles_sigterm:
+                yield Experiment(workload.schedule, SIGTERM, step)
+
+    async def perform(self, experiment: Experiment, run: Run) -> None:
+        await run.terminate(run.senders())
+
+
+SIGTERM: Final = Sigterm("SIGTERM", "SIGTERM", rank=60)

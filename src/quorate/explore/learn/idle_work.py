@@ -1,0 +1,79 @@
+"""Starts the apps for the first time, and watches what they do while no action runs."""
+
+from dataclasses import replace
+
+from quorate.explore import waits
+from quorate.explore.application.deployment import Deployment
+from quorate.explore.case import Profile
+from quorate.explore.footprints import union
+
+
+async def start(deployment: Deployment, reset: str) -> None:
+    """Create the schema, and start the first copies. Raises ApplicationError."""
+    await deployment.application.start_helpers()
+    await deployment.wait_until(deployment.application.are_helpers_ready, "http.fake did not listen on $PORT")
+    await deployment.require("--reset", reset)
+    await deployment.require("schema", deployment.scenario.schema)
+    deployment.traffic.catalog = await deployment.servers.catalog()
+    await deployment.start(*deployment.first_copies.values())
+    await deployment.wait_until_idle(waits.QUIET_MIN)
+
+
+async def learn(deployment: Deployment, assumed: Profile) -> Profile:
+    """Run ``setup`` on apps that have just started. Return the profile with the work that they do by themselves."""
+    traffic = deployment.traffic
+    profile = replace(assumed, recovering_apps=assumed.recovering_apps | traffic.unprompted)
+    traffic.unprompted.clear()
+    if not profile.is_synchronous:
+        await deployment.wait_until_idle(max(profile.quiet, waits.START_QUIET))
+    elif profile.recovering_apps:
+        # A request at startup may have been the first poll, so wait for another.
+        await deployment.wait_at_most(waits.START_QUIET)
+    await deployment.require("setup", deployment.scenario.setup)
+    looks_for_work = traffic.unprompted or any(copy.tap.is_subscriber for copy in deployment.running)
+    if looks_for_work or not profile.is_synchronous:
+        profile = await _learn_background(deployment, profile)
+    else:
+        traffic.background.clear()
+    traffic.is_learning = False
+    traffic.catalog = await deployment.servers.catalog()
+    deployment.tolerates_deaths = True
+    return profile
+
+
+async def _learn_background(deployment: Deployment, profile: Profile) -> Profile:
+    traffic, scenario = deployment.traffic, deployment.scenario
+    if scenario.setup:
+        traffic.touch()
+        await deployment.wait_until_idle(scenario.quiet or waits.TIMER_WAIT)
+    # Forget the requests of the startup and of ``setup``. Only those from now on are polls and heartbeats.
+    traffic.background.clear()
+    traffic.unprompted.clear()
+    traffic.learned_footprints.clear()
+    await deployment.wait_at_most(deployment.timer_wait)
+    workers = {
+        name
+        for name, copy in deployment.first_copies.items()
+        if name in traffic.unprompted or copy.tap.is_subscriber or not copy.process.app.is_web_app
+    }
+    return replace(
+        profile,
+        is_synchronous=False,
+        polled=union([profile.polled, *traffic.learned_footprints]),
+        background_apps=profile.background_apps | workers,
+        recovering_apps=profile.recovering_apps | workers,
+    )
+
+
+async def learn_polls(deployment: Deployment) -> None:
+    """Watch the idle apps on the present seed. A poll may send further queries once its tables have rows."""
+    traffic = deployment.traffic
+    await deployment.wait_at_most(waits.START_QUIET)
+    known, traffic.is_learning = dict(traffic.background), True
+    traffic.background = {}
+    await deployment.wait_at_most(deployment.timer_wait)
+    traffic.is_learning = False
+    # A background job that was queued in the seed also runs now. Keep only repeated requests without effects.
+    polls = {poll: times for poll, times in traffic.background.items() if len(times) > 1 and not poll.outcome.effect}
+    # Drop the new timestamps. The time between the two periods of watching would look like a long sleep.
+    traffic.background = {poll: [] for poll in polls} | known

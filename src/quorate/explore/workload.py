@@ -1,0 +1,123 @@
+"""The requests that an application sends during a task, in the form from which experiments are planned."""
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from quorate.explore.footprints import Footprint, stable_name, union
+from quorate.faults.protocols.sql_request import SqlRequest
+from quorate.faults.request import Request
+
+OCCURRENCES: Final = 3
+"""If a loop repeats a request, faults are injected into only this many of its first occurrences."""
+_LITERAL_SELECTORS: Final = ("table", "script", "command", "topic")
+_INCIDENTAL_SELECTORS: Final = ("client", "partition", "host")
+
+
+class Later(NamedTuple):
+    """A restart of the apps, during which time passes."""
+
+    seconds: int = 0
+    speed: int = 1
+    """The factor by which the clocks of the new processes run faster."""
+    wait: float = 0.0
+    """The seconds that the new processes may sleep before they begin to work."""
+    until: frozenset["Point"] = frozenset()
+    """The effects to wait for. Once all of them have occurred, the wait ends early."""
+
+    def __str__(self) -> str:
+        return f"{self.seconds / 3600:.3g} hours later" if self.seconds else "a restart"
+
+
+Task = str | Later
+"""The name of an action, or the passing of time."""
+Schedule = tuple[Task, ...]
+"""Tasks that run one after another, after the seed has been restored."""
+
+
+class Point(NamedTuple):
+    """A kind of request that an app sends, identified in a way that is the same in every run."""
+
+    app: str
+    service: str
+    operation: str
+    resources: str
+    variant: str = ""
+    """The keywords and identifiers in the SQL statement. They distinguish different queries on the same table."""
+
+    @classmethod
+    def of(cls, app: str, service: str, request: Request) -> "Point":
+        resources = []
+        for selector, values in request.names.items():
+            if values and selector not in _INCIDENTAL_SELECTORS:
+                names = {name if selector in _LITERAL_SELECTORS else stable_name(name) for name in values}
+                resources.append(",".join(sorted(names)))
+        statements = request.statements if isinstance(request, SqlRequest) else ()
+        variant = {stable_name(name) for statement in statements if statement.tables for name in statement.names}
+        # A client sends a script's text once per connection or server, and then its hash. Both are the same step.
+        operation = request.operation.replace("EVALSHA", "EVAL")
+        return cls(app, service, operation, " ".join(resources), " ".join(sorted(variant)))
+
+    def __str__(self) -> str:
+        return f"{self.app}: {self.service} {self.operation} {self.resources}".strip()
+
+    @property
+    def commits_offsets(self) -> bool:
+        """Whether this is a Kafka consumer's offset commit, which clients send on a timer, long after the work."""
+        return self.operation == "OffsetCommit"
+
+
+class Step(NamedTuple):
+    """One occurrence of a point during a task."""
+
+    point: Point
+    occurrence: int
+    footprint: Footprint
+    is_effect: bool = False
+    """Whether the request made a change visible to other clients."""
+    is_poll: bool = False
+    """Whether the request looks for work. Only its response shows whether it has found any."""
+    is_transaction: bool = False
+    """Whether the request is a whole SQL transaction, such as a write in autocommit mode."""
+    in_request: bool = True
+    """Whether a web app sent the request while an action was waiting for an HTTP response."""
+    in_session: bool = False
+    """Whether the sender had a ZooKeeper or Consul session, or was a member of a Kafka group."""
+    digest: int | None = None
+    """For a SQL request, a checksum of its result."""
+
+
+class Workload(NamedTuple):
+    """The steps of the last task of a schedule."""
+
+    schedule: Schedule
+    steps: Sequence[Step]
+    direct: Footprint = Footprint()
+    """The data that the task touches outside its steps.
+
+    This covers requests from the action's own command, such as psql, and reads that look like polls.
+    """
+    irregular: frozenset[Point] = frozenset()
+    """The effects that occurred in only one of the two recordings. They are left out of ``steps``."""
+
+    @property
+    def effects(self) -> list[Step]:
+        return [step for step in self.steps if step.is_effect]
+
+    @property
+    def footprint(self) -> Footprint:
+        return union([self.direct, *(step.footprint for step in self.steps)])
+
+
+class AppTraits(NamedTuple):
+    """The properties of an app that decide which experiments make sense for it."""
+
+    is_web_app: bool = True
+    has_second_copy: bool = True
+    works_in_background: bool = False
+    handles_sigterm: bool = False
+
+
+def effects_of(steps: Iterable[Step]) -> Counter[Point]:
+    """Count the effects among some steps, except for offset commits."""
+    return Counter(step.point for step in steps if step.is_effect and not step.point.commits_offsets)

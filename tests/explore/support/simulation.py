@@ -1,0 +1,357 @@
+"""A simulated application, on which the real search runs in virtual time.
+
+The simulation replaces only processes and servers. Its apps are coroutines, and its one server holds keys, which the
+search sees as Redis keys. Each request passes through the search's own ``Traffic``, which injects the faults.
+"""
+
+import asyncio
+import math
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from tests.explore.support.virtual_time import run_virtually
+
+from quorate.explore import scenario
+from quorate.explore.application.idle import IdleClock, now
+from quorate.explore.application.interface import Application, Copy, Snapshot
+from quorate.explore.application.reverse_proxy import WebExchange
+from quorate.explore.application.sessions import ClientSessions
+from quorate.explore.application.traffic import Injection, Tap, Traffic
+from quorate.explore.application.web_client import WebRequest
+from quorate.explore.data import DataEntry, EntryKind
+from quorate.explore.footprints import Catalog
+from quorate.explore.recorded.kinds import RecordedTraffic, RequestKind, Sample
+from quorate.explore.scenario import App, Scenario
+from quorate.explore.search import Options, Search
+from quorate.explore.selection import Selection
+from quorate.explore.stores.messages import MessageStore
+from quorate.explore.verdict.findings import Result
+from quorate.faults.protocols.redis import RedisRequest
+from quorate.faults.request import RequestOutcome
+
+LATENCY: Final = 0.001
+"""The seconds that a request or a response is on its way."""
+EPOCH: Final = 1_800_000_000
+"""The Unix time at which a simulation begins."""
+
+Code = Callable[["SimulatedProcess"], Coroutine[None, None, None]]
+
+
+class Program(NamedTuple):
+    """An app. It is a web app if it has routes, each of which handles ``POST /NAME``."""
+
+    routes: Mapping[str, Code] = {}
+    background: Code | None = None
+    start_time: float = 0.3
+
+
+class SimulatedServers:
+    """The keys of one application."""
+
+    upstream_databases = ()
+
+    def __init__(self) -> None:
+        self.keys: dict[str, str] = {}
+        self.clock_shift = 0
+
+    async def catalog(self) -> Catalog:
+        return Catalog()
+
+    async def read(self) -> list[DataEntry]:
+        return [DataEntry(EntryKind.KEY, key, {"value": value}) for key, value in sorted(self.keys.items())]
+
+    async def save(self) -> Snapshot:
+        return Snapshot({"redis": {key: value.encode() for key, value in self.keys.items()}}, {})
+
+    def relocated(self, snapshot: Snapshot) -> Snapshot:
+        return snapshot
+
+    async def restore(self, snapshot: Snapshot, spared_tables: Collection[str]) -> None:
+        self.keys = {key: value.decode() for key, value in snapshot.stores["redis"].items()}
+        self.clock_shift = 0
+
+    async def pass_time(self, seconds: int) -> None:
+        self.clock_shift += seconds
+
+    async def mark(self) -> None:
+        """There are no messages."""
+
+    async def forget_messages(self) -> None:
+        """There are no messages."""
+
+    async def expire(self, sessions: ClientSessions) -> None:
+        """There are no sessions."""
+
+    async def skip_earlier_runs(self, sessions: ClientSessions) -> None:
+        """There are no consumers."""
+
+
+class SimulatedProcess:
+    """One copy of an app. Its code gets this object, and uses it to reach the server and the clock."""
+
+    def __init__(self, app: App, tap: Tap, servers: SimulatedServers, simulation: "Simulation") -> None:
+        self.app = app
+        self.is_started = False
+        self.computing = 0
+        """The number of its threads that need a processor."""
+        self.wake = asyncio.Event()
+        """For the app's own use. Like all of its memory, a restart replaces it."""
+        self._program = simulation.programs[app.name]
+        self._tap = tap
+        self._servers = servers
+        self._starts = simulation.starts
+        self._threads: set[asyncio.Task[None]] = set()
+        self._is_listening = False
+        self._shift = self._speed = 0
+        self._started_at = 0.0
+        self._is_thawed = asyncio.Event()
+
+    # ---- For the app's code
+
+    async def get(self, key: str) -> str | None:
+        return await self._request("GET", [key], lambda keys: keys.get(key))
+
+    async def set(self, **values: object) -> None:
+        def execute(keys: dict[str, str]) -> str:
+            keys.update({key: str(value) for key, value in values.items()})
+            return "OK"
+
+        await self._request("SET", list(values), execute)
+
+    async def increment(self, key: str) -> None:
+        def execute(keys: dict[str, str]) -> str:
+            keys[key] = str(int(keys.get(key, 0)) + 1)
+            return keys[key]
+
+        await self._request("INCR", [key], execute)
+
+    async def take(self, key: str) -> str | None:
+        """Delete a key, and return the value that it had."""
+        return await self._request("GETDEL", [key], lambda keys: keys.pop(key, None))
+
+    def time(self) -> float:
+        return EPOCH + self._shift + self._started_at + (now() - self._started_at) * self._speed
+
+    async def sleep(self, seconds: float) -> None:
+        """Sleep on the app's own clock, or until ``wake`` is set."""
+        try:
+            await asyncio.wait_for(self.wake.wait(), seconds / self._speed)
+        except TimeoutError:
+            return
+        self.wake.clear()
+
+    async def compute(self, seconds: float) -> None:
+        self.computing += 1
+        try:
+            await asyncio.sleep(seconds)
+        finally:
+            self.computing -= 1
+
+    def spawn(self, code: Code) -> asyncio.Task[None]:
+        """Start a thread, which ends with the process."""
+        thread = asyncio.create_task(code(self))
+        self._threads.add(thread)
+        thread.add_done_callback(self._threads.discard)
+        return thread
+
+    async def _request(
+        self, operation: str, keys: list[str], execute: Callable[[dict[str, str]], str | None]
+    ) -> str | None:
+        """Send a request as the proxy would. Raises ConnectionError if the search makes it fail."""
+        await self._is_thawed.wait()
+        traffic, is_write = self._tap.traffic, operation != "GET"
+        call = self._tap.call("redis", RedisRequest(operation, {"key": keys}, write=is_write))
+        try:
+            await self._travel(traffic.before(call))
+            value = execute(self._servers.keys)
+            outcome = RequestOutcome(effect=is_write and value is not None, shape="nil" if value is None else "value")
+            await self._travel(traffic.after(call, outcome))
+        finally:
+            traffic.abandon(call)
+        await self._is_thawed.wait()
+        return value
+
+    async def _travel(self, injection: Injection | None) -> None:
+        if injection and injection.failure:
+            raise ConnectionError(injection.label)
+        if injection:
+            released = asyncio.Event()
+            self._tap.traffic.run.pauses.append(released.set)
+            await released.wait()
+        await asyncio.sleep(LATENCY)
+
+    # ---- For the search
+
+    async def start(self, variables: Mapping[str, str]) -> None:
+        self._starts[self.app.name] += 1
+        self._shift, self._speed = int(variables.get("shift", 0)), int(variables.get("speed", 1))
+        self.is_started, self._started_at, self.wake = True, now(), asyncio.Event()
+        self._is_thawed.set()
+        self.spawn(SimulatedProcess._main)
+
+    async def _main(self) -> None:
+        await self.compute(self._program.start_time)
+        self._is_listening = True
+        if self._program.background:
+            await self._program.background(self)
+
+    def handle(self, route: str) -> asyncio.Task[None]:
+        assert self._is_listening, f"{self._tap.name} got a request before it was ready"
+        return self.spawn(self._program.routes[route])
+
+    def exit_status(self) -> int | None:
+        return None
+
+    def is_listening(self) -> bool:
+        return self._is_listening
+
+    def output(self) -> str:
+        return ""
+
+    def handles_sigterm(self) -> bool:
+        return False
+
+    def freeze(self) -> None:
+        self._is_thawed.clear()
+
+    def thaw(self) -> None:
+        self._is_thawed.set()
+
+    def terminate(self) -> None:
+        self.kill()
+
+    def kill(self) -> None:
+        self._is_listening = False
+        for thread in self._threads:
+            thread.cancel()
+
+    async def stop(self) -> None:
+        self.kill()
+        await asyncio.gather(*self._threads, return_exceptions=True)
+        self.is_started = False
+
+    def allows_fast_clock(self) -> bool:
+        return True
+
+    def clock_variables(self, seconds: int, speed: int) -> Mapping[str, str]:
+        return {"shift": str(seconds), "speed": str(speed)}
+
+
+class _Client:
+    """A request to a route. Its status is 502 if the process is killed, and 500 if the handler raises an error."""
+
+    output = ""
+
+    def __init__(self, route: str, handler: asyncio.Task[None]) -> None:
+        self.status: int | None = None
+        self.exchanges = [WebExchange("POST", f"/{route}".encode())]
+        handler.add_done_callback(self._respond)
+
+    def _respond(self, handler: asyncio.Task[None]) -> None:
+        if not handler.cancelled():
+            error = handler.exception()
+            assert error is None or isinstance(error, ConnectionError), error
+            self.exchanges[0].status = 500 if error else 200
+        self.status = int(self.exchanges[0].status != 200)
+
+    def close(self) -> None:
+        self.status = 1 if self.status is None else self.status
+
+
+class SimulatedApplication:
+    """An ``Application``. The command of an action is the name of a route of the app ``web``."""
+
+    can_move_clocks = True
+    signals_response = False
+
+    def __init__(self, described: Scenario, simulation: "Simulation") -> None:
+        self.servers = SimulatedServers()
+        self.traffic = Traffic(IdleClock(), MessageStore(), self._has_open_request)
+        self.first_copies: dict[str, Copy] = {}
+        self.second_copies: dict[str, Copy] = {}
+        self.processes: dict[Tap, SimulatedProcess] = {}
+        self._clients: list[_Client] = []
+        for copies, prefix in (self.first_copies, ""), (self.second_copies, "second "):
+            for app in described.apps:
+                tap = Tap(self.traffic, app.name, prefix + app.name, is_web_app=app.is_web_app)
+                self.processes[tap] = SimulatedProcess(app, tap, self.servers, simulation)
+                copies[app.name] = Copy(self.processes[tap], tap)
+
+    def _has_open_request(self) -> bool:
+        self._clients = [client for client in self._clients if client.status is None]
+        return bool(self._clients)
+
+    async def start_helpers(self) -> None:
+        """There are no helpers."""
+
+    def are_helpers_ready(self) -> bool:
+        return True
+
+    def act(self, action: str | WebRequest, entrance: int, ports: Mapping[str, int]) -> _Client:
+        route = action.target.decode().removeprefix("/") if isinstance(action, WebRequest) else action
+        copies = self.second_copies if entrance and self.second_copies["web"].is_running else self.first_copies
+        self._clients.append(_Client(route, self.processes[copies["web"].tap].handle(route)))
+        return self._clients[-1]
+
+    def execute(self, command: str) -> _Client:
+        raise AssertionError(f"a simulated scenario has no commands, but has {command}")
+
+    def sample(self, interval: float, *, checks_bypasses: bool) -> None:
+        processes = list(self.processes.values())
+        self.traffic.clock.sample(
+            range(len(processes)),
+            lambda index: not processes[index].computing,
+            interval,
+            slowdown=1.0,
+            has_polled=self.traffic.has_polled,
+        )
+
+
+@dataclass
+class Simulation:
+    """Searches some programs. Each route of ``web`` is an action, or with ``is_recorded`` a recorded request."""
+
+    programs: Mapping[str, Program]
+    keys: str = ""
+    """Further lines of the scenario."""
+    is_recorded: bool = False
+    starts: Counter[str] = field(default_factory=Counter)
+    """How often the search has started each app."""
+
+    def search(self, folder: Path, *, jobs: int = 1, budget: float = math.inf, replay: str = "") -> Result:
+        described = self._scenario(folder)
+
+        @asynccontextmanager
+        async def open_application() -> AsyncIterator[Application]:
+            application = SimulatedApplication(described, self)
+            try:
+                yield application
+            finally:
+                for process in application.processes.values():
+                    await process.stop()
+
+        recording = self._recording() if self.is_recorded else None
+        options = Options(open_application, jobs, jobs, "explore", budget, Selection(replay), recording=recording)
+        search = Search(described, options, lambda _: None)
+        run_virtually(search.run())
+        return search.result
+
+    def _scenario(self, folder: Path) -> Scenario:
+        lines = ["services = ['redis']", self.keys]
+        lines += [f"apps.{name} = '{'$PORT' if app.routes else name}'" for name, app in self.programs.items()]
+        if not self.is_recorded:
+            lines += [f"actions.{route} = '{route}'" for route in self.programs["web"].routes]
+        (folder / "explore.toml").write_text("\n".join(lines))
+        return scenario.load(folder / "explore.toml", has_recording=self.is_recorded)
+
+    def _recording(self) -> RecordedTraffic:
+        kinds = []
+        for number, route in enumerate(self.programs["web"].routes, 1):
+            request = WebRequest("web", "POST", f"/{route}".encode(), (), b"")
+            sample = Sample(number, request, 200, Snapshot({"redis": {}}, {}), (), {})
+            kinds.append(RequestKind(f"POST /{route}", [sample], frozenset(), frozenset(), True, ()))
+        return RecordedTraffic(len(kinds), kinds, (), {}, (), ())
