@@ -8,7 +8,7 @@ from quorate.explore.case import Profile
 from quorate.explore.oracle import Oracle
 from quorate.explore.runner import Runner
 from quorate.explore.verdict.findings import Result, route_of
-from quorate.explore.workload import OCCURRENCES, AppTraits, Later, Workload
+from quorate.explore.workload import OCCURRENCES, AppTraits, Workload
 from quorate.runtime.process.faketime import MISSING
 
 
@@ -56,8 +56,11 @@ def _gaps(runner: Runner, workloads: Sequence[Workload]) -> Iterator[str]:
         workers = {step.point.app for step in steps if step.is_effect and not step.in_request}
         for app in sorted(runner.profile.background_apps - workers):
             yield f"The background work of {app}, which may wait for a timer, because {MISSING}. Or set later = false."
+    timers = [workload for workload in workloads if workload.is_timer]
+    for point in sorted({str(point) for timer in timers for point in timer.irregular}):
+        yield f"The write of a timer at {point}, because only one of two fault-free runs has sent it."
     for workload in workloads:
-        if not workload.footprint and isinstance(workload.schedule[-1], str):
+        if not workload.footprint and not workload.is_timer:
             yield f"The action {workload.schedule[-1]}, because it has touched no data. Check its URL and its login."
 
 
@@ -73,7 +76,8 @@ def _limits(runner: Runner, workloads: Sequence[Workload], apps: Mapping[str, Ap
             yield f"Races between two copies of {app.name}, because {reason}."
     for point in sorted({str(step.point) for step in steps if step.occurrence > OCCURRENCES}):
         yield f"Faults after the first {OCCURRENCES} occurrences of {point}."
-    for point in sorted({str(point) for workload in workloads for point in workload.irregular}):
+    actions = [workload for workload in workloads if not workload.is_timer]
+    for point in sorted({str(point) for action in actions for point in action.irregular}):
         yield f"Faults at {point}, because only one of two fault-free runs has sent it."
     for point in sorted({str(step.point) for step in steps if step.point.operation == "CALL"}):
         yield f"Races and faults between the statements of a stored procedure, at {point}."
@@ -89,7 +93,7 @@ def _timer_limits(runner: Runner, profile: Profile, workloads: Sequence[Workload
     """
     scenario = runner.scenario
     late_work = f"Work that starts more than {scenario.quiet or waits.TIMER_WAIT:g} s after its action"
-    timers = [workload for workload in workloads if isinstance(workload.schedule[-1], Later)]
+    timers = [workload for workload in workloads if workload.is_timer]
     writes = sorted({str(step.point) for timer in timers for step in timer.steps if step.is_effect})
     if writes:
         yield f"{late_work}, except for these writes of timers: {', '.join(writes)}."

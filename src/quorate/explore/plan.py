@@ -14,7 +14,7 @@ for _module in pkgutil.iter_modules(kinds.__path__, f"{kinds.__name__}."):
 
 def experiments(workloads: Sequence[Workload], apps: Mapping[str, AppTraits], *, races: bool) -> list[Experiment]:
     """Return the experiments in the order in which to try them."""
-    actions = [workload for workload in workloads if isinstance(workload.schedule[-1], str)]
+    actions = [workload for workload in workloads if not workload.is_timer]
     surroundings = Surroundings(apps, actions, races)
     planned: list[Experiment] = []
     for workload in workloads:

@@ -101,6 +101,11 @@ class Workload(NamedTuple):
     """The effects that occurred in only one of the two recordings. They are left out of ``steps``."""
 
     @property
+    def is_timer(self) -> bool:
+        """Whether the task is the passing of time, and not an action."""
+        return isinstance(self.schedule[-1], Later)
+
+    @property
     def effects(self) -> list[Step]:
         return [step for step in self.steps if step.is_effect]
 

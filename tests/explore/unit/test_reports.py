@@ -157,7 +157,7 @@ def test_a_partial_search_does_not_read_as_a_complete_one(verdict: Verdict, untr
 
 
 @pytest.mark.parametrize(
-    ("result", "verdict", "without_budget", "with_budget"),
+    ("result", "verdict", "strict", "partial"),
     [
         (Result("shop", limits=["by design"]), Verdict.PASSED, 0, 0),
         (Result("shop"), Verdict.ACCEPTED, 0, 0),
@@ -170,12 +170,12 @@ def test_a_partial_search_does_not_read_as_a_complete_one(verdict: Verdict, untr
         (Result("shop", error="web died"), Verdict.WRONG, 1, 1),
     ],
 )
-def test_a_budget_excuses_only_the_experiments_beyond_it(
-    result: Result, verdict: Verdict, without_budget: int, with_budget: int
+def test_allow_partial_excuses_only_the_experiments_beyond_the_budget(
+    result: Result, verdict: Verdict, strict: int, partial: int
 ) -> None:
     result.add(ExperimentOutcome("refusal", "web: COMMIT", verdict))
-    assert exit_status(result, has_budget=False) == without_budget
-    assert exit_status(result, has_budget=True) == with_budget
+    assert exit_status(result, allows_partial=False) == strict
+    assert exit_status(result, allows_partial=True) == partial
 
 
 def test_an_error_is_never_a_clean_result() -> None:

@@ -57,6 +57,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     source("--recording", metavar="FILE", help="search the traffic that an earlier search has saved")
     add("--jobs", metavar="N", type=int, help="the runs at a time (default: one or two per processor, at most 8)")
     add("--budget", metavar="DURATION", default="", help="begin no run after this time, such as 5m")
+    add("--allow-partial", action="store_true", help="exit with 0 even if the budget has left experiments untried")
     add("--replay", metavar="ID", default="", help="try only the fault of one finding")
     add("--shard", metavar="N/COUNT", default="1/1", help="run one share of the search, such as 2/8")
     add("--baseline", metavar="FILE", help="accept the known findings in this file, so that only new ones fail")
@@ -93,6 +94,8 @@ def run(arguments: argparse.Namespace) -> int:
         return 0
     if arguments.json and arguments.json.endswith(".toml"):
         raise UsageError(f"--json {arguments.json} would overwrite that file; put the scenario before --json")
+    if arguments.allow_partial and not arguments.budget:
+        raise UsageError("--allow-partial has no effect without --budget")
     recording = _recording(arguments, path)
     compose = ", ".join(file or "the compose file" for file in arguments.compose)
     scenario = load(path, compose=compose, has_recording=arguments.record or recording is not None)
@@ -140,7 +143,7 @@ def run(arguments: argparse.Namespace) -> int:
         known_findings.add(Path(arguments.baseline), lines - options.known)
         report(f"added {len(lines - options.known)} lines to {arguments.baseline}")
         result = replace(result, findings=[])
-    return exit_status(result, has_budget=bool(arguments.budget))
+    return exit_status(result, allows_partial=arguments.allow_partial)
 
 
 def _recording(arguments: argparse.Namespace, scenario: Path) -> RecordedTraffic | None:
@@ -170,15 +173,15 @@ def _known_findings(arguments: argparse.Namespace) -> frozenset[str]:
     return known_findings.read(Path(arguments.baseline)) if arguments.baseline else frozenset()
 
 
-def exit_status(result: Result, *, has_budget: bool) -> int:
+def exit_status(result: Result, *, allows_partial: bool) -> int:
     """Return the exit status for a result.
 
-    With a time budget, experiments that were skipped for lack of time do not make the search incomplete. Any other gap
-    in the search still does.
+    With ``allows_partial``, the experiments that were skipped for lack of time do not count. Any other gap in the
+    search still does.
     """
     if result.findings:
         return 1
-    within_budget = replace(result, untried=0) if has_budget else result
+    within_budget = replace(result, untried=0) if allows_partial else result
     return 0 if within_budget.is_complete else _INCOMPLETE
 
 

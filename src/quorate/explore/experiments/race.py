@@ -78,8 +78,7 @@ def _races_with_own_work(workload: Workload, apps: Mapping[str, AppTraits]) -> I
             conflicts = any(step.footprint.conflicts_with(other.footprint) for other in concurrent)
             if may_have_started and conflicts and not step.is_poll:
                 pauses[PAUSE, step] = ()
-        is_timer = isinstance(workload.schedule[-1], Later)
-        if (app.works_in_background or is_timer) and app.has_second_copy:
+        if (app.works_in_background or workload.is_timer) and app.has_second_copy:
             job_steps = [step for step in own if not step.in_request]
             footprint = union(step.footprint for step in job_steps)
             pauses |= dict.fromkeys(_pauses(workload._replace(steps=job_steps), name, footprint), (name,))

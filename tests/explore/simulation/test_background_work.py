@@ -1,0 +1,26 @@
+"""The search reaches the work of workers and timers, and says so if it has not tested that work."""
+
+from itertools import count
+from pathlib import Path
+
+from tests.explore.support import programs
+from tests.explore.support.programs import Process
+from tests.explore.support.simulation import Program, Simulation
+
+REMINDERS = Program({"remind": programs.remind_later})
+
+
+def test_a_write_that_a_timer_sends_only_sometimes_is_a_gap(tmp_path: Path) -> None:
+    runs = count()
+
+    async def remind_once(process: Process) -> None:
+        due = await process.get("due")
+        if due and float(due) <= process.time():
+            await process.take("due")
+            if not next(runs):
+                await process.increment("reminders")
+
+    result = Simulation({"web": REMINDERS, "worker": programs.polling(remind_once)}, "quiet = 0.6").search(tmp_path)
+    assert result.gaps == [
+        "The write of a timer at worker: redis INCR reminders, because only one of two fault-free runs has sent it."
+    ]
