@@ -24,3 +24,9 @@ def test_a_write_that_a_timer_sends_only_sometimes_is_a_gap(tmp_path: Path) -> N
     assert result.gaps == [
         "The write of a timer at worker: redis INCR reminders, because only one of two fault-free runs has sent it."
     ]
+
+
+def test_a_scheduler_that_sleeps_gets_a_later_clock_with_recorded_traffic(tmp_path: Path) -> None:
+    web = REMINDERS._replace(background=programs.sleeping_scheduler)
+    result = Simulation({"web": web}, is_recorded=True).search(tmp_path)
+    assert str(result.findings[0].outcome) == "pause at web: redis INCR reminders (POST /remind) 25 hours later"

@@ -302,7 +302,7 @@ class TrafficCases:
     async def _faults(self, replayed: _Replayed, runner: Runner) -> Batch:
         oracle, workloads = replayed.oracle, [replayed.workload]
         await oracle.load(runner)
-        if runner.can_pass_time and runner.profile.recovering_apps & runner.profile.background_apps:
+        if runner.can_pass_time and runner.profile.recovering_apps:
             probe = timers.TimerProbe(oracle, Survey(workloads, self.apps, [replayed.writes], self._start))
             workloads += filter(None, [await probe.probe_without_seed(runner, replayed.workload.schedule)])
         experiments = plan.experiments(workloads, self.apps, races=self._scenario.races)
