@@ -106,6 +106,9 @@ class Footprint:
         """Whether all touched data is known by name. This is False if a trigger, a function or a script is involved."""
         return all(name != _EVERYTHING for _, name in self.reads | self.writes)
 
+    def shares_data_with(self, other: "Footprint") -> bool:
+        return _intersect(self.reads | self.writes, other.reads | other.writes)
+
     def conflicts_with(self, other: "Footprint") -> bool:
         """Return whether the order of the two can matter, because one writes what the other reads or writes."""
         return _intersect(self.writes, other.reads | other.writes) or _intersect(other.writes, self.reads)

@@ -1,8 +1,12 @@
-"""Distributes the experiments among the runners, and skips the runs whose results are already known."""
+"""Distributes the experiments among the runners, and skips the runs whose results are already known.
+
+A budget may end the search at any time, so the order matters. First, every route, worker and timer gets its most
+promising race. The other races follow, and then the faults.
+"""
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence, Set
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
@@ -43,12 +47,18 @@ class Source(NamedTuple):
 
     name: str
     prepare: Callable[[Runner], Awaitable[Batch | None]]
+    subjects: Set[plan.Subject]
+    """The parts of the application that its races may test."""
     has_faults: bool = False
 
 
 class _Entry(NamedTuple):
     oracle: Oracle
     experiment: Experiment
+
+    @property
+    def priority(self) -> tuple[int, ...]:
+        return plan.priority(self.experiment, self.oracle.case.profile.polled)
 
 
 @dataclass
@@ -80,7 +90,9 @@ class Scheduler:
         self._suspicions: list[_Suspicion] = []
         self._unconfirmed: list[tuple[Examination, ExperimentOutcome]] = []
         self._prepared_sources = 0
-        self._busy_runners = 0
+        self._raced: set[plan.Subject] = set()
+        self._work: dict[Runner, _Entry | Source] = {}
+        """The present work of each busy runner."""
         self._changed = asyncio.Event()
         self._may_report = False
         self._reported = 0
@@ -96,7 +108,7 @@ class Scheduler:
             if is_chosen and entry not in self._planned:
                 self._planned.add(entry)
                 self._queue.append(entry)
-        self._queue.sort(key=lambda entry: plan.priority(entry.experiment))
+        self._queue.sort(key=lambda entry: entry.priority)
 
     async def serve(self, runner: Runner) -> None:
         """Keep a runner busy until all experiments have their verdicts, or the budget has ended."""
@@ -109,15 +121,14 @@ class Scheduler:
             if self._limits.selection.replay and self._planned:
                 self.sources.clear()
             if not self._queue and not self.sources:
-                if not self._busy_runners:
+                if not self._work:
                     return
                 self._changed.clear()
                 await self._changed.wait()  # A busy runner may still add experiments.
                 continue
-            self._busy_runners += 1
-            entry = self._take(runner)
-            await (self._examine(runner, entry) if entry else self._prepare(runner, self._take_source(runner)))
-            self._busy_runners -= 1
+            work = self._work[runner] = self._take(runner)
+            await (self._examine(runner, work) if isinstance(work, _Entry) else self._prepare(runner, work))
+            del self._work[runner]
             self._changed.set()
 
     def conclude(self) -> None:
@@ -137,35 +148,39 @@ class Scheduler:
                     result.add(replace(other.verdict(), verdict=Verdict.UNCONFIRMED))
         result.untried = len(self._planned) - len(result.outcomes) + len(self.sources)
 
-    def _take(self, runner: Runner) -> _Entry | None:
-        """Remove and return the runner's next experiment, or return None if the runner should prepare a source first.
+    def _take(self, runner: Runner) -> _Entry | Source:
+        """Remove and return the runner's next experiment, or the next source that it should prepare."""
+        work = self._first_race(runner) or self._other_work(runner)
+        if isinstance(work, Source):
+            self.sources.remove(work)
+        else:
+            self._queue.remove(work)
+            self._raced |= plan.subjects(work.experiment) if work.experiment.kind.is_race else set()
+        return work
 
-        The runner prefers experiments whose fault-free runs it has already recorded, because that saves runs.
-        """
-        entries = [entry for entry in self._queue if entry.oracle.case is runner.case and runner.case.is_recorded]
-        if not entries and self.sources:
-            written = [entry for entry in self._queue if not entry.oracle.case.is_recorded]
-            entries = [entry for entry in written if entry.experiment.kind.is_race]
-        elif not entries:
-            entries = self._queue
-        if not entries:
-            return None
-        rank = plan.priority(entries[0].experiment)
-        equals = [entry for entry in entries if plan.priority(entry.experiment) == rank]
-        chosen = min(equals, key=lambda entry: entry.oracle.cost(runner, entry.experiment))
-        self._queue.remove(chosen)
-        return chosen
+    def _first_race(self, runner: Runner) -> _Entry | Source | None:
+        """Return a race for a part of the application that has had none yet, or else a source that may have one."""
+        races = [entry for entry in self._queue if entry.experiment.kind.is_race]
+        first_races = [race for race in races if not plan.subjects(race.experiment) <= self._raced]
+        if first_races:
+            return _best(first_races, runner)
+        covered = self._raced.union(*(work.subjects for work in self._work.values() if isinstance(work, Source)))
+        return next((source for source in self.sources if not source.subjects <= covered), None)
 
-    def _take_source(self, runner: Runner) -> Source:
-        """Remove and return the next source.
-
-        Fault experiments mostly wait, while races mostly use the processor. So when several runners are busy, the first
-        runner takes the faults and the others take the races.
-        """
-        prefers_faults = runner is self._first_runner and self._busy_runners > 2
-        source = next((source for source in self.sources if source.has_faults and prefers_faults), self.sources[0])
-        self.sources.remove(source)
-        return source
+    def _other_work(self, runner: Runner) -> _Entry | Source:
+        """Return the most promising work. A runner stays with its recorded case, because that saves fault-free runs."""
+        own = [entry for entry in self._queue if entry.oracle.case is runner.case and runner.case.is_recorded]
+        in_use = {other.case for other in self._work if other.case.is_recorded}
+        races = [entry for entry in self._queue if entry.experiment.kind.is_race and entry.oracle.case not in in_use]
+        own_races = [entry for entry in own if entry.experiment.kind.is_race]
+        if entries := own_races or races or own:
+            return _best(entries, runner)
+        if not self.sources:
+            return _best(self._queue, runner)
+        # Fault experiments mostly wait, while races mostly use the processor. So when several runners are busy, the
+        # first runner takes the faults and the others take the races.
+        prefers_faults = runner is self._first_runner and len(self._work) > 1
+        return next((source for source in self.sources if source.has_faults and prefers_faults), self.sources[0])
 
     async def _prepare(self, runner: Runner, source: Source) -> None:
         try:
@@ -250,6 +265,12 @@ class Scheduler:
         expected = len(self.sources) * recorded // max(1, self._prepared_sources)
         if self._planned:
             self._emit(Progressed(len(self._result.outcomes) + len(self._unconfirmed), len(self._planned) + expected))
+
+
+def _best(entries: Sequence[_Entry], runner: Runner) -> _Entry:
+    """Return an entry with the priority of the first, for which the runner lacks the fewest fault-free runs."""
+    equals = [entry for entry in entries if entry.priority == entries[0].priority]
+    return min(equals, key=lambda entry: entry.oracle.cost(runner, entry.experiment))
 
 
 def _entry_of(examination: Examination) -> _Entry:

@@ -208,7 +208,8 @@ class Search:
         if runners[0].can_pass_time and case.profile.recovering_apps:
             name = "Work that a timer starts. Set later = false to do without it. With a later clock"
             schedules = [(), *(workload.schedule for workload in surveyed.workloads)]
-            scheduler.sources.extend(Source(name, partial(probe_timers, schedule)) for schedule in schedules)
+            subjects = {plan.Subject("timers", app) for app in case.profile.recovering_apps}
+            scheduler.sources.extend(Source(name, partial(probe_timers, schedule), subjects) for schedule in schedules)
 
     # ---- Recorded traffic
 

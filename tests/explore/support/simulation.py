@@ -265,10 +265,10 @@ class _Client:
 class SimulatedApplication:
     """An ``Application``. The command of an action is the name of a route of the app ``web``."""
 
-    can_move_clocks = True
     signals_response = False
 
     def __init__(self, described: Scenario, simulation: "Simulation") -> None:
+        self.can_move_clocks = bool(described.later)
         self.servers = SimulatedServers()
         self.traffic = Traffic(IdleClock(), MessageStore(), self._has_open_request)
         self.first_copies: dict[str, Copy] = {}

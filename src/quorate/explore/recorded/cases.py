@@ -64,6 +64,12 @@ class _Replayed(NamedTuple):
     def has_written(self) -> bool:
         return bool(effects_of(self.workload.steps) or self.workload.irregular)
 
+    @property
+    def background_work(self) -> set[plan.Subject]:
+        """The jobs that the request starts, and the timers that may act on its data."""
+        jobs = {plan.Subject("jobs", step.point.app) for step in self.workload.effects if not step.in_request}
+        return jobs | {plan.Subject("timers", app) for app in self.oracle.case.profile.recovering_apps}
+
     def includes(self, other: "_Replayed") -> bool:
         """Return whether this kind makes it unnecessary to race ``other`` against other kinds.
 
@@ -247,24 +253,28 @@ class TrafficCases:
         for first, second in combinations(sorted(largest, key=lambda replayed: replayed.kind.name), 2):
             names = [first.kind.name, second.kind.name]
             if self._selection.has_case(names) and self._races(first.workload, second.workload):
-                prepare = partial(self._combine, pairs.of_two_kinds(first.kind, second.kind), names)
-                ranked.append(
-                    (0 if first.kind.updated & second.kind.updated else 3, Source(" and ".join(names), prepare))
-                )
+                source = self._pairs(pairs.of_two_kinds(first.kind, second.kind), names)
+                ranked.append((0 if first.kind.updated & second.kind.updated else 3, source))
         for replayed in replays:
             name = replayed.kind.name
             has_races = bool(self._races(replayed.workload, replayed.workload))
             if self._selection.has_case([name]):
                 if has_races:
-                    ranked.append((1, Source(f"{name}, sent twice", partial(self._repeat, replayed))))
-                ranked.append((4, Source(f"Faults in {name}", partial(self._faults, replayed), has_faults=True)))
+                    ranked.append(
+                        (1, Source(f"{name}, sent twice", partial(self._repeat, replayed), plan.routes([name])))
+                    )
+                faults = partial(self._faults, replayed)
+                ranked.append((4, Source(f"Faults in {name}", faults, replayed.background_work, has_faults=True)))
             for login, letter in (Login.SAME, "b"), (Login.OWN, "c"):
                 names = [name, _variant(name, letter)]
                 candidates = list(pairs.of_one_kind(replayed.kind, login))
                 if has_races and candidates and self._selection.has_case(names):
-                    ranked.append((2, Source(" and ".join(names), partial(self._combine, candidates, names))))
+                    ranked.append((2, self._pairs(candidates, names)))
             ranked += [(1, source) for source in self._contests(replayed)]
         return [source for _, source in sorted(ranked, key=lambda entry: entry[0])]
+
+    def _pairs(self, candidates: Iterable[Pair], names: Sequence[str]) -> Source:
+        return Source(" and ".join(names), partial(self._combine, candidates, names), plan.routes(names))
 
     def _contests(self, host: _Replayed) -> Iterator[Source]:
         """Yield the races of a write with the requests that were rejected after it."""
@@ -279,7 +289,7 @@ class TrafficCases:
             names, status = [host.kind.name, _variant(guest.name, letter)], guest.samples[0].status
             candidates = [Pair(host.kind, other.sample, guest, other.request, status) for other in contenders]
             if self._selection.has_case(names):
-                yield Source(" and ".join(names), partial(self._combine, candidates[:_CONTENDERS_TRIED], names))
+                yield self._pairs(candidates[:_CONTENDERS_TRIED], names)
 
     def _races(self, first: Workload, second: Workload) -> list[Experiment]:
         if not self._scenario.races:
