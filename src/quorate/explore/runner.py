@@ -22,6 +22,15 @@ from quorate.explore.workload import Later, Schedule, Task, Workload, effects_of
 _RETRIES: Final = 3
 
 
+class RunnerSettings(NamedTuple):
+    """The options of a search that its runners need."""
+
+    reset: str = ""
+    """The command that resets the upstream servers."""
+    real_restarts: bool = False
+    """Whether to kill a second copy that is not needed, instead of freezing it."""
+
+
 class Recording(NamedTuple):
     """A fault-free run."""
 
@@ -50,10 +59,10 @@ class Runner:
         deployment: The deployment, which no other runner uses.
         profile: The profile until a case is loaded.
         snapshot: The data that ``setup`` has left, which is the seed of the scenario's own actions.
-        reset: The command that resets the upstream servers.
+        settings: The options of the search.
     """
 
-    def __init__(self, deployment: Deployment, profile: Profile, snapshot: Snapshot, reset: str) -> None:
+    def __init__(self, deployment: Deployment, profile: Profile, snapshot: Snapshot, settings: RunnerSettings) -> None:
         self.deployment = deployment
         self.scenario = deployment.scenario
         self.servers = deployment.servers
@@ -63,7 +72,7 @@ class Runner:
         self.has_had_fault = False
         """Whether a fault has been injected into the present processes."""
         self._traffic = deployment.traffic
-        self._reset = reset
+        self._settings = settings
         self._own_snapshot = self._snapshot = snapshot
         self._fast_apps = {name for name, copy in deployment.first_copies.items() if copy.process.allows_fast_clock()}
         self._has_run: set[str] = set()
@@ -106,10 +115,8 @@ class Runner:
         if self._traffic.run.hit is None and not deployment.needs_new_processes:
             self._refuse_late_work()
         self._traffic.begin_run()
-        unwanted = self.profile.background_apps.difference(second_copies)
-        await deployment.stop(*(deployment.second_copies[app] for app in unwanted))
         if deployment.needs_new_processes:
-            await deployment.stop(*deployment.running)
+            await deployment.stop(*deployment.running, *deployment.second_copies.values())
             await self._restore(spared_tables=())
             for copy in deployment.first_copies.values():
                 copy.clock_variables = {}
@@ -117,6 +124,7 @@ class Runner:
             await deployment.wait_until_idle(self.profile.quiet)
             deployment.needs_new_processes = self.has_had_fault = False
         else:
+            await self._keep_second_copies(second_copies)
             try:
                 await self._restore(self.profile.spared_tables)
             except StoreBusyError:
@@ -131,8 +139,19 @@ class Runner:
         self.latest_run = Run(deployment, self.case)
         return self.latest_run
 
+    async def _keep_second_copies(self, wanted: Collection[str]) -> None:
+        """Let only the wanted second copies do background work."""
+        deployment = self.deployment
+        unwanted = [deployment.second_copies[app] for app in sorted(self.profile.background_apps) if app not in wanted]
+        await (deployment.stop if self._settings.real_restarts else deployment.freeze)(*unwanted)
+        frozen = [copy for app, copy in deployment.second_copies.items() if app in wanted and copy.is_frozen]
+        if frozen:
+            # Their overdue timers fire at once. That must happen before the seed is restored.
+            deployment.thaw(*frozen)
+            await deployment.wait_until_idle(waits.QUIET_MIN)
+
     async def _restore(self, spared_tables: Collection[str]) -> None:
-        await self.deployment.require("--reset", self._reset)
+        await self.deployment.require("--reset", self._settings.reset)
         await self.servers.restore(self._snapshot, spared_tables)
 
     async def observe(self, actions: Sequence[ActionResult]) -> Observation:

@@ -29,7 +29,7 @@ from quorate.explore.recorded import archive
 from quorate.explore.recorded.cases import TrafficCases
 from quorate.explore.recorded.kinds import RecordedTraffic, classify
 from quorate.explore.recorded.recorder import Recorder
-from quorate.explore.runner import Runner
+from quorate.explore.runner import Runner, RunnerSettings
 from quorate.explore.scenario import Scenario
 from quorate.explore.scheduler import Batch, Limits, Scheduler, Source
 from quorate.explore.secrets import Secrets
@@ -61,8 +61,7 @@ class Options:
     """Whether the traffic comes from the user's browser."""
     recording: RecordedTraffic | None = None
     """Traffic that an earlier search has recorded."""
-    reset: str = ""
-    """The command that resets the upstream servers."""
+    settings: RunnerSettings = field(default_factory=RunnerSettings)
 
 
 class Search:
@@ -174,9 +173,9 @@ class Search:
     async def _start_runner(self, assumed: Profile, stack: AsyncExitStack) -> Runner:
         """Start a runner, whose processes end when ``stack`` closes."""
         deployment = Deployment(self._scenario, await stack.enter_async_context(self._options.open_application()))
-        await idle_work.start(deployment, self._options.reset)
+        await idle_work.start(deployment, self._options.settings.reset)
         profile = await idle_work.learn(deployment, assumed)
-        return Runner(deployment, profile, await deployment.servers.save(), self._options.reset)
+        return Runner(deployment, profile, await deployment.servers.save(), self._options.settings)
 
     def _new_stack(self) -> AsyncExitStack:
         self._stacks.append(AsyncExitStack())

@@ -30,3 +30,14 @@ def test_a_scheduler_that_sleeps_gets_a_later_clock_with_recorded_traffic(tmp_pa
     web = REMINDERS._replace(background=programs.sleeping_scheduler)
     result = Simulation({"web": web}, is_recorded=True).search(tmp_path)
     assert str(result.findings[0].outcome) == "pause at web: redis INCR reminders (POST /remind) 25 hours later"
+
+
+def test_a_frozen_second_copy_saves_starts_and_changes_no_verdict(tmp_path: Path) -> None:
+    routes = {name: programs.read_then_write("stock", name) for name in ("buy", "reserve", "cancel")}
+    web = Program(routes, programs.polling(programs.take_then_ship).background)
+    freezing, restarting = (Simulation({"web": web}, "later = false") for _ in range(2))
+    results = [freezing.search(tmp_path), restarting.search(tmp_path, real_restarts=True)]
+    verdicts = [[(str(outcome), outcome.verdict) for outcome in result.outcomes] for result in results]
+    assert verdicts[0] == verdicts[1]
+    assert results[0].findings
+    assert freezing.starts["web"] < restarting.starts["web"]

@@ -25,9 +25,9 @@ from quorate.explore.application.web_client import WebRequest
 from quorate.explore.data import DataEntry, EntryKind
 from quorate.explore.footprints import Catalog
 from quorate.explore.recorded.kinds import RecordedTraffic, RequestKind, Sample
+from quorate.explore.runner import RunnerSettings
 from quorate.explore.scenario import App, Scenario
 from quorate.explore.search import Options, Search
-from quorate.explore.selection import Selection
 from quorate.explore.stores.messages import MessageStore
 from quorate.explore.verdict.findings import Result
 from quorate.faults.protocols.redis import RedisRequest
@@ -322,7 +322,7 @@ class Simulation:
     starts: Counter[str] = field(default_factory=Counter)
     """How often the search has started each app."""
 
-    def search(self, folder: Path, *, jobs: int = 1, budget: float = math.inf, replay: str = "") -> Result:
+    def search(self, folder: Path, *, jobs: int = 1, budget: float = math.inf, real_restarts: bool = False) -> Result:
         described = self._scenario(folder)
 
         @asynccontextmanager
@@ -335,7 +335,8 @@ class Simulation:
                     await process.stop()
 
         recording = self._recording() if self.is_recorded else None
-        options = Options(open_application, jobs, jobs, "explore", budget, Selection(replay), recording=recording)
+        settings = RunnerSettings(real_restarts=real_restarts)
+        options = Options(open_application, jobs, jobs, "explore", budget, recording=recording, settings=settings)
         search = Search(described, options, lambda _: None)
         run_virtually(search.run())
         return search.result

@@ -28,6 +28,7 @@ from quorate.explore.recorded.kinds import RecordedTraffic
 from quorate.explore.reports import html, json_report, junit
 from quorate.explore.reports.masking import masked
 from quorate.explore.reports.terminal import TerminalReport
+from quorate.explore.runner import RunnerSettings
 from quorate.explore.scenario import LATER_MAX, TEMPLATE, Scenario, load
 from quorate.explore.search import Options, Search
 from quorate.explore.selection import Selection
@@ -58,6 +59,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--jobs", metavar="N", type=int, help="the runs at a time (default: one or two per processor, at most 8)")
     add("--budget", metavar="DURATION", default="", help="begin no run after this time, such as 5m")
     add("--allow-partial", action="store_true", help="exit with 0 even if the budget has left experiments untried")
+    add("--real-restarts", action="store_true", help="kill and restart a second copy instead of freezing it (slower)")
     add("--replay", metavar="ID", default="", help="try only the fault of one finding")
     add("--shard", metavar="N/COUNT", default="1/1", help="run one share of the search, such as 2/8")
     add("--baseline", metavar="FILE", help="accept the known findings in this file, so that only new ones fail")
@@ -114,7 +116,7 @@ def run(arguments: argparse.Namespace) -> int:
         known=_known_findings(arguments),
         records_user=arguments.record,
         recording=recording,
-        reset=arguments.reset,
+        settings=RunnerSettings(arguments.reset, arguments.real_restarts),
     )
     # Write placeholder reports first. This detects an unwritable path early. It also ensures that a killed search does
     # not leave the clean report of an earlier search in place.
@@ -255,6 +257,7 @@ def _runner_count(scenario: Scenario, arguments: argparse.Namespace, per_process
 def _command(arguments: argparse.Namespace) -> str:
     argv = ["quorate", "explore", arguments.scenario, *(f"--upstream={server}" for server in arguments.upstream)]
     argv += ["--recording", arguments.recording] if arguments.recording else []
+    argv += ["--real-restarts"] if arguments.real_restarts else []
     argv += [f"--compose={file}" for file in arguments.compose]
     argv += [f"--compose-skip={names}" for names in arguments.compose_skip]
     argv += [f"--compose-allow={permission}" for permission in arguments.compose_allow]

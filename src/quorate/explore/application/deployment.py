@@ -7,6 +7,7 @@ and restarts dead processes. An error is therefore always raised in the run that
 import asyncio
 from collections.abc import Callable
 from contextlib import closing, suppress
+from functools import partial
 from itertools import pairwise
 from typing import Final
 
@@ -57,7 +58,8 @@ class Deployment:
         return [copy for copy in [*self.first_copies.values(), *self.second_copies.values()] if copy.is_running]
 
     async def start(self, *copies: Copy) -> None:
-        """Start processes, without waiting until they are ready."""
+        """Start new processes, without waiting until they are ready."""
+        await self.stop(*(copy for copy in copies if copy.is_frozen))
         for copy in copies:
             await self.servers.skip_earlier_runs(copy.tap.sessions)
         for copy in copies:
@@ -84,11 +86,37 @@ class Deployment:
     async def stop(self, *copies: Copy) -> None:
         """Kill processes, and end their sessions and group memberships, as their timeouts would."""
         for copy in copies:
-            copy.tap.is_stopped = True
+            copy.tap.is_stopped, copy.is_frozen = True, False
             copy.process.kill()
         for copy in copies:
             await copy.process.stop()
             await self.servers.expire(copy.tap.sessions)
+
+    async def freeze(self, *copies: Copy) -> None:
+        """Suspend running copies between their requests, so that they need not start again.
+
+        A copy is stopped instead if its servers would notice the difference. They would keep its sessions and locks,
+        hand a job to its long poll, or save up notifications for it.
+        """
+        for copy in [copy for copy in copies if copy.is_running]:
+            has_server_state = copy.tap.is_subscriber or copy.tap.long_polls or copy.tap.sessions
+            if not has_server_state and not copy.is_starting:
+                await self.wait_at_most(waits.START_QUIET, partial(self._is_asleep, copy))
+                if copy.is_running and self._is_asleep(copy):
+                    copy.process.freeze()
+                    copy.is_frozen = True
+                    continue
+            await self.stop(copy)
+
+    def _is_asleep(self, copy: Copy) -> bool:
+        awaits_response = any(call.tap is copy.tap for call in self.traffic.pending)
+        return self.clock.now - copy.tap.sent_at >= waits.SETTLE and not awaits_response
+
+    def thaw(self, *copies: Copy) -> None:
+        for copy in copies:
+            copy.is_frozen = False
+            copy.process.thaw()
+        self.traffic.touch()
 
     async def expire_sessions(self, copy: Copy) -> None:
         await self.servers.expire(copy.tap.sessions)

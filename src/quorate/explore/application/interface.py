@@ -106,13 +106,15 @@ class Copy:
     tap: Tap
     is_starting: bool = False
     is_terminating: bool = False
+    is_frozen: bool = False
+    """Whether the process is suspended until a later run needs it. It then does not count as running."""
     clock_variables: Mapping[str, str] = field(default_factory=dict)
     last_exit: str = ""
     """A description of the last time that the process exited by itself, with its status and output."""
 
     @property
     def is_running(self) -> bool:
-        return self.process.is_started
+        return self.process.is_started and not self.is_frozen
 
 
 class Application(Protocol):

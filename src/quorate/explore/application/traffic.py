@@ -375,6 +375,8 @@ class Tap(FaultPolicy):
         self.long_polls: set[Point] = set()
         self.committed_at = -1.0
         """The time of its latest OffsetCommit."""
+        self.sent_at = 0.0
+        """The time of its latest request."""
         self.sessions = ClientSessions()
         self.is_stopped = False
         self._is_web_app = is_web_app
@@ -396,6 +398,7 @@ class Tap(FaultPolicy):
         in_request = self._is_web_app and self.traffic.has_open_request()
         self.services.add(service)
         self.sent.add(point)
+        self.sent_at = self.traffic.clock.now
         if request.blocking:
             self.long_polls.add(point)
         self.is_consumer |= point.operation in _JOINS
