@@ -17,6 +17,7 @@ from quorate.explore.application.web_client import WebRequest
 from quorate.explore.case import Case, Profile
 from quorate.explore.data import ActionResult
 from quorate.explore.verdict.findings import ANY_APP
+from quorate.explore.verdict.noise import stored_times
 from quorate.explore.workload import Later, Point, effects_of
 
 _SILENCES_MAX: Final = 3
@@ -74,6 +75,8 @@ class Run:
         self.trace = deployment.traffic.begin_run()
         self.callers: list[Caller] = []
         """The actions that ``call`` has started."""
+        self.standby: list[Copy] = []
+        """The second copies that ``restart`` has frozen."""
         self._case = case
         self._open_callers = ExitStack()
 
@@ -235,22 +238,44 @@ class Run:
         end = clock.fair_time + waits.START_QUIET
         await self.deployment.wait_until(lambda: clock.fair_time > end)
 
-    async def restart(self, later: Later) -> None:
-        """Kill the apps and start them at a later time, without waiting until they are ready."""
+    async def restart(self, later: Later, standby: Sequence[str] = ()) -> None:
+        """Kill the apps and start them at a later time, without waiting until they are ready.
+
+        The second copies of the apps in ``standby`` start first, and are then frozen, so that they can join a race at
+        once. Their requests do not count as steps.
+        """
         deployment = self.deployment
+        seconds = await self._seconds_until_lead(later) if later.is_punctual else later.seconds
         if later.seconds or later.speed > 1:
             deployment.needs_new_processes = True
             # Only the apps that can recover get the shifted clock. The others keep the real clock, so that the actions'
             # logins do not expire there.
             for name, copy in deployment.first_copies.items():
                 if name in self.profile.recovering_apps:
-                    shift = deployment.servers.clock_shift + later.seconds
+                    shift = deployment.servers.clock_shift + seconds
                     copy.clock_variables = copy.process.clock_variables(shift, later.speed)
         # Advancing the clock restarts the SQL servers, which breaks all connections, so all apps must restart.
         # Otherwise, only the apps that can recover are restarted.
         apps = deployment.first_copies.keys() if later.seconds else self.profile.recovering_apps
         await deployment.stop(*(copy for copy in deployment.running if copy.tap.app in apps))
         if later.seconds:
-            await deployment.servers.pass_time(later.seconds)
+            await deployment.servers.pass_time(seconds)
         self.traffic.note("the apps", f"are restarted {later}" if later.seconds else "are restarted")
+        if standby:
+            target = self.trace.target
+            self.traffic.begin_task()
+            await deployment.start_second_copies(list(standby))
+            await deployment.wait_until_idle(waits.QUIET_MIN)
+            await deployment.freeze(*(deployment.second_copies[app] for app in standby))
+            self.standby = [copy for app in standby if (copy := deployment.second_copies[app]).is_frozen]
+            self.traffic.begin_task(target)
         await deployment.start(*(copy for copy in deployment.first_copies.values() if not copy.is_running))
+
+    async def _seconds_until_lead(self, later: Later) -> int:
+        """Return how far to advance the clocks, so that ``later.wait`` ends a little after the stored time."""
+        servers = self.deployment.servers
+        times = stored_times(await servers.read())
+        present = self.deployment.application.unix_time() + servers.clock_shift
+        delays = [time - present for time in times if time > present]
+        delay = min(delays, key=lambda delay: abs(delay - later.seconds), default=later.seconds)
+        return max(1, math.ceil(delay - later.wait) + 1)

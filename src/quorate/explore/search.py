@@ -201,8 +201,8 @@ class Search:
         probe = timers.TimerProbe(oracle, surveyed)
 
         async def probe_timers(actions: Schedule, runner: Runner) -> Batch | None:
-            workload = await probe.probe(runner, actions)
-            return Batch(oracle, experiments([*surveyed.workloads, workload]), [workload]) if workload else None
+            found = await probe.probe(runner, actions)
+            return Batch(oracle, experiments([*surveyed.workloads, *found]), found) if found else None
 
         if runners[0].can_pass_time and case.profile.recovering_apps:
             name = "Work that a timer starts. Set later = false to do without it. With a later clock"

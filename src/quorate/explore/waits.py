@@ -58,6 +58,11 @@ LEASE: Final = 5 * 3600
 The longest default lease that we know is that of graphile-worker, which lasts four hours. Even if the clocks advance
 twice, less time passes than the 24 hours for which idempotency keys are usually kept.
 """
+LEAD_MIN: Final = 4.0
+"""The real seconds by which the apps are restarted before a stored time, in addition to the time for their starts.
+
+It covers the restart of a database, and up to 2 s of rounding. If the lead is too short, a scheduler may drop the job.
+"""
 SLOW_TIMER: Final = 65.0
 """The longest sleep of a scheduler for which experiments wait in real time. It covers a cron that ticks each minute."""
 FAST_CLOCK: Final = 30

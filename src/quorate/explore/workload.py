@@ -24,8 +24,12 @@ class Later(NamedTuple):
     """The seconds that the new processes may sleep before they begin to work."""
     until: frozenset["Point"] = frozenset()
     """The effects to wait for. Once all of them have occurred, the wait ends early."""
+    is_punctual: bool = False
+    """Whether the apps start nearly ``wait`` seconds before the stored time that is about ``seconds`` away."""
 
     def __str__(self) -> str:
+        if self.is_punctual and self.seconds < 3600:
+            return f"{self.seconds // 60} minutes later" if self.seconds > 60 else "a minute later"
         return f"{self.seconds / 3600:.3g} hours later" if self.seconds else "a restart"
 
 

@@ -1,11 +1,15 @@
 """The search reaches the work of workers and timers, and says so if it has not tested that work."""
 
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
+import pytest
 from tests.explore.support import programs
 from tests.explore.support.programs import Process
 from tests.explore.support.simulation import Program, Simulation
+
+from quorate.explore.verdict.findings import Verdict
 
 REMINDERS = Program({"remind": programs.remind_later})
 
@@ -41,3 +45,30 @@ def test_a_frozen_second_copy_saves_starts_and_changes_no_verdict(tmp_path: Path
     assert verdicts[0] == verdicts[1]
     assert results[0].findings
     assert freezing.starts["web"] < restarting.starts["web"]
+
+
+@pytest.mark.parametrize("is_recorded", [False, True])
+@pytest.mark.parametrize("claims_job", [False, True])
+def test_a_scheduler_that_drops_overdue_jobs_is_tested_at_the_stored_time(
+    tmp_path: Path, is_recorded: bool, claims_job: bool
+) -> None:
+    async def run_if_due(process: Process) -> float:
+        """Return the seconds until the next job."""
+        due = await process.get("due")
+        delay = float(due) - process.time() if due else 3600
+        if delay <= 0:
+            is_own = not claims_job or await process.take("due")
+            if is_own and delay > -1:
+                await process.increment("reminders")
+            await process.take("due")
+        return delay
+
+    async def schedule(process: Process) -> None:
+        while True:
+            with suppress(ConnectionError):
+                await process.sleep(max(0.01, await run_if_due(process)))
+
+    result = Simulation({"web": REMINDERS._replace(background=schedule)}, is_recorded=is_recorded).search(tmp_path)
+    races = [outcome for outcome in result.outcomes if outcome.race and outcome.point == "web: redis INCR reminders"]
+    assert result.is_complete
+    assert (races[0].when, races[0].verdict) == ("10 minutes later", Verdict.PASSED if claims_job else Verdict.WRONG)

@@ -45,6 +45,8 @@ class Deployment:
         self.second_copies = application.second_copies
         self.timer_wait = max(waits.START_QUIET, 2 * scenario.quiet) if scenario.quiet else waits.TIMER_WAIT
         """The silence after which no timer of the application is expected to fire any more."""
+        self.start_time = 0.0
+        """The real seconds that the apps needed for their first start."""
         self.tolerates_deaths = False
         """Whether a process that exits is restarted. During the first start, an exit is an error."""
         self.checks_bypasses = True

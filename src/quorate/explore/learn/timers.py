@@ -4,11 +4,14 @@ The search runs an action, and restarts the apps with their clocks set forward. 
 startup, or poll for it. Some sleep for a minute first, so the search restarts the apps once more with a clock that runs
 faster. The fast clock is used only to discover the work. The experiments wait for it in real time, because under a fast
 clock every lease would expire during a pause.
+
+Many schedulers drop a job that is far overdue: APScheduler allows one second. So if the action has stored a future
+time, the search also restarts the apps shortly before that time, and waits for it.
 """
 
 import asyncio
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from contextlib import suppress
 
 from quorate.explore import waits
@@ -19,7 +22,7 @@ from quorate.explore.oracle import Oracle
 from quorate.explore.runner import Recording, Runner
 from quorate.explore.tasks import together
 from quorate.explore.verdict.comparison import changes_between
-from quorate.explore.verdict.noise import Noise, without_ids_and_times
+from quorate.explore.verdict.noise import Noise, stored_times, without_ids_and_times
 from quorate.explore.workload import Later, Point, Schedule, Workload, effects_of
 
 
@@ -35,22 +38,48 @@ class TimerProbe:
         self._start_effects = effects_of(survey.start.steps)
         self._seed_effects: Counter[Point] = Counter()
         self._has_probed_seed = asyncio.Event()
+        self._delays: dict[Schedule, int] = {}
+        """The seconds from each action to the earliest future time that it has stored."""
 
-    async def probe(self, runner: Runner, actions: Schedule) -> Workload | None:
-        """Return the work that becomes due after the actions, or None if they add nothing to the seed's own work."""
+    async def probe(self, runner: Runner, actions: Schedule) -> list[Workload]:
+        """Return the work that becomes due after the actions, if they add any to the seed's own work."""
         try:
             return await self._probe(runner, actions)
         finally:
             if not actions:
                 self._has_probed_seed.set()
 
-    async def probe_without_seed(self, runner: Runner, actions: Schedule) -> Workload | None:
+    async def probe_without_seed(self, runner: Runner, actions: Schedule) -> list[Workload]:
         """Like ``probe``, but also include the work that becomes due because of the seed."""
         self._has_probed_seed.set()
         return await self._probe(runner, actions)
 
-    async def _probe(self, runner: Runner, actions: Schedule) -> Workload | None:
+    async def _probe(self, runner: Runner, actions: Schedule) -> list[Workload]:
         await self._oracle.load(runner)
+        overdue = await self._probe_overdue(runner, actions)
+        known = set(effects_of(overdue.steps)) if overdue else set()
+        punctual = await self._probe_punctually(runner, actions, known)
+        if punctual and known <= set(effects_of(punctual.steps)):
+            return [punctual]
+        return [workload for workload in (punctual, overdue) if workload]
+
+    async def _probe_punctually(self, runner: Runner, actions: Schedule, known: Set[Point]) -> Workload | None:
+        """Return the work at the next time that the actions have stored, if it has effects beyond the known ones."""
+        delay = self._delays.get(actions)
+        if delay is None:
+            return None
+        # A race starts two copies one after the other, and the machine may be busier by then.
+        later = Later(delay, wait=waits.LEAD_MIN + 3 * runner.deployment.start_time, is_punctual=True)
+        *_, before, first = await runner.record((*actions, later))
+        is_known = set(effects_of(first.workload.steps) - self._start_effects) <= known
+        if is_known or not self._has_new_work(runner, before.observation.data, first, is_slow=False):
+            return None
+        self._oracle.add(runner, first)
+        again = await self._oracle.record(runner, (*actions, later))
+        return self._without_startup(common_steps(first.workload, again.workload))
+
+    async def _probe_overdue(self, runner: Runner, actions: Schedule) -> Workload | None:
+        started_at = runner.deployment.application.unix_time()
         polling = max(map(runner.deployment.poll_interval, runner.profile.recovering_apps))
         later = Later(runner.scenario.later, wait=waits.SLEEP_MARGIN * polling)
         fast = (Later(speed=waits.FAST_CLOCK),) if runner.uses_fast_clock else ()
@@ -58,6 +87,10 @@ class TimerProbe:
         if actions:
             await self._has_probed_seed.wait()
         before = recordings[len(actions) - 1].observation.data if actions else runner.seed
+        lasting = [entry for entry in before if entry.ttl is None]
+        delays = [_whole_minutes(time - started_at) for time in stored_times(lasting) - stored_times(runner.seed)]
+        if future := [delay for delay in delays if 0 < delay <= runner.scenario.later]:
+            self._delays[actions] = min(future)
         prompt, slow = recordings[len(actions)], recordings[-1]
         has_prompt_work = self._has_new_work(runner, before, prompt, is_slow=False)
         slow_later = None
@@ -74,6 +107,9 @@ class TimerProbe:
         workload = common_steps(prompt.workload, again.workload)
         if not actions:
             self._seed_effects = effects_of(workload.steps)
+        return self._without_startup(workload)
+
+    def _without_startup(self, workload: Workload) -> Workload:
         at_each_start = {(step.point, step.occurrence, step.is_effect) for step in self._survey.start.steps}
         # Drop the effects that every startup has, but keep the reads. One of them may find the due work, and the plan
         # needs it to detect conflicts.
@@ -146,6 +182,11 @@ async def learn_housekeeping(runners: Sequence[Runner], noise: Noise, survey: Su
     if changed.keys() == {idle, from_data, from_memory}:
         unprompted = changed[idle] | (changed[from_memory] - changed[from_data])
         noise.housekeeping |= unprompted - _written_by_actions(noise, survey)
+
+
+def _whole_minutes(seconds: float) -> int:
+    """Round a delay to whole minutes, so that the ids of its experiments are the same in every search."""
+    return round(seconds / 60) * 60
 
 
 def _has_other_result(noise: Noise, survey: Survey, data: Sequence[DataEntry]) -> bool:

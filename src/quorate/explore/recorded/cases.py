@@ -314,7 +314,7 @@ class TrafficCases:
         await oracle.load(runner)
         if runner.can_pass_time and runner.profile.recovering_apps:
             probe = timers.TimerProbe(oracle, Survey(workloads, self.apps, [replayed.writes], self._start))
-            workloads += filter(None, [await probe.probe_without_seed(runner, replayed.workload.schedule)])
+            workloads += await probe.probe_without_seed(runner, replayed.workload.schedule)
         experiments = plan.experiments(workloads, self.apps, races=self._scenario.races)
         others = set(races_between(replayed.workload, replayed.workload, self.apps))
         if (
