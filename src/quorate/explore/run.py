@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorate.explore import waits
-from quorate.explore.application.apps import with_output
+from quorate.explore.application.apps import ApplicationError, with_output
 from quorate.explore.application.deployment import Deployment
 from quorate.explore.application.idle import now
 from quorate.explore.application.interface import Copy
@@ -239,14 +239,45 @@ class Run:
         await self.deployment.wait_until(lambda: clock.fair_time > end)
 
     async def restart(self, later: Later, standby: Sequence[str] = ()) -> None:
-        """Kill the apps and start them at a later time, without waiting until they are ready.
+        """Kill the apps, and start them at a later time. Return once their work may begin.
 
-        The second copies of the apps in ``standby`` start first, and are then frozen, so that they can join a race at
-        once. Their requests do not count as steps.
+        If ``later`` has a lead, the second copies of the apps in ``standby`` start too. They are then frozen, so that
+        they can join a race while the job is still on time.
         """
+        if not later.lead:
+            await self._restart(later, later.seconds)
+            return
+        deployment, target = self.deployment, self.trace.target
+        self.traffic.begin_task()
+        delay = await self._delay_of_stored_time(later.seconds)
+        seconds = max(1, int(delay - later.lead))
+        due_at = now() + delay - seconds
+        await self._restart(later, seconds)
+        await deployment.start_second_copies(list(standby))
+        await deployment.wait_until_idle(waits.QUIET_MIN)
+        await deployment.freeze(*(deployment.second_copies[app] for app in standby))
+        self.standby = [
+            copy for copy in deployment.second_copies.values() if copy.is_frozen and copy.tap.app in standby
+        ]
+        if now() > due_at:
+            raise ApplicationError(f"the apps were not ready in time for the work that is due {later}")
+        # Only the work at the stored time counts. A run with an earlier fault would end before that work has begun.
+        await deployment.wait_until(lambda: now() > due_at - waits.DUE_MARGIN, sleep=later.lead)
+        self.traffic.begin_task(target)
+        await deployment.wait_until(lambda: now() > due_at + waits.DUE_MARGIN or self.trace.hit is not None)
+        self.traffic.touch()
+
+    async def _delay_of_stored_time(self, expected: float) -> float:
+        """Return the seconds until the stored time that is closest to the expected delay."""
+        servers = self.deployment.servers
+        times = stored_times(await servers.read())
+        present = self.deployment.application.unix_time() + servers.clock_shift
+        delays = [time - present for time in times if time > present]
+        return min(delays, key=lambda delay: abs(delay - expected), default=expected)
+
+    async def _restart(self, later: Later, seconds: int) -> None:
         deployment = self.deployment
-        seconds = await self._seconds_until_lead(later) if later.is_punctual else later.seconds
-        if later.seconds or later.speed > 1:
+        if seconds or later.speed > 1:
             deployment.needs_new_processes = True
             # Only the apps that can recover get the shifted clock. The others keep the real clock, so that the actions'
             # logins do not expire there.
@@ -256,26 +287,9 @@ class Run:
                     copy.clock_variables = copy.process.clock_variables(shift, later.speed)
         # Advancing the clock restarts the SQL servers, which breaks all connections, so all apps must restart.
         # Otherwise, only the apps that can recover are restarted.
-        apps = deployment.first_copies.keys() if later.seconds else self.profile.recovering_apps
+        apps = deployment.first_copies.keys() if seconds else self.profile.recovering_apps
         await deployment.stop(*(copy for copy in deployment.running if copy.tap.app in apps))
-        if later.seconds:
+        if seconds:
             await deployment.servers.pass_time(seconds)
-        self.traffic.note("the apps", f"are restarted {later}" if later.seconds else "are restarted")
-        if standby:
-            target = self.trace.target
-            self.traffic.begin_task()
-            await deployment.start_second_copies(list(standby))
-            await deployment.wait_until_idle(waits.QUIET_MIN)
-            await deployment.freeze(*(deployment.second_copies[app] for app in standby))
-            self.standby = [copy for app in standby if (copy := deployment.second_copies[app]).is_frozen]
-            self.traffic.begin_task(target)
+        self.traffic.note("the apps", f"are restarted {later}" if seconds else "are restarted")
         await deployment.start(*(copy for copy in deployment.first_copies.values() if not copy.is_running))
-
-    async def _seconds_until_lead(self, later: Later) -> int:
-        """Return how far to advance the clocks, so that ``later.wait`` ends a little after the stored time."""
-        servers = self.deployment.servers
-        times = stored_times(await servers.read())
-        present = self.deployment.application.unix_time() + servers.clock_shift
-        delays = [time - present for time in times if time > present]
-        delay = min(delays, key=lambda delay: abs(delay - later.seconds), default=later.seconds)
-        return max(1, math.ceil(delay - later.wait) + 1)

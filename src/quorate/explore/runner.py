@@ -262,7 +262,7 @@ class Runner:
         self.has_had_fault |= not experiment.kind.is_race
         with closing(run):
             if isinstance(task, Later):
-                await run.restart(task, standby=experiment.second_copies if task.is_punctual else ())
+                await run.restart(task, standby=experiment.second_copies)
             else:
                 run.call(task)
             was_injected = await self._wait_for_injection(run, task)

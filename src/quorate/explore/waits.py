@@ -61,8 +61,10 @@ twice, less time passes than the 24 hours for which idempotency keys are usually
 LEAD_MIN: Final = 4.0
 """The real seconds by which the apps are restarted before a stored time, in addition to the time for their starts.
 
-It covers the restart of a database, and up to 2 s of rounding. If the lead is too short, a scheduler may drop the job.
+It covers the restart of a database. If the lead is too short, the run has no verdict.
 """
+DUE_MARGIN: Final = 0.2
+"""The real seconds before and after a stored time in which a scheduler may wake up. It spans two long ticks."""
 SLOW_TIMER: Final = 65.0
 """The longest sleep of a scheduler for which experiments wait in real time. It covers a cron that ticks each minute."""
 FAST_CLOCK: Final = 30

@@ -64,6 +64,7 @@ def test_a_scheduler_that_drops_overdue_jobs_is_tested_at_the_stored_time(
         return delay
 
     async def schedule(process: Process) -> None:
+        await process.get("due")  # A pause here would precede the stored time.
         while True:
             with suppress(ConnectionError):
                 await process.sleep(max(0.01, await run_if_due(process)))
@@ -72,3 +73,4 @@ def test_a_scheduler_that_drops_overdue_jobs_is_tested_at_the_stored_time(
     races = [outcome for outcome in result.outcomes if outcome.race and outcome.point == "web: redis INCR reminders"]
     assert result.is_complete
     assert (races[0].when, races[0].verdict) == ("10 minutes later", Verdict.PASSED if claims_job else Verdict.WRONG)
+    assert all(outcome.symptom == "changed reminders.value" for outcome in result.having(Verdict.WRONG) if outcome.race)

@@ -68,20 +68,19 @@ class TimerProbe:
         delay = self._delays.get(actions)
         if delay is None:
             return None
-        # A race starts two copies one after the other, and the machine may be busier by then.
-        later = Later(delay, wait=waits.LEAD_MIN + 3 * runner.deployment.start_time, is_punctual=True)
+        # A race starts two copies at once, and the machine may be busier by then.
+        later = Later(delay, wait=_polling_time(runner), lead=waits.LEAD_MIN + 3 * runner.deployment.start_time)
         *_, before, first = await runner.record((*actions, later))
-        is_known = set(effects_of(first.workload.steps) - self._start_effects) <= known
+        is_known = set(effects_of(first.workload.steps)) <= known
         if is_known or not self._has_new_work(runner, before.observation.data, first, is_slow=False):
             return None
         self._oracle.add(runner, first)
         again = await self._oracle.record(runner, (*actions, later))
-        return self._without_startup(common_steps(first.workload, again.workload))
+        return common_steps(first.workload, again.workload)
 
     async def _probe_overdue(self, runner: Runner, actions: Schedule) -> Workload | None:
         started_at = runner.deployment.application.unix_time()
-        polling = max(map(runner.deployment.poll_interval, runner.profile.recovering_apps))
-        later = Later(runner.scenario.later, wait=waits.SLEEP_MARGIN * polling)
+        later = Later(runner.scenario.later, wait=_polling_time(runner))
         fast = (Later(speed=waits.FAST_CLOCK),) if runner.uses_fast_clock else ()
         recordings = await runner.record((*actions, later, *fast))
         if actions:
@@ -107,9 +106,6 @@ class TimerProbe:
         workload = common_steps(prompt.workload, again.workload)
         if not actions:
             self._seed_effects = effects_of(workload.steps)
-        return self._without_startup(workload)
-
-    def _without_startup(self, workload: Workload) -> Workload:
         at_each_start = {(step.point, step.occurrence, step.is_effect) for step in self._survey.start.steps}
         # Drop the effects that every startup has, but keep the reads. One of them may find the due work, and the plan
         # needs it to detect conflicts.
@@ -182,6 +178,11 @@ async def learn_housekeeping(runners: Sequence[Runner], noise: Noise, survey: Su
     if changed.keys() == {idle, from_data, from_memory}:
         unprompted = changed[idle] | (changed[from_memory] - changed[from_data])
         noise.housekeeping |= unprompted - _written_by_actions(noise, survey)
+
+
+def _polling_time(runner: Runner) -> float:
+    """Return the seconds in which each app that polls will have looked for work."""
+    return waits.SLEEP_MARGIN * max(map(runner.deployment.poll_interval, runner.profile.recovering_apps))
 
 
 def _whole_minutes(seconds: float) -> int:

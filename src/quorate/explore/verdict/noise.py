@@ -87,8 +87,8 @@ def unix_seconds(text: str) -> float:
     """Parse an ISO 8601 time, or a Unix time in any unit from seconds to nanoseconds. Raises ValueError."""
     if ":" in text:
         return datetime.fromisoformat(text).timestamp()
-    digits = str(int(float(text)))
-    return float(digits[:10])
+    number = float(text)
+    return number / 1000.0 ** ((len(str(int(number))) - 10) // 3)
 
 
 def stored_times(data: Iterable[DataEntry]) -> set[float]:
