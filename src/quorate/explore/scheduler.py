@@ -8,7 +8,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence, Set
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.explore import plan
 from quorate.explore.application.idle import now
@@ -21,6 +21,9 @@ from quorate.explore.selection import Selection
 from quorate.explore.verdict.findings import ExperimentOutcome, Result, Severity, Verdict, same_cause
 from quorate.explore.workload import Workload
 
+_START_PAYBACK: Final = 3
+"""The factor by which the remaining work must exceed a runner's start. A new runner must also record its own runs."""
+
 
 class Limits(NamedTuple):
     """The options of a search that select its experiments."""
@@ -31,6 +34,8 @@ class Limits(NamedTuple):
     command: str
     is_known: Callable[[ExperimentOutcome], bool]
     """Tells whether the baseline file accepts a wrong outcome."""
+    processors: int
+    """The number of runners that can compute at the same time."""
 
 
 class Batch(NamedTuple):
@@ -72,6 +77,13 @@ class _Suspicion:
     """The outcomes that wait for that result."""
 
 
+class _Cost(NamedTuple):
+    """The seconds that one experiment or source has taken, and for how many of them the application was idle."""
+
+    elapsed: float
+    idle: float
+
+
 class Scheduler:
     """The queue of one search. Each runner calls ``serve``. ``first_runner`` must be the one that recorded first."""
 
@@ -93,6 +105,8 @@ class Scheduler:
         self._raced: set[plan.Subject] = set()
         self._work: dict[Runner, _Entry | Source] = {}
         """The present work of each busy runner."""
+        self._runners: set[Runner] = set()
+        self._costs: list[_Cost] = []
         self._changed = asyncio.Event()
         self._may_report = False
         self._reported = 0
@@ -112,6 +126,7 @@ class Scheduler:
 
     async def serve(self, runner: Runner) -> None:
         """Keep a runner busy until all experiments have their verdicts, or the budget has ended."""
+        self._runners.add(runner)
         self._report()
         if runner is self._first_runner:
             await runner.watch_for_late_work()
@@ -122,14 +137,34 @@ class Scheduler:
                 self.sources.clear()
             if not self._queue and not self.sources:
                 if not self._work:
-                    return
+                    break
                 self._changed.clear()
                 await self._changed.wait()  # A busy runner may still add experiments.
                 continue
             work = self._work[runner] = self._take(runner)
+            started_at, idle_before = now(), runner.deployment.clock.now
             await (self._examine(runner, work) if isinstance(work, _Entry) else self._prepare(runner, work))
+            self._costs.append(_Cost(now() - started_at, runner.deployment.clock.now - idle_before))
             del self._work[runner]
             self._changed.set()
+        self._changed.set()
+
+    async def wait_until_runner_pays(self, total: int, start_time: float) -> bool:
+        """Wait until it is worth ``start_time`` seconds to raise the number of runners to ``total``.
+
+        That is so if the others leave a processor unused, and much work remains. Return False if the search ends first.
+        """
+        while now() < self._limits.deadline and (self._queue or self.sources or self._work):
+            elapsed = sum(cost.elapsed for cost in self._costs)
+            if len(self._runners) == total - 1 and elapsed > start_time:
+                busy_share = 1 - sum(cost.idle for cost in self._costs) / elapsed
+                work = (len(self._queue) + len(self.sources)) * elapsed / len(self._costs)
+                remaining = min(work / len(self._runners), self._limits.deadline - now())
+                if total * busy_share <= self._limits.processors and remaining > _START_PAYBACK * start_time:
+                    return True
+            self._changed.clear()
+            await self._changed.wait()
+        return False
 
     def conclude(self) -> None:
         """Complete the result, also if the search was interrupted."""

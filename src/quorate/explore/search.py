@@ -48,8 +48,9 @@ class Options:
     open_application: Callable[[], AbstractAsyncContextManager[Application]]
     """Provides another application, with its own servers."""
     runners: int
-    synchronous_runners: int
-    """The number of runners for a synchronous application, whose runs compute more than they wait."""
+    """The largest number of runners."""
+    first_runners: int
+    """The number of runners that start in any case. They can keep the processors busy if their runs never wait."""
     command: str
     """The command line, for the reports."""
     budget: float = math.inf
@@ -77,6 +78,8 @@ class Search:
         self._stacks: list[AsyncExitStack] = []
         self._has_traffic = bool(scenario.traffic or options.records_user or options.recording)
         self._is_recording_user = False
+        self._start_time = 0.0
+        """The real seconds that the slowest deployment has needed for its schema and its apps."""
         self._apps: Mapping[str, AppTraits] = {}
 
     def end_recording(self) -> bool:
@@ -132,18 +135,20 @@ class Search:
             await together(stack.aclose() for stack in self._stacks)
 
     async def _experiment(self, scheduler: Scheduler, runners: Sequence[Runner], profile: Profile) -> None:
-        async def serve_further_runner() -> None:
-            await scheduler.serve(await self._start_runner(profile, self._new_stack()))
+        async def serve_further_runner(total: int) -> None:
+            if self._starts_quickly or await scheduler.wait_until_runner_pays(total, self._start_time):
+                await scheduler.serve(await self._start_runner(profile, self._new_stack()))
 
-        further = 0 if profile.is_synchronous else self._options.runners - len(runners)
-        await together([*map(scheduler.serve, runners), *(serve_further_runner() for _ in range(further))])
+        totals = () if profile.is_synchronous else range(len(runners) + 1, self._options.runners + 1)
+        await together([*map(scheduler.serve, runners), *map(serve_further_runner, totals)])
 
     def _limits(self) -> Limits:
         options = self._options
         if options.selection.shard_count > 1:
             self.result.limits.append(f"The other {options.selection.shard_count - 1} shards.")
         deadline = self._started_at + options.budget
-        return Limits(deadline, options.selection, options.command, partial(known_findings.has, options.known))
+        is_known = partial(known_findings.has, options.known)
+        return Limits(deadline, options.selection, options.command, is_known, options.first_runners)
 
     @asynccontextmanager
     async def _within_budget(self) -> AsyncIterator[None]:
@@ -160,9 +165,14 @@ class Search:
 
     async def _start_runners(self, assumed: Profile) -> list[Runner]:
         """Start the first runners, and give them all one profile."""
-        count = self._options.synchronous_runners if assumed.is_synchronous else self._options.runners
+        first = self._options.first_runners
+        count = first if assumed.is_synchronous else self._options.runners
         self._emit(StageStarted(f"starting {', '.join(app.name for app in self._scenario.apps)} (--jobs {count})"))
-        runners = await together(self._start_runner(assumed, self._new_stack()) for _ in range(count))
+        deployments = await together(self._start_deployment(self._new_stack()) for _ in range(first))
+        starting = [self._runner_for(deployment, assumed) for deployment in deployments]
+        if self._starts_quickly:
+            starting += [self._start_runner(assumed, self._new_stack()) for _ in range(count - first)]
+        runners = await together(starting)
         profile = assumed.with_idle_work(runner.profile for runner in runners)
         if any(runner.profile.is_synchronous != profile.is_synchronous for runner in runners):
             raise LateWorkError  # One runner has not learned the polls that another has seen.
@@ -170,10 +180,23 @@ class Search:
             runner.case.profile = profile
         return runners
 
+    @property
+    def _starts_quickly(self) -> bool:
+        """Whether a further runner can start in the time for which the first ones only watch for polls."""
+        return self._start_time <= waits.TIMER_WAIT
+
     async def _start_runner(self, assumed: Profile, stack: AsyncExitStack) -> Runner:
-        """Start a runner, whose processes end when ``stack`` closes."""
+        return await self._runner_for(await self._start_deployment(stack), assumed)
+
+    async def _start_deployment(self, stack: AsyncExitStack) -> Deployment:
+        """Start servers and apps, which end when ``stack`` closes."""
         deployment = Deployment(self._scenario, await stack.enter_async_context(self._options.open_application()))
+        started_at = now()
         await idle_work.start(deployment, self._options.settings.reset)
+        self._start_time = max(self._start_time, now() - started_at)
+        return deployment
+
+    async def _runner_for(self, deployment: Deployment, assumed: Profile) -> Runner:
         profile = await idle_work.learn(deployment, assumed)
         return Runner(deployment, profile, await deployment.servers.save(), self._options.settings)
 

@@ -52,7 +52,7 @@ def test_a_search_gives_its_trace(name: str, tmp_path: Path) -> None:
 @pytest.mark.parametrize("name", ["lost_update", "lost_job"])
 def test_several_jobs_give_the_same_verdicts(name: str, tmp_path: Path) -> None:
     def verdicts(jobs: int) -> dict[str, bool]:
-        result = Simulation(APPLICATIONS[name]).search(tmp_path, jobs=jobs)
+        result = Simulation(APPLICATIONS[name]).search(tmp_path, jobs=jobs, processors=jobs)
         assert result.is_complete
         return {str(outcome): outcome.verdict is Verdict.WRONG for outcome in result.outcomes}
 

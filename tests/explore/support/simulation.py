@@ -324,13 +324,17 @@ class Simulation:
     is_recorded: bool = False
     starts: Counter[str] = field(default_factory=Counter)
     """How often the search has started each app."""
+    deployments: int = 0
 
-    def search(self, folder: Path, *, jobs: int = 1, budget: float = math.inf, real_restarts: bool = False) -> Result:
+    def search(
+        self, folder: Path, *, jobs: int = 1, processors: int = 1, budget: float = math.inf, real_restarts: bool = False
+    ) -> Result:
         described = self._scenario(folder)
 
         @asynccontextmanager
         async def open_application() -> AsyncIterator[Application]:
             application = SimulatedApplication(described, self)
+            self.deployments += 1
             try:
                 yield application
             finally:
@@ -339,7 +343,7 @@ class Simulation:
 
         recording = self._recording() if self.is_recorded else None
         settings = RunnerSettings(real_restarts=real_restarts)
-        options = Options(open_application, jobs, jobs, "explore", budget, recording=recording, settings=settings)
+        options = Options(open_application, jobs, processors, "explore", budget, recording=recording, settings=settings)
         search = Search(described, options, lambda _: None)
         run_virtually(search.run())
         return search.result

@@ -109,7 +109,7 @@ def run(arguments: argparse.Namespace) -> int:
     options = Options(
         open_application=launcher.open,
         runners=_runner_count(scenario, arguments, per_processor=2),
-        synchronous_runners=_runner_count(scenario, arguments, per_processor=1),
+        first_runners=_runner_count(scenario, arguments, per_processor=1),
         command=_command(arguments),
         budget=duration.seconds("--budget", arguments.budget) or math.inf,
         selection=_selection(arguments),
