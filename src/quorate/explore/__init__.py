@@ -20,7 +20,7 @@ These terms describe how the search runs it:
 
 - A **deployment** consists of the copies of all apps, and the proxies between them and the services.
 - A **tap** watches the requests that pass through the proxy of one copy, and injects the fault.
-- A **runner** owns one deployment and one cluster, and performs one run at a time. ``--jobs`` sets how many work in
+- A **runner** owns one deployment and its servers, and performs one run at a time. ``--jobs`` sets how many work in
   parallel.
 - A **store** saves, restores and reads the data of one service. A **snapshot** is the saved data of all stores.
 - The **seed** is the data from which a run starts. A **case** is a set of actions together with their seed.
