@@ -38,8 +38,6 @@ class TimerProbe:
         self._start_effects = effects_of(survey.start.steps)
         self._seed_effects: Counter[Point] = Counter()
         self._has_probed_seed = asyncio.Event()
-        self._delays: dict[Schedule, int] = {}
-        """The seconds from each action to the earliest future time that it has stored."""
 
     async def probe(self, runner: Runner, actions: Schedule) -> list[Workload]:
         """Return the work that becomes due after the actions, if they add any to the seed's own work."""
@@ -56,18 +54,23 @@ class TimerProbe:
 
     async def _probe(self, runner: Runner, actions: Schedule) -> list[Workload]:
         await self._oracle.load(runner)
-        overdue = await self._probe_overdue(runner, actions)
+        started_at = runner.deployment.application.unix_time()
+        later = Later(runner.scenario.later, wait=_polling_time(runner))
+        fast = (Later(speed=waits.FAST_CLOCK),) if runner.uses_fast_clock else ()
+        recordings = await runner.record((*actions, later, *fast))
+        if actions:
+            await self._has_probed_seed.wait()
+        before = recordings[len(actions) - 1].observation.data if actions else runner.seed
+        overdue = await self._overdue_work(runner, actions, later, before, recordings[len(actions) :])
         known = set(effects_of(overdue.steps)) if overdue else set()
-        punctual = await self._probe_punctually(runner, actions, known)
+        delay = _earliest_delay(runner, before, started_at)
+        punctual = await self._punctual_work(runner, actions, delay, known) if delay else None
         if punctual and known <= set(effects_of(punctual.steps)):
             return [punctual]
         return [workload for workload in (punctual, overdue) if workload]
 
-    async def _probe_punctually(self, runner: Runner, actions: Schedule, known: Set[Point]) -> Workload | None:
-        """Return the work at the next time that the actions have stored, if it has effects beyond the known ones."""
-        delay = self._delays.get(actions)
-        if delay is None:
-            return None
+    async def _punctual_work(self, runner: Runner, actions: Schedule, delay: int, known: Set[Point]) -> Workload | None:
+        """Return the work at the stored time in ``delay`` seconds, if it has effects beyond the known ones."""
         # A race starts two copies at once, and the machine may be busier by then.
         later = Later(delay, wait=_polling_time(runner), lead=waits.LEAD_MIN + 3 * runner.deployment.start_time)
         *_, before, first = await runner.record((*actions, later))
@@ -78,22 +81,19 @@ class TimerProbe:
         again = await self._oracle.record(runner, (*actions, later))
         return common_steps(first.workload, again.workload)
 
-    async def _probe_overdue(self, runner: Runner, actions: Schedule) -> Workload | None:
-        started_at = runner.deployment.application.unix_time()
-        later = Later(runner.scenario.later, wait=_polling_time(runner))
-        fast = (Later(speed=waits.FAST_CLOCK),) if runner.uses_fast_clock else ()
-        recordings = await runner.record((*actions, later, *fast))
-        if actions:
-            await self._has_probed_seed.wait()
-        before = recordings[len(actions) - 1].observation.data if actions else runner.seed
-        lasting = [entry for entry in before if entry.ttl is None]
-        delays = [_whole_minutes(time - started_at) for time in stored_times(lasting) - stored_times(runner.seed)]
-        if future := [delay for delay in delays if 0 < delay <= runner.scenario.later]:
-            self._delays[actions] = min(future)
-        prompt, slow = recordings[len(actions)], recordings[-1]
+    async def _overdue_work(
+        self,
+        runner: Runner,
+        actions: Schedule,
+        later: Later,
+        before: Sequence[DataEntry],
+        restarts: Sequence[Recording],
+    ) -> Workload | None:
+        """Return the work that these restarts have shown: the one at ``later``, and perhaps one with a fast clock."""
+        prompt, slow = restarts[0], restarts[-1]
         has_prompt_work = self._has_new_work(runner, before, prompt, is_slow=False)
         slow_later = None
-        if fast and self._has_new_work(runner, prompt.observation.data, slow, is_slow=True):
+        if slow is not prompt and self._has_new_work(runner, prompt.observation.data, slow, is_slow=True):
             slow_later = await self._measure_sleep(runner, actions, slow, before)
         if slow_later:
             later = slow_later
@@ -185,9 +185,14 @@ def _polling_time(runner: Runner) -> float:
     return waits.SLEEP_MARGIN * max(map(runner.deployment.poll_interval, runner.profile.recovering_apps))
 
 
-def _whole_minutes(seconds: float) -> int:
-    """Round a delay to whole minutes, so that the ids of its experiments are the same in every search."""
-    return round(seconds / 60) * 60
+def _earliest_delay(runner: Runner, data: Sequence[DataEntry], present: float) -> int | None:
+    """Return the seconds until the first future time that the actions have added to the seed.
+
+    The result is in whole minutes, so that the ids of its experiments are the same in every search.
+    """
+    times = stored_times(entry for entry in data if entry.ttl is None) - stored_times(runner.seed)
+    delays = [round((time - present) / 60) * 60 for time in times]
+    return min((delay for delay in delays if 0 < delay <= runner.scenario.later), default=None)
 
 
 def _has_other_result(noise: Noise, survey: Survey, data: Sequence[DataEntry]) -> bool:
