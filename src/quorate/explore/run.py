@@ -253,17 +253,19 @@ class Run:
         seconds = max(1, int(delay - later.lead))
         due_at = now() + delay - seconds
         await self._restart(later, seconds)
-        await deployment.start_second_copies(list(standby))
-        await deployment.wait_until_idle(waits.QUIET_MIN)
-        await deployment.freeze(*(deployment.second_copies[app] for app in standby))
-        self.standby = [
-            copy for copy in deployment.second_copies.values() if copy.is_frozen and copy.tap.app in standby
-        ]
-        if now() > due_at:
-            raise ApplicationError(f"the apps were not ready in time for the work that is due {later}")
-        # Only the work at the stored time counts. A run with an earlier fault would end before that work has begun.
+        # The first copies must be ready first, so that they take any leader's lock.
+        await deployment.wait_until(lambda: not deployment.is_starting)
+        is_late = now() > due_at
+        self.standby = await deployment.launch_second_copies(standby)
         await deployment.wait_until(lambda: now() > due_at - waits.DUE_MARGIN, sleep=later.lead)
+        # A second copy that waits for a leader's lock may never count as started, so it need only have used a server.
+        is_standby_ready = all(copy.is_running and (copy.tap.sent or not copy.is_starting) for copy in self.standby)
+        if is_late or not is_standby_ready:
+            raise ApplicationError(f"the apps were not ready in time for the work that is due {later}")
+        deployment.freeze(*self.standby)
+        # Only the work at the stored time counts. A run with an earlier fault would end before that work has begun.
         self.traffic.begin_task(target)
+        self.traffic.touch()
         await deployment.wait_until(lambda: now() > due_at + waits.DUE_MARGIN or self.trace.hit is not None)
         self.traffic.touch()
 

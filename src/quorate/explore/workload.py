@@ -28,8 +28,8 @@ class Later(NamedTuple):
     """If set, the apps start this many real seconds before the stored time that is about ``seconds`` away."""
 
     def __str__(self) -> str:
-        if self.lead and self.seconds < 3600:
-            return f"{self.seconds // 60} minutes later" if self.seconds > 60 else "a minute later"
+        if 60 <= self.seconds < 3600:
+            return f"{self.seconds // 60} minutes later" if self.seconds >= 120 else "a minute later"
         return f"{self.seconds / 3600:.3g} hours later" if self.seconds else "a restart"
 
 

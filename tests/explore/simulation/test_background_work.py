@@ -74,3 +74,35 @@ def test_a_scheduler_that_drops_overdue_jobs_is_tested_at_the_stored_time(
     assert result.is_complete
     assert (races[0].when, races[0].verdict) == ("10 minutes later", Verdict.PASSED if claims_job else Verdict.WRONG)
     assert all(outcome.symptom == "changed reminders.value" for outcome in result.having(Verdict.WRONG) if outcome.race)
+
+
+def test_an_earlier_stored_time_does_not_hide_the_job(tmp_path: Path) -> None:
+    async def remind(process: Process) -> None:
+        await process.set(editable_until=process.time() + 300, due=process.time() + 600)
+
+    async def send_if_on_time(process: Process) -> None:
+        due = await process.get("due")
+        if due and due != "done" and 0 <= process.time() - float(due) < 30:
+            sent = int(await process.get("reminders") or 0)
+            await process.set(due="done", reminders=sent + 1)
+
+    result = Simulation({"web": Program({"remind": remind}), "worker": programs.polling(send_if_on_time)}).search(
+        tmp_path
+    )
+    assert [str(found.outcome) for found in result.findings] == [
+        "pause at worker: redis GET reminders (remind) 10 minutes later"
+    ]
+
+
+def test_a_short_lease_may_expire_before_the_job_is_overdue(tmp_path: Path) -> None:
+    async def send_under_lease(process: Process) -> None:
+        due = await process.get("due")
+        is_on_time = due and due != "done" and 0 <= process.time() - float(due) < 3600
+        if is_on_time and float(await process.get("lease") or 0) < process.time():
+            await process.set(lease=process.time() + 60)
+            await process.set(due="done", lease=0, reminder="sent")
+
+    result = Simulation({"web": REMINDERS, "worker": programs.polling(send_under_lease)}).search(tmp_path)
+    assert result.having(Verdict.RECOVERED)
+    assert result.is_complete
+    assert not result.findings

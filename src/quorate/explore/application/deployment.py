@@ -5,7 +5,7 @@ and restarts dead processes. An error is therefore always raised in the run that
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from itertools import pairwise
@@ -70,14 +70,19 @@ class Deployment:
             await copy.process.start(copy.clock_variables)
         self.traffic.touch()
 
-    async def start_second_copies(self, apps: list[str]) -> None:
-        """Start the apps' second copies if necessary, and wait until they are ready. Raises SecondCopyError."""
+    async def launch_second_copies(self, apps: Sequence[str]) -> list[Copy]:
+        """Start and return those of the apps' second copies that are not running, without waiting for them."""
         copies = [self.second_copies[app] for app in apps if not self.second_copies[app].is_running]
         for copy in copies:
             first = self.first_copies[copy.tap.app]
             copy.clock_variables, copy.tap.is_consumer = first.clock_variables, first.tap.is_consumer
             self.traffic.note(copy.tap.name, "starts")
             await self.start(copy)
+        return copies
+
+    async def start_second_copies(self, apps: Sequence[str]) -> None:
+        """Start the apps' second copies if necessary, and wait until they are ready. Raises SecondCopyError."""
+        copies = await self.launch_second_copies(apps)
         await self.wait_until(lambda: not self.is_starting or self.silence > waits.RESPONSE_WAIT)
         for copy in copies:
             if not copy.is_running:
@@ -94,7 +99,7 @@ class Deployment:
             await copy.process.stop()
             await self.servers.expire(copy.tap.sessions)
 
-    async def freeze(self, *copies: Copy) -> None:
+    async def freeze_or_stop(self, *copies: Copy) -> None:
         """Suspend running copies between their requests, so that they need not start again.
 
         A copy is stopped instead if its servers would notice the difference. They would keep its sessions and locks,
@@ -105,14 +110,18 @@ class Deployment:
             if not has_server_state and not copy.is_starting:
                 await self.wait_at_most(waits.START_QUIET, partial(self._is_asleep, copy))
                 if copy.is_running and self._is_asleep(copy):
-                    copy.process.freeze()
-                    copy.is_frozen = True
+                    self.freeze(copy)
                     continue
             await self.stop(copy)
 
     def _is_asleep(self, copy: Copy) -> bool:
         awaits_response = any(call.tap is copy.tap for call in self.traffic.pending)
         return self.clock.now - copy.tap.sent_at >= waits.SETTLE and not awaits_response
+
+    def freeze(self, *copies: Copy) -> None:
+        for copy in copies:
+            copy.is_frozen = True
+            copy.process.freeze()
 
     def thaw(self, *copies: Copy) -> None:
         for copy in copies:

@@ -119,7 +119,7 @@ async def compete(experiment: Experiment, run: Run) -> str | None:
     if run.standby:
         run.deployment.thaw(*run.standby)
     try:
-        await run.deployment.start_second_copies(list(experiment.second_copies))
+        await run.deployment.start_second_copies(experiment.second_copies)
     except SecondCopyError as error:
         if run.deployment.is_starting:
             await run.deployment.stop(*run.deployment.second_copies.values())

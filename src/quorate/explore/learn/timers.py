@@ -13,6 +13,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Sequence, Set
 from contextlib import suppress
+from typing import Final
 
 from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
@@ -24,6 +25,9 @@ from quorate.explore.tasks import together
 from quorate.explore.verdict.comparison import changes_between
 from quorate.explore.verdict.noise import Noise, stored_times, without_ids_and_times
 from quorate.explore.workload import Later, Point, Schedule, Workload, effects_of
+
+_STORED_TIMES_MAX: Final = 3
+"""The number of an action's future times that are tried. Each costs a restart, and most are only expiry times."""
 
 
 class TimerProbe:
@@ -54,25 +58,29 @@ class TimerProbe:
 
     async def _probe(self, runner: Runner, actions: Schedule) -> list[Workload]:
         await self._oracle.load(runner)
-        started_at = runner.deployment.application.unix_time()
-        later = Later(runner.scenario.later, wait=_polling_time(runner))
+        polling = max(map(runner.deployment.poll_interval, runner.profile.recovering_apps))
+        later = Later(runner.scenario.later, wait=waits.SLEEP_MARGIN * polling)
         fast = (Later(speed=waits.FAST_CLOCK),) if runner.uses_fast_clock else ()
         recordings = await runner.record((*actions, later, *fast))
         if actions:
             await self._has_probed_seed.wait()
         before = recordings[len(actions) - 1].observation.data if actions else runner.seed
         overdue = await self._overdue_work(runner, actions, later, before, recordings[len(actions) :])
-        known = set(effects_of(overdue.steps)) if overdue else set()
-        delay = _earliest_delay(runner, before, started_at)
-        punctual = await self._punctual_work(runner, actions, delay, known) if delay else None
-        if punctual and known <= set(effects_of(punctual.steps)):
-            return [punctual]
-        return [workload for workload in (punctual, overdue) if workload]
+        workloads = [overdue] if overdue else []
+        # A race starts two copies one after the other, and the machine may be busier by then.
+        lead = waits.LEAD_MIN + 3 * runner.deployment.start_time
+        delays = _stored_delays(runner, recordings[len(actions) - 1]) if actions else []
+        for delay in [delay for delay in delays if delay > lead][:_STORED_TIMES_MAX]:
+            known = {point for workload in workloads for point in effects_of(workload.steps)}
+            punctual = await self._punctual_work(runner, actions, Later(delay, wait=later.wait, lead=lead), known)
+            if punctual:
+                workloads.insert(0, punctual)
+        return workloads
 
-    async def _punctual_work(self, runner: Runner, actions: Schedule, delay: int, known: Set[Point]) -> Workload | None:
-        """Return the work at the stored time in ``delay`` seconds, if it has effects beyond the known ones."""
-        # A race starts two copies at once, and the machine may be busier by then.
-        later = Later(delay, wait=_polling_time(runner), lead=waits.LEAD_MIN + 3 * runner.deployment.start_time)
+    async def _punctual_work(
+        self, runner: Runner, actions: Schedule, later: Later, known: Set[Point]
+    ) -> Workload | None:
+        """Return the work at a stored time, if it has effects beyond the known ones."""
         *_, before, first = await runner.record((*actions, later))
         is_known = set(effects_of(first.workload.steps)) <= known
         if is_known or not self._has_new_work(runner, before.observation.data, first, is_slow=False):
@@ -180,19 +188,14 @@ async def learn_housekeeping(runners: Sequence[Runner], noise: Noise, survey: Su
         noise.housekeeping |= unprompted - _written_by_actions(noise, survey)
 
 
-def _polling_time(runner: Runner) -> float:
-    """Return the seconds in which each app that polls will have looked for work."""
-    return waits.SLEEP_MARGIN * max(map(runner.deployment.poll_interval, runner.profile.recovering_apps))
+def _stored_delays(runner: Runner, action: Recording) -> list[int]:
+    """Return the seconds until each future time that an action has added to the seed, the earliest first.
 
-
-def _earliest_delay(runner: Runner, data: Sequence[DataEntry], present: float) -> int | None:
-    """Return the seconds until the first future time that the actions have added to the seed.
-
-    The result is in whole minutes, so that the ids of its experiments are the same in every search.
+    They are whole minutes, so that the ids of their experiments are the same in every search.
     """
-    times = stored_times(entry for entry in data if entry.ttl is None) - stored_times(runner.seed)
-    delays = [round((time - present) / 60) * 60 for time in times]
-    return min((delay for delay in delays if 0 < delay <= runner.scenario.later), default=None)
+    times = stored_times(entry for entry in action.observation.data if entry.ttl is None) - stored_times(runner.seed)
+    delays = {round((time - action.ended_at) / 60) * 60 for time in times}
+    return sorted(delay for delay in delays if 0 < delay <= runner.scenario.later)
 
 
 def _has_other_result(noise: Noise, survey: Survey, data: Sequence[DataEntry]) -> bool:
