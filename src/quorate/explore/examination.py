@@ -283,10 +283,6 @@ class Examination:
         expiring = [change.entry.ttl is not None and change.kind is not ChangeKind.MISSING for change in changes]
         time_may_hide = all(expiring) if changes else outcome.race
         if runner.can_pass_time and not time_may_hide:
-            task = self.experiment.schedule[-1]
-            if isinstance(task, Later) and task.lead:
-                for seconds in waits.SHORT_LEASES:
-                    await self._restart(Later(seconds, wait=task.wait))
             # A job queue may mark a job as lost in one pass, and act on that only in the next.
             if await self._restart(Later(waits.LEASE)):
                 await self._restart(Later(waits.LEASE))

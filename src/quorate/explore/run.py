@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorate.explore import waits
-from quorate.explore.application.apps import ApplicationError, with_output
+from quorate.explore.application.apps import with_output
 from quorate.explore.application.deployment import Deployment
 from quorate.explore.application.idle import now
 from quorate.explore.application.interface import Copy
@@ -17,7 +17,6 @@ from quorate.explore.application.web_client import WebRequest
 from quorate.explore.case import Case, Profile
 from quorate.explore.data import ActionResult
 from quorate.explore.verdict.findings import ANY_APP
-from quorate.explore.verdict.noise import stored_times
 from quorate.explore.workload import Later, Point, effects_of
 
 _SILENCES_MAX: Final = 3
@@ -75,8 +74,6 @@ class Run:
         self.trace = deployment.traffic.begin_run()
         self.callers: list[Caller] = []
         """The actions that ``call`` has started."""
-        self.standby: list[Copy] = []
-        """The second copies that ``restart`` has frozen."""
         self._case = case
         self._open_callers = ExitStack()
 
@@ -238,60 +235,22 @@ class Run:
         end = clock.fair_time + waits.START_QUIET
         await self.deployment.wait_until(lambda: clock.fair_time > end)
 
-    async def restart(self, later: Later, standby: Sequence[str] = ()) -> None:
-        """Kill the apps, and start them at a later time. Return once their work may begin.
-
-        If ``later`` has a lead, the second copies of the apps in ``standby`` start too. They are then frozen, so that
-        they can join a race while the job is still on time.
-        """
-        if not later.lead:
-            await self._restart(later, later.seconds)
-            return
-        deployment, target = self.deployment, self.trace.target
-        self.traffic.begin_task()
-        delay = await self._delay_of_stored_time(later.seconds)
-        seconds = max(1, int(delay - later.lead))
-        due_at = now() + delay - seconds
-        await self._restart(later, seconds)
-        # The first copies must be ready first, so that they take any leader's lock.
-        await deployment.wait_until(lambda: not deployment.is_starting)
-        is_late = now() > due_at
-        self.standby = await deployment.launch_second_copies(standby)
-        await deployment.wait_until(lambda: now() > due_at - waits.DUE_MARGIN, sleep=later.lead)
-        # A second copy that waits for a leader's lock may never count as started, so it need only have used a server.
-        is_standby_ready = all(copy.is_running and (copy.tap.sent or not copy.is_starting) for copy in self.standby)
-        if is_late or not is_standby_ready:
-            raise ApplicationError(f"the apps were not ready in time for the work that is due {later}")
-        deployment.freeze(*self.standby)
-        # Only the work at the stored time counts. A run with an earlier fault would end before that work has begun.
-        self.traffic.begin_task(target)
-        self.traffic.touch()
-        await deployment.wait_until(lambda: now() > due_at + waits.DUE_MARGIN or self.trace.hit is not None)
-        self.traffic.touch()
-
-    async def _delay_of_stored_time(self, expected: float) -> float:
-        """Return the seconds until the stored time that is closest to the expected delay."""
-        servers = self.deployment.servers
-        times = stored_times(await servers.read())
-        present = self.deployment.application.unix_time() + servers.clock_shift
-        delays = [time - present for time in times if time > present]
-        return min(delays, key=lambda delay: abs(delay - expected), default=expected)
-
-    async def _restart(self, later: Later, seconds: int) -> None:
+    async def restart(self, later: Later) -> None:
+        """Kill the apps and start them at a later time, without waiting until they are ready."""
         deployment = self.deployment
-        if seconds or later.speed > 1:
+        if later.seconds or later.speed > 1:
             deployment.needs_new_processes = True
             # Only the apps that can recover get the shifted clock. The others keep the real clock, so that the actions'
             # logins do not expire there.
             for name, copy in deployment.first_copies.items():
                 if name in self.profile.recovering_apps:
-                    shift = deployment.servers.clock_shift + seconds
+                    shift = deployment.servers.clock_shift + later.seconds
                     copy.clock_variables = copy.process.clock_variables(shift, later.speed)
         # Advancing the clock restarts the SQL servers, which breaks all connections, so all apps must restart.
         # Otherwise, only the apps that can recover are restarted.
-        apps = deployment.first_copies.keys() if seconds else self.profile.recovering_apps
+        apps = deployment.first_copies.keys() if later.seconds else self.profile.recovering_apps
         await deployment.stop(*(copy for copy in deployment.running if copy.tap.app in apps))
-        if seconds:
-            await deployment.servers.pass_time(seconds)
-        self.traffic.note("the apps", f"are restarted {later}" if seconds else "are restarted")
+        if later.seconds:
+            await deployment.servers.pass_time(later.seconds)
+        self.traffic.note("the apps", f"are restarted {later}" if later.seconds else "are restarted")
         await deployment.start(*(copy for copy in deployment.first_copies.values() if not copy.is_running))

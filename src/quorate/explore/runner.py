@@ -38,8 +38,6 @@ class Recording(NamedTuple):
     observation: Observation
     failure: str | None
     """The status and the output of the last task's command, if it has failed."""
-    ended_at: float
-    """The Unix time at which the last task had finished."""
 
 
 class ExperimentRun(NamedTuple):
@@ -145,7 +143,7 @@ class Runner:
         """Let only the wanted second copies do background work."""
         deployment = self.deployment
         unwanted = [deployment.second_copies[app] for app in sorted(self.profile.background_apps) if app not in wanted]
-        await (deployment.stop if self._settings.real_restarts else deployment.freeze_or_stop)(*unwanted)
+        await (deployment.stop if self._settings.real_restarts else deployment.freeze)(*unwanted)
         frozen = [copy for app, copy in deployment.second_copies.items() if app in wanted and copy.is_frozen]
         if frozen:
             # Their overdue timers fire at once. That must happen before the seed is restored.
@@ -180,7 +178,7 @@ class Runner:
         action_count = sum(isinstance(task, str) for task in schedule)
         run = await self._begin(self.standing_copies if first_entrance + action_count > 1 else ())
         if not schedule:
-            return [await self._recording(Workload((), ()), ())]
+            return [Recording(Workload((), ()), await self.observe(()), None)]
         recordings: list[Recording] = []
         actions: list[ActionResult] = []
         for length, task in enumerate(schedule, 1):
@@ -196,7 +194,7 @@ class Runner:
                 actions.append(caller.result._replace(has_written=bool(effects_of(run.trace.steps))))
                 failure = caller.failure
             workload = Workload(schedule[:length], list(run.trace.steps), union(run.trace.direct))
-            recordings.append(await self._recording(workload, actions, failure))
+            recordings.append(Recording(workload, await self.observe(actions), failure))
             if failure and length == 1:
                 break  # Each action must succeed alone, so the rest of this run would have no use.
         return recordings
@@ -224,13 +222,8 @@ class Runner:
                 await self.deployment.wait_until(caller.has_ended)
         self._traffic.release()
         await run.linger(max(self.profile.longest_sleep, waits.START_QUIET))
-        results = [caller.result for caller in run.callers]
-        return await self._recording(Workload(tuple(actions), run.trace.steps), results)
-
-    async def _recording(
-        self, workload: Workload, actions: Sequence[ActionResult], failure: str | None = None
-    ) -> Recording:
-        return Recording(workload, await self.observe(actions), failure, self.deployment.application.unix_time())
+        observation = await self.observe([caller.result for caller in run.callers])
+        return Recording(Workload(tuple(actions), run.trace.steps), observation, None)
 
     async def record_graceful_restart(self) -> Observation:
         """Continue the latest run: send SIGTERM to the apps that can recover, and start them again."""
@@ -269,7 +262,7 @@ class Runner:
         self.has_had_fault |= not experiment.kind.is_race
         with closing(run):
             if isinstance(task, Later):
-                await run.restart(task, standby=experiment.second_copies)
+                await run.restart(task)
             else:
                 run.call(task)
             was_injected = await self._wait_for_injection(run, task)

@@ -58,18 +58,6 @@ LEASE: Final = 5 * 3600
 The longest default lease that we know is that of graphile-worker, which lasts four hours. Even if the clocks advance
 twice, less time passes than the 24 hours for which idempotency keys are usually kept.
 """
-LEAD_MIN: Final = 4.0
-"""The real seconds by which the apps are restarted before a stored time, in addition to the time for their starts.
-
-It covers the restart of a database. If the lead is too short, the run has no verdict.
-"""
-DUE_MARGIN: Final = 0.2
-"""The real seconds before and after a stored time in which a scheduler may wake up. It spans two long ticks."""
-SHORT_LEASES: Final = (70, 240, 600, 2700)
-"""The steps, in seconds, by which the clocks advance before ``LEASE`` if the application drops overdue jobs.
-
-They end just after leases of 1, 5, 15 and 60 minutes have expired, when a job may still be taken over.
-"""
 SLOW_TIMER: Final = 65.0
 """The longest sleep of a scheduler for which experiments wait in real time. It covers a cron that ticks each minute."""
 FAST_CLOCK: Final = 30

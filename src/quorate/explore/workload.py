@@ -24,12 +24,8 @@ class Later(NamedTuple):
     """The seconds that the new processes may sleep before they begin to work."""
     until: frozenset["Point"] = frozenset()
     """The effects to wait for. Once all of them have occurred, the wait ends early."""
-    lead: float = 0.0
-    """If set, the apps start this many real seconds before the stored time that is about ``seconds`` away."""
 
     def __str__(self) -> str:
-        if 60 <= self.seconds < 3600:
-            return f"{self.seconds // 60} minutes later" if self.seconds >= 120 else "a minute later"
         return f"{self.seconds / 3600:.3g} hours later" if self.seconds else "a restart"
 
 

@@ -285,9 +285,6 @@ class SimulatedApplication:
         self._clients = [client for client in self._clients if client.status is None]
         return bool(self._clients)
 
-    def unix_time(self) -> float:
-        return EPOCH + now()
-
     async def start_helpers(self) -> None:
         """There are no helpers."""
 

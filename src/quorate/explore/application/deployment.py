@@ -5,7 +5,7 @@ and restarts dead processes. An error is therefore always raised in the run that
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 from itertools import pairwise
@@ -45,8 +45,6 @@ class Deployment:
         self.second_copies = application.second_copies
         self.timer_wait = max(waits.START_QUIET, 2 * scenario.quiet) if scenario.quiet else waits.TIMER_WAIT
         """The silence after which no timer of the application is expected to fire any more."""
-        self.start_time = 0.0
-        """The real seconds that the apps needed for their first start."""
         self.tolerates_deaths = False
         """Whether a process that exits is restarted. During the first start, an exit is an error."""
         self.checks_bypasses = True
@@ -70,19 +68,14 @@ class Deployment:
             await copy.process.start(copy.clock_variables)
         self.traffic.touch()
 
-    async def launch_second_copies(self, apps: Sequence[str]) -> list[Copy]:
-        """Start and return those of the apps' second copies that are not running, without waiting for them."""
+    async def start_second_copies(self, apps: list[str]) -> None:
+        """Start the apps' second copies if necessary, and wait until they are ready. Raises SecondCopyError."""
         copies = [self.second_copies[app] for app in apps if not self.second_copies[app].is_running]
         for copy in copies:
             first = self.first_copies[copy.tap.app]
             copy.clock_variables, copy.tap.is_consumer = first.clock_variables, first.tap.is_consumer
             self.traffic.note(copy.tap.name, "starts")
             await self.start(copy)
-        return copies
-
-    async def start_second_copies(self, apps: Sequence[str]) -> None:
-        """Start the apps' second copies if necessary, and wait until they are ready. Raises SecondCopyError."""
-        copies = await self.launch_second_copies(apps)
         await self.wait_until(lambda: not self.is_starting or self.silence > waits.RESPONSE_WAIT)
         for copy in copies:
             if not copy.is_running:
@@ -99,7 +92,7 @@ class Deployment:
             await copy.process.stop()
             await self.servers.expire(copy.tap.sessions)
 
-    async def freeze_or_stop(self, *copies: Copy) -> None:
+    async def freeze(self, *copies: Copy) -> None:
         """Suspend running copies between their requests, so that they need not start again.
 
         A copy is stopped instead if its servers would notice the difference. They would keep its sessions and locks,
@@ -110,18 +103,14 @@ class Deployment:
             if not has_server_state and not copy.is_starting:
                 await self.wait_at_most(waits.START_QUIET, partial(self._is_asleep, copy))
                 if copy.is_running and self._is_asleep(copy):
-                    self.freeze(copy)
+                    copy.process.freeze()
+                    copy.is_frozen = True
                     continue
             await self.stop(copy)
 
     def _is_asleep(self, copy: Copy) -> bool:
         awaits_response = any(call.tap is copy.tap for call in self.traffic.pending)
         return self.clock.now - copy.tap.sent_at >= waits.SETTLE and not awaits_response
-
-    def freeze(self, *copies: Copy) -> None:
-        for copy in copies:
-            copy.is_frozen = True
-            copy.process.freeze()
 
     def thaw(self, *copies: Copy) -> None:
         for copy in copies:

@@ -137,9 +137,6 @@ class Application(Protocol):
     def signals_response(self) -> bool:
         """Whether a request is open whose response will set ``Traffic.changed``."""
 
-    def unix_time(self) -> float:
-        """Return the time that the apps see unless their clock is shifted."""
-
     async def start_helpers(self) -> None:
         """Start the scenario's own HTTP service, if it has one."""
 

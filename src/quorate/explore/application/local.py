@@ -4,7 +4,6 @@ import asyncio
 import os
 import re
 import tempfile
-import time
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from functools import partial
@@ -126,9 +125,6 @@ class LocalApplication:
     @property
     def signals_response(self) -> bool:
         return bool(self.open_requests)
-
-    def unix_time(self) -> float:
-        return time.time()
 
     async def start_helpers(self) -> None:
         if self._scenario.fake:

@@ -116,10 +116,8 @@ async def compete(experiment: Experiment, run: Run) -> str | None:
 
     Return None if it really raced with the paused request, and otherwise the reason why it did not.
     """
-    if run.standby:
-        run.deployment.thaw(*run.standby)
     try:
-        await run.deployment.start_second_copies(experiment.second_copies)
+        await run.deployment.start_second_copies(list(experiment.second_copies))
     except SecondCopyError as error:
         if run.deployment.is_starting:
             await run.deployment.stop(*run.deployment.second_copies.values())

@@ -4,7 +4,6 @@ from dataclasses import replace
 
 from quorate.explore import waits
 from quorate.explore.application.deployment import Deployment
-from quorate.explore.application.idle import now
 from quorate.explore.case import Profile
 from quorate.explore.footprints import union
 
@@ -16,10 +15,8 @@ async def start(deployment: Deployment, reset: str) -> None:
     await deployment.require("--reset", reset)
     await deployment.require("schema", deployment.scenario.schema)
     deployment.traffic.catalog = await deployment.servers.catalog()
-    started_at = now()
     await deployment.start(*deployment.first_copies.values())
     await deployment.wait_until_idle(waits.QUIET_MIN)
-    deployment.start_time = now() - started_at
 
 
 async def learn(deployment: Deployment, assumed: Profile) -> Profile:

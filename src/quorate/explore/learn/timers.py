@@ -4,16 +4,12 @@ The search runs an action, and restarts the apps with their clocks set forward. 
 startup, or poll for it. Some sleep for a minute first, so the search restarts the apps once more with a clock that runs
 faster. The fast clock is used only to discover the work. The experiments wait for it in real time, because under a fast
 clock every lease would expire during a pause.
-
-Many schedulers drop a job that is far overdue: APScheduler allows one second. So if the action has stored a future
-time, the search also restarts the apps shortly before that time, and waits for it.
 """
 
 import asyncio
 from collections import Counter
-from collections.abc import Sequence, Set
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
 
 from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
@@ -23,11 +19,8 @@ from quorate.explore.oracle import Oracle
 from quorate.explore.runner import Recording, Runner
 from quorate.explore.tasks import together
 from quorate.explore.verdict.comparison import changes_between
-from quorate.explore.verdict.noise import Noise, stored_times, without_ids_and_times
+from quorate.explore.verdict.noise import Noise, without_ids_and_times
 from quorate.explore.workload import Later, Point, Schedule, Workload, effects_of
-
-_STORED_TIMES_MAX: Final = 3
-"""The number of an action's future times that are tried. Each costs a restart, and most are only expiry times."""
 
 
 class TimerProbe:
@@ -43,20 +36,20 @@ class TimerProbe:
         self._seed_effects: Counter[Point] = Counter()
         self._has_probed_seed = asyncio.Event()
 
-    async def probe(self, runner: Runner, actions: Schedule) -> list[Workload]:
-        """Return the work that becomes due after the actions, if they add any to the seed's own work."""
+    async def probe(self, runner: Runner, actions: Schedule) -> Workload | None:
+        """Return the work that becomes due after the actions, or None if they add nothing to the seed's own work."""
         try:
             return await self._probe(runner, actions)
         finally:
             if not actions:
                 self._has_probed_seed.set()
 
-    async def probe_without_seed(self, runner: Runner, actions: Schedule) -> list[Workload]:
+    async def probe_without_seed(self, runner: Runner, actions: Schedule) -> Workload | None:
         """Like ``probe``, but also include the work that becomes due because of the seed."""
         self._has_probed_seed.set()
         return await self._probe(runner, actions)
 
-    async def _probe(self, runner: Runner, actions: Schedule) -> list[Workload]:
+    async def _probe(self, runner: Runner, actions: Schedule) -> Workload | None:
         await self._oracle.load(runner)
         polling = max(map(runner.deployment.poll_interval, runner.profile.recovering_apps))
         later = Later(runner.scenario.later, wait=waits.SLEEP_MARGIN * polling)
@@ -65,43 +58,10 @@ class TimerProbe:
         if actions:
             await self._has_probed_seed.wait()
         before = recordings[len(actions) - 1].observation.data if actions else runner.seed
-        overdue = await self._overdue_work(runner, actions, later, before, recordings[len(actions) :])
-        workloads = [overdue] if overdue else []
-        # A race starts two copies one after the other, and the machine may be busier by then.
-        lead = waits.LEAD_MIN + 3 * runner.deployment.start_time
-        delays = _stored_delays(runner, recordings[len(actions) - 1]) if actions else []
-        for delay in [delay for delay in delays if delay > lead][:_STORED_TIMES_MAX]:
-            known = {point for workload in workloads for point in effects_of(workload.steps)}
-            punctual = await self._punctual_work(runner, actions, Later(delay, wait=later.wait, lead=lead), known)
-            if punctual:
-                workloads.insert(0, punctual)
-        return workloads
-
-    async def _punctual_work(
-        self, runner: Runner, actions: Schedule, later: Later, known: Set[Point]
-    ) -> Workload | None:
-        """Return the work at a stored time, if it has effects beyond the known ones."""
-        *_, before, first = await runner.record((*actions, later))
-        is_known = set(effects_of(first.workload.steps)) <= known
-        if is_known or not self._has_new_work(runner, before.observation.data, first, is_slow=False):
-            return None
-        self._oracle.add(runner, first)
-        again = await self._oracle.record(runner, (*actions, later))
-        return common_steps(first.workload, again.workload)
-
-    async def _overdue_work(
-        self,
-        runner: Runner,
-        actions: Schedule,
-        later: Later,
-        before: Sequence[DataEntry],
-        restarts: Sequence[Recording],
-    ) -> Workload | None:
-        """Return the work that these restarts have shown: the one at ``later``, and perhaps one with a fast clock."""
-        prompt, slow = restarts[0], restarts[-1]
+        prompt, slow = recordings[len(actions)], recordings[-1]
         has_prompt_work = self._has_new_work(runner, before, prompt, is_slow=False)
         slow_later = None
-        if slow is not prompt and self._has_new_work(runner, prompt.observation.data, slow, is_slow=True):
+        if fast and self._has_new_work(runner, prompt.observation.data, slow, is_slow=True):
             slow_later = await self._measure_sleep(runner, actions, slow, before)
         if slow_later:
             later = slow_later
@@ -186,16 +146,6 @@ async def learn_housekeeping(runners: Sequence[Runner], noise: Noise, survey: Su
     if changed.keys() == {idle, from_data, from_memory}:
         unprompted = changed[idle] | (changed[from_memory] - changed[from_data])
         noise.housekeeping |= unprompted - _written_by_actions(noise, survey)
-
-
-def _stored_delays(runner: Runner, action: Recording) -> list[int]:
-    """Return the seconds until each future time that an action has added to the seed, the earliest first.
-
-    They are whole minutes, so that the ids of their experiments are the same in every search.
-    """
-    times = stored_times(entry for entry in action.observation.data if entry.ttl is None) - stored_times(runner.seed)
-    delays = {round((time - action.ended_at) / 60) * 60 for time in times}
-    return sorted(delay for delay in delays if 0 < delay <= runner.scenario.later)
 
 
 def _has_other_result(noise: Noise, survey: Survey, data: Sequence[DataEntry]) -> bool:

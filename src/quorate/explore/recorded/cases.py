@@ -160,14 +160,6 @@ class TrafficCases:
         self.apps = survey.traits(self._runners[0])
         await self._learn_idle_noise()
 
-    async def learn_polls(self, runner: Runner) -> None:
-        """Let a runner watch the idle apps on the recorded data, before it performs a run of these cases."""
-        if self._profile.polled:
-            snapshots = [sample.snapshot for kind in self._traffic.kinds for sample in kind.samples]
-            fullest = max(snapshots, key=lambda snapshot: sum(map(len, snapshot.stores.values())))
-            await runner.load(Case({}, self._profile, fullest))
-            await idle_work.learn_polls(runner.deployment)
-
     async def _replay_share(self, runner: Runner, waiting: list[RequestKind]) -> None:
         """Replay kinds from the shared ``waiting`` list until it is empty.
 
@@ -176,8 +168,11 @@ class TrafficCases:
         """
         runner.replace_processes()
         has_workers = bool(self._profile.background_apps)
-        if waiting:
-            await self.learn_polls(runner)
+        if self._profile.polled and waiting:
+            snapshots = [sample.snapshot for kind in self._traffic.kinds for sample in kind.samples]
+            fullest = max(snapshots, key=lambda snapshot: sum(map(len, snapshot.stores.values())))
+            await runner.load(Case({}, self._profile, fullest))
+            await idle_work.learn_polls(runner.deployment)
         share = []
         while waiting:
             share.append(waiting.pop())
@@ -319,7 +314,7 @@ class TrafficCases:
         await oracle.load(runner)
         if runner.can_pass_time and runner.profile.recovering_apps:
             probe = timers.TimerProbe(oracle, Survey(workloads, self.apps, [replayed.writes], self._start))
-            workloads += await probe.probe_without_seed(runner, replayed.workload.schedule)
+            workloads += filter(None, [await probe.probe_without_seed(runner, replayed.workload.schedule)])
         experiments = plan.experiments(workloads, self.apps, races=self._scenario.races)
         others = set(races_between(replayed.workload, replayed.workload, self.apps))
         if (

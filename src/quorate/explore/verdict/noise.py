@@ -11,9 +11,7 @@ that the user has chosen, is still compared.
 import re
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime
 from fnmatch import fnmatchcase
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -81,25 +79,6 @@ def without_ids_and_times(text: str) -> str:
 
 def without_times(text: str) -> str:
     return _ID_OR_TIME.sub(lambda match: match["id"] or TIME, text)
-
-
-def unix_seconds(text: str) -> float:
-    """Parse an ISO 8601 time, or a Unix time in any unit from seconds to nanoseconds. Raises ValueError."""
-    if ":" in text:
-        return datetime.fromisoformat(text).timestamp()
-    number = float(text)
-    return number / 1000.0 ** ((len(str(int(number))) - 10) // 3)
-
-
-def stored_times(data: Iterable[DataEntry]) -> set[float]:
-    """Return the values in some entries that look like times, as Unix times."""
-    times = set()
-    for entry in data:
-        for match in _ID_OR_TIME.finditer("\n".join(entry.fields.values())):
-            if match["time"]:
-                with suppress(ValueError):
-                    times.add(unix_seconds(match["time"]))
-    return times
 
 
 @lru_cache(maxsize=8)
