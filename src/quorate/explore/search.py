@@ -124,7 +124,7 @@ class Search:
                 if traffic and not options.selection.replay:
                     survey.require_traffic(runners)
             try:
-                await self._experiment(scheduler, runners, profile)
+                await self._experiment(scheduler, runners, profile, cases)
             finally:
                 scheduler.conclude()
                 self.result.limits += cases.limits() if cases else ()
@@ -134,10 +134,15 @@ class Search:
             self.result.duration = now() - self._started_at
             await together(stack.aclose() for stack in self._stacks)
 
-    async def _experiment(self, scheduler: Scheduler, runners: Sequence[Runner], profile: Profile) -> None:
+    async def _experiment(
+        self, scheduler: Scheduler, runners: Sequence[Runner], profile: Profile, cases: TrafficCases | None
+    ) -> None:
         async def serve_further_runner(total: int) -> None:
             if self._starts_quickly or await scheduler.wait_until_runner_pays(total, self._start_time):
-                await scheduler.serve(await self._start_runner(profile, self._new_stack()))
+                runner = await self._start_runner(profile, self._new_stack())
+                if cases:
+                    await cases.learn_polls(runner)
+                await scheduler.serve(runner)
 
         totals = () if profile.is_synchronous else range(len(runners) + 1, self._options.runners + 1)
         await together([*map(scheduler.serve, runners), *map(serve_further_runner, totals)])

@@ -160,6 +160,14 @@ class TrafficCases:
         self.apps = survey.traits(self._runners[0])
         await self._learn_idle_noise()
 
+    async def learn_polls(self, runner: Runner) -> None:
+        """Let a runner watch the idle apps on the recorded data, before it performs a run of these cases."""
+        if self._profile.polled:
+            snapshots = [sample.snapshot for kind in self._traffic.kinds for sample in kind.samples]
+            fullest = max(snapshots, key=lambda snapshot: sum(map(len, snapshot.stores.values())))
+            await runner.load(Case({}, self._profile, fullest))
+            await idle_work.learn_polls(runner.deployment)
+
     async def _replay_share(self, runner: Runner, waiting: list[RequestKind]) -> None:
         """Replay kinds from the shared ``waiting`` list until it is empty.
 
@@ -168,11 +176,8 @@ class TrafficCases:
         """
         runner.replace_processes()
         has_workers = bool(self._profile.background_apps)
-        if self._profile.polled and waiting:
-            snapshots = [sample.snapshot for kind in self._traffic.kinds for sample in kind.samples]
-            fullest = max(snapshots, key=lambda snapshot: sum(map(len, snapshot.stores.values())))
-            await runner.load(Case({}, self._profile, fullest))
-            await idle_work.learn_polls(runner.deployment)
+        if waiting:
+            await self.learn_polls(runner)
         share = []
         while waiting:
             share.append(waiting.pop())
