@@ -208,14 +208,17 @@ class Scheduler:
         in_use = {other.case for other in self._work if other.case.is_recorded}
         races = [entry for entry in self._queue if entry.experiment.kind.is_race and entry.oracle.case not in in_use]
         own_races = [entry for entry in own if entry.experiment.kind.is_race]
-        if entries := own_races or races or own:
-            return _best(entries, runner)
-        if not self.sources:
-            return _best(self._queue, runner)
+        if races := own_races or races:
+            return _best(races, runner)
         # Fault experiments mostly wait, while races mostly use the processor. So when several runners are busy, the
         # first runner takes the faults and the others take the races.
         prefers_faults = runner is self._first_runner and len(self._work) > 1
-        return next((source for source in self.sources if source.has_faults and prefers_faults), self.sources[0])
+        race_sources = [source for source in self.sources if not source.has_faults]
+        if race_sources and not prefers_faults:
+            return race_sources[0]
+        if own or not self.sources:
+            return _best(own or self._queue, runner)
+        return next((source for source in self.sources if source.has_faults), self.sources[0])
 
     async def _prepare(self, runner: Runner, source: Source) -> None:
         try:

@@ -40,3 +40,12 @@ def test_a_workers_own_effect_is_paused_before_the_bookkeeping_of_its_queue(tmp_
     apps = {"web": Program({"order": programs.enqueue}), "worker": programs.polling(ship)}
     result = Simulation(apps, "later = false").search(tmp_path)
     assert result.outcomes[0].point == "worker: redis INCR parcels"
+
+
+def test_the_faults_of_a_timer_wait_until_the_routes_have_had_their_races(tmp_path: Path) -> None:
+    sell = programs.read_then_write("stock")
+    routes = {"buy": sell, "reserve": sell, "remind": programs.remind_later}
+    apps = {"web": Program(routes), "worker": programs.polling(programs.send_due_reminder)}
+    outcomes = Simulation(apps, "quiet = 0.6", is_recorded=True).search(tmp_path).outcomes
+    first_fault = [outcome.race for outcome in outcomes].index(False)
+    assert not [outcome for outcome in outcomes[first_fault:] if outcome.race and outcome.app == "web"]
