@@ -20,7 +20,7 @@ class LateWorkError(Exception):
 
 @dataclass(frozen=True)
 class Profile:
-    """What the search has learned about the application. Learning more gives a new profile."""
+    """The knowledge about the application. Learning more gives a new profile."""
 
     is_synchronous: bool
     """Whether the application is assumed to work only during requests, so that a run ends with its last response."""

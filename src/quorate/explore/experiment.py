@@ -13,7 +13,7 @@ from quorate.explore.workload import AppTraits, Schedule, Step, Workload
 
 
 class Surroundings(NamedTuple):
-    """What a kind of experiment may consider, besides the workload for which it plans."""
+    """The facts that a kind of experiment may consider, besides the workload for which it plans."""
 
     apps: Mapping[str, AppTraits]
     competitors: Sequence[Workload]

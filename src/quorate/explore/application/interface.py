@@ -1,4 +1,4 @@
-"""What the search needs from an application and its servers.
+"""The interface between the search and an application with its servers.
 
 ``local`` implements it with real processes. The search's tests also implement it as a simulation on a virtual clock, so
 code outside this package must take the time from the event loop.

@@ -36,7 +36,7 @@ _UPKEEP: Final = ("Heartbeat", "ConsumerGroupHeartbeat", "ping", "PING")
 
 
 class Injection(NamedTuple):
-    """What a proxy must do to a request."""
+    """The fault or pause that a proxy must inject into a request."""
 
     label: str
     """Its name in reports."""
