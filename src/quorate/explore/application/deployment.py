@@ -95,8 +95,8 @@ class Deployment:
     async def freeze(self, *copies: Copy) -> None:
         """Suspend running copies between their requests, so that they need not start again.
 
-        A copy is stopped instead if its servers would notice the difference. They would keep its sessions and locks,
-        hand a job to its long poll, or save up notifications for it.
+        A copy is stopped instead if it has a session, a long poll or a subscription. Its servers would keep the session
+        alive, hand it a job, or save up notifications for it. A SQL lock is not detected, so a frozen copy keeps it.
         """
         for copy in [copy for copy in copies if copy.is_running]:
             has_server_state = copy.tap.is_subscriber or copy.tap.long_polls or copy.tap.sessions
