@@ -64,7 +64,10 @@ class Stream(asyncio.BaseProtocol):
         """True if the handler has been notified that writing is paused."""
         self._reading = True
         self._early = b""
-        """Bytes that arrived while reading was paused. uvloop ignores a pause inside ``connection_made``."""
+        """Bytes that arrived while reading was paused, and that nothing may overtake.
+
+        uvloop ignores a pause inside ``connection_made``. Python 3.11.2 then also ignores the later ones.
+        """
         self._timer: asyncio.TimerHandle | None = None
         self._sending: FileSender | None = None
         """The output queue while a file is being sent. ``write`` appends to it."""
@@ -113,7 +116,7 @@ class Stream(asyncio.BaseProtocol):
 
         If reading is paused, the transport reports the EOF again when reading resumes.
         """
-        if not self._closed and (not self._reading or relay_eof(self._handler)):
+        if not self._closed and (not self._reading or self._early or relay_eof(self._handler)):
             return True
         if self.queued():
             self._linger()
@@ -123,9 +126,10 @@ class Stream(asyncio.BaseProtocol):
         handler = self._handler
         if self._closed or handler is None:
             return
-        if not self._reading:
+        if not self._reading or self._early:
             self._early += data
-            self.pause_reading()
+            if not self._reading:
+                self.pause_reading()
             return
         try:
             handler.received(data)
