@@ -4,7 +4,7 @@
 # make shop        let the search find two bugs in the README's shop, and none once they are fixed
 # make test-unit   run the unit tests
 # make test        run the unit, simulation and integration tests (ARGS="tests/servers/unit/kafka -k isr" selects others)
-# make test-all    run every tier but soak: also test-slow, test-simulation, test-compiled, test-compat,
+# make test-all    run every tier but soak: also test-slow, test-simulation, test-compiled, test-compat, test-recipes,
 #                  test-faults and test-mutation (AREAS="explore libraries" runs only these folders of tests/)
 # make test-databases  run the transaction tests on MySQL 8.4, MySQL 9 and PostgreSQL 18; `make soak` ends with it
 # make test-long   run every case that CI leaves out of its matrices; `make soak` runs a sample
@@ -44,6 +44,7 @@ COMPILED_SLICE := not slow or test_log_recovery or test_deletions or test_metric
 # The modules of the standard library whose contents differ on macOS.
 SYSTEM_MODULES := ctypes|errno|fcntl|mmap|os|resource|select|selectors|signal|socket|stat|sys|termios|time
 RECORDED_TESTS := $(call folders,compat integration)
+RECIPES := tests/explore/integration/test_recipes.py
 # macOS has no nproc.
 CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # The tests of one file share their servers, and they wait for them about half of the time.
@@ -53,7 +54,7 @@ FAST_WORKERS := -n $(shell echo $$(($(CPUS) + 1)))
 CPU_BOUND := -n $(CPUS) --dist worksteal
 SHORT = --quiet --tb=short --disable-warnings -o console_output_style=classic --report build/reports/$@.txt
 TIERS := test-unit test test-slow test-simulation test-compiled test-compat test-faults test-mutation test-databases \
-	test-originals record test-long
+	test-recipes test-originals record test-long
 TRANSACTIONS := $(foreach tier,integration compat faults faults/chaos,tests/libraries/$(tier)/transactions)
 TRANSACTION_MATRICES := tests/libraries/compat/transactions \
 	$(addprefix tests/libraries/faults/chaos/transactions/,test_crash_points.py test_random_faults.py)
@@ -96,7 +97,7 @@ test-slow test-compiled test-faults mutants: $(VENV)/slow.stamp
 $(VENV)/slow.stamp: $(VENV)/test.stamp
 $(VENV)/compat.stamp $(VENV)/lint.stamp: requirements/slow.txt
 soak test-long: $(VENV)/docs.stamp
-test-compat test-databases test-originals record coverage: deps-compat
+test-compat test-recipes test-databases test-originals record coverage: deps-compat
 test-slow mutants: deps-test
 test-compiled: deps-test deps-compile compile
 test-faults: deps-faults
@@ -129,7 +130,12 @@ test-compiled:
 		$(or $(ARGS),-k "$(COMPILED_SLICE)" $(COMPILED_TESTS))
 
 test-compat:
-	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and compat" $(call folders,compat integration))
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and compat" --ignore $(RECIPES) \
+		$(call folders,compat integration))
+
+# These tests share no servers, so they need not stay in one worker. Each of them waits for about half of its time.
+test-recipes:
+	@$(PYTEST) $(SHORT) -n $$((2 * $(CPUS) + 1)) --dist worksteal $(or $(ARGS),-m compat $(RECIPES))
 
 test-faults:
 	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),$(call folders,faults))
@@ -137,7 +143,7 @@ test-faults:
 test-mutation:
 	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),$(call folders,mutation))
 
-test-all: test test-slow test-simulation test-compiled test-compat test-faults test-mutation
+test-all: test test-slow test-simulation test-compiled test-compat test-recipes test-faults test-mutation
 
 soak:
 	$(if $(ARGS),,$(MAKE) test-originals)

@@ -1,18 +1,22 @@
 """Measure whole searches of buggy applications, with the default settings of ``quorate explore``.
 
-    python -m benchmarks.explore [NAME …] [--rounds N] [--baseline DIR]
+    python -m benchmarks.explore [NAME …] [--rounds N] [--baseline DIR] [--corpus DIR]
 
 The baseline is another checkout, which runs with this Python and searches this checkout's applications. Both run
 interpreted, and take turns to go first. A search that misses one of the known bugs ends the benchmark.
 
-Miniflux, with its own API tests as the traffic, is searched only if it is named. Its build needs Go.
+Miniflux, with its own API tests as the traffic, is searched only if it is named. Its build needs Go. So are
+polling_worker and spring_shop, which are in the corpus of applications with known bugs. Build spring_shop there first.
 """
 
 import argparse
+import os
+import resource
 import subprocess
 import sys
 import tempfile
 import time
+from contextlib import suppress
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
@@ -21,12 +25,21 @@ from xml.etree import ElementTree
 from tests.explore.support.scenarios import EXPLORE, environment
 from tests.support.processes import ROOT
 
+from quorate.runtime.process import syscalls
+
 
 class Application(NamedTuple):
     """A scenario, and for each of its bugs, the table or topic that the title of a finding must name."""
 
     scenario: str
     damaged: tuple[str, ...]
+    is_in_corpus: bool = False
+
+
+class Cost(NamedTuple):
+    seconds: float
+    cpu_seconds: float
+    """The processor time of the search and of all processes that it has started."""
 
 
 APPLICATIONS = {
@@ -34,23 +47,43 @@ APPLICATIONS = {
     "django": Application("benchmarks/scenarios/django_store.toml", ("store_stock", "auth_user")),
     "write_skew": Application("benchmarks/scenarios/write_skew.toml", ("doctors",)),
     "miniflux": Application("benchmarks/scenarios/miniflux/explore.toml", ("(categories)", "(users)", "(feeds)")),
+    "polling_worker": Application("timers/polling_worker.toml", ("jobs",), is_in_corpus=True),
+    "spring_shop": Application(
+        "spring_shop/explore.toml",
+        ("t_user", "coupon:issued:1", "product::1", "t_product", "t_order"),
+        is_in_corpus=True,
+    ),
 }
 
 
-def _search(checkout: Path, application: Application) -> float:
-    """Run one search, and return its seconds."""
+DEFAULTS = ("shop", "django", "write_skew")
+
+
+def _cpu_seconds_of_children() -> float:
+    """Wait for all descendants, including the orphans that this process has adopted, and return their total."""
+    with suppress(ChildProcessError):
+        while True:
+            os.wait()
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
+def _search(checkout: Path, application: Application) -> Cost:
     variables = environment(PYTHONPATH=str(checkout / "src"), QUORATE_BUILD="interpreted", FIXED="0")
     with tempfile.TemporaryDirectory() as folder:
         report = Path(folder, "result.xml")
         command = [*EXPLORE, application.scenario, f"--junit-xml={report}"]
-        started = time.monotonic()
+        cpu_before, started = _cpu_seconds_of_children(), time.monotonic()
         done = subprocess.run(command, cwd=ROOT, env=variables, capture_output=True, text=True)
-        seconds = time.monotonic() - started
+        cost = Cost(time.monotonic() - started, _cpu_seconds_of_children() - cpu_before)
         if done.returncode != 1 or not report.exists() or not _has_found(report, application):
             expected = f"expected a complete search, with findings in {', '.join(application.damaged)}"
             sys.exit(f"{checkout}: {application.scenario}: {expected}:\n{done.stderr}{done.stdout}")
-    print(f"# {checkout}: {seconds:.1f} s; {done.stdout.splitlines()[-1]}", file=sys.stderr)
-    return seconds
+    print(
+        f"# {checkout}: {cost.seconds:.1f} s, {cost.cpu_seconds:.1f} CPU-s; {done.stdout.splitlines()[-1]}",
+        file=sys.stderr,
+    )
+    return cost
 
 
 def _has_found(report: Path, application: Application) -> bool:
@@ -67,30 +100,34 @@ def _spread(values: list[float]) -> str:
     return f"{median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
 
 
-def _measure(name: str, checkouts: list[Path], rounds: int) -> None:
-    series: list[tuple[Path, list[float]]] = [(checkout, []) for checkout in checkouts]
+def _measure(name: str, application: Application, checkouts: list[Path], rounds: int) -> None:
+    series: list[tuple[Path, list[Cost]]] = [(checkout, []) for checkout in checkouts]
     for number in range(rounds):
-        for checkout, seconds in reversed(series) if number % 2 else series:
-            seconds.append(_search(checkout, APPLICATIONS[name]))
-    (_, ours), *baselines = series
-    line = f"{name}: {_spread(ours)} s"
-    for _, theirs in baselines:
-        ratios = [before / after for before, after in zip(theirs, ours, strict=True)]
-        line += f", baseline {_spread(theirs)} s, {_spread(ratios)} times as fast"
-    print(line, flush=True)
+        for checkout, costs in reversed(series) if number % 2 else series:
+            costs.append(_search(checkout, application))
+    for index, unit in enumerate(("s", "CPU-s")):
+        ours, *baselines = [[cost[index] for cost in costs] for _, costs in series]
+        line = f"{name}: {_spread(ours)} {unit}"
+        for theirs in baselines:
+            ratios = [before / after for before, after in zip(theirs, ours, strict=True)]
+            line += f", baseline {_spread(theirs)} {unit}, {_spread(ratios)} times less"
+        print(line, flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.explore", description=__doc__)
     parser.add_argument(
-        "names", nargs="*", metavar="NAME", help=f"any of {', '.join(APPLICATIONS)} (default: all but miniflux)"
+        "names", nargs="*", metavar="NAME", help=f"any of {', '.join(APPLICATIONS)} (default: {', '.join(DEFAULTS)})"
     )
     parser.add_argument("--rounds", type=int, default=3, help="the searches of each application (default: 3)")
     parser.add_argument("--baseline", type=Path, metavar="DIR", help="another checkout of Quorate to compare with")
+    parser.add_argument("--corpus", type=Path, metavar="DIR", help="a writable copy of the corpus")
     arguments = parser.parse_args()
     for name in arguments.names:
         if name not in APPLICATIONS:
             parser.error(f"unknown application {name}: expected any of {', '.join(APPLICATIONS)}")
+        if APPLICATIONS[name].is_in_corpus and not arguments.corpus:
+            parser.error(f"{name} needs --corpus")
     checkouts = [ROOT, arguments.baseline.resolve()] if arguments.baseline else [ROOT]
     for checkout in checkouts:
         if not (checkout / "src/quorate").is_dir():
@@ -99,8 +136,12 @@ def main() -> None:
         subprocess.run([sys.executable, "-m", "compileall", "-q", str(checkout / "src/quorate")], check=True)
     if "miniflux" in arguments.names:
         subprocess.run([ROOT / "benchmarks/scenarios/miniflux/build.sh"], check=True)
-    for name in arguments.names or [name for name in APPLICATIONS if name != "miniflux"]:
-        _measure(name, checkouts, arguments.rounds)
+    syscalls.adopt_orphans()
+    for name in arguments.names or DEFAULTS:
+        application = APPLICATIONS[name]
+        if application.is_in_corpus:
+            application = application._replace(scenario=str(arguments.corpus.resolve() / application.scenario))
+        _measure(name, application, checkouts, arguments.rounds)
 
 
 if __name__ == "__main__":

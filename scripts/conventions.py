@@ -37,6 +37,11 @@ PER_SIMULATION = ("Run", "World", "Nemesis")
 AMBIGUOUS_CLASSES = ("Member", "Entry", "Settings", "Replica", "Outcome")
 """Words that all services use. Each names at most one class in all of Quorate."""
 PLATFORM_MODULE = PACKAGE / "runtime/process/syscalls.py"
+LINUX_ONLY = tuple(
+    PACKAGE / "explore" / name
+    for name in ("application/live_clock.py", "application/executables.py", "network/namespaces.py")
+)
+"""The search's preloading and namespaces. On another system, it gets an OSError, and does without them."""
 NOT_PORTABLE = re.compile(
     r"os\.(fsync|fdatasync|sched_[gs]et\w+|pipe2|preadv|sendfile|splice|copy_file_range|getrandom|unshare|setns|waitid"
     r"|[gs]etres[ug]id|\w+xattr|(eventfd|memfd|pidfd|timerfd|posix_f|RWF_|MFD_|EFD_|POSIX_FADV)\w*"
@@ -269,7 +274,7 @@ def check_package() -> Iterator[Problem]:
         source = path.read_text(encoding="utf-8")
         tree = trees[path] = ast.parse(source)
         yield from check_patterns(path, source)
-        if path != PLATFORM_MODULE:
+        if path not in (PLATFORM_MODULE, *LINUX_ONLY):
             yield from check_portability(path, tree)
         if path != TIME_UNITS:
             yield from check_durations(path, tree)

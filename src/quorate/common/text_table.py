@@ -25,12 +25,17 @@ def table(rows: Sequence[Sequence[str]]) -> str:
 def aligned(rows: Sequence[Sequence[str]]) -> str:
     """Format ``rows`` as aligned, printable lines that each end with a newline."""
     rows = [[printable(cell) for cell in row] for row in rows]
-    widths = [max(_width(row[column]) for row in rows) for column in range(len(rows[0]))]
-    padded = [[cell + " " * (width - _width(cell)) for cell, width in zip(row, widths, strict=True)] for row in rows]
+    widths = [max(display_width(row[column]) for row in rows) for column in range(len(rows[0]))]
+    padded = [[pad(cell, width) for cell, width in zip(row, widths, strict=True)] for row in rows]
     return "".join("  ".join(row).rstrip() + "\n" for row in padded)
 
 
-def _width(text: str) -> int:
+def pad(text: str, columns: int) -> str:
+    """Append spaces to a text until it takes this many columns in a terminal."""
+    return text + " " * (columns - display_width(text))
+
+
+def display_width(text: str) -> int:
     """Return the columns that ``text`` takes in a terminal. A Chinese character takes two."""
     return len(text) if text.isascii() else sum(1 + (east_asian_width(character) in "WF") for character in text)
 

@@ -48,7 +48,8 @@ These terms describe the results:
 - The **oracle** decides what a correct result is. It holds the recordings with which experiments are compared.
 - The **baseline** is the file of ``--baseline``, which lists the findings that a team already knows.
 - An **outcome** is the result of one experiment. Its **verdict** says, for example, "passed" or "wrong".
-- A **finding** is a group of wrong outcomes that seem to have the same cause.
+- The **history** of a run is the order of its reads and writes. It shows the **cause** of a wrong outcome, which is an
+  **anomaly** such as a lost update, and the statement to blame. A **finding** is a group of outcomes with one cause.
 - A **gap** is something that the search should have tested but could not, so the search is incomplete. A **limit** is
   something that the search leaves out on purpose.
 

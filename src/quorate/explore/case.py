@@ -3,9 +3,11 @@
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from quorate.explore import waits
 from quorate.explore.application.interface import Snapshot
+from quorate.explore.application.traffic import Signature
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.footprints import Footprint, union
 from quorate.explore.workload import Point
@@ -16,6 +18,17 @@ class LateWorkError(Exception):
 
     The runs so far may have ended before that work, so the search must start again.
     """
+
+
+class Restarts(NamedTuple):
+    """The difference between a restarted app and a running one. By default it is unknown: see ``learn.restarts``."""
+
+    only_at_startup: Mapping[str, Footprint] = {}
+    """For each app that can recover, the data that it touches when it starts, with requests that are not its polls."""
+    allow_clock_to_go_back: bool = False
+    """Whether the apps work as before, once their wall clock has been ahead and has gone back."""
+    may_write_later: bool = True
+    """False if the apps wrote nothing in the minutes after an action, with or without a restart."""
 
 
 @dataclass(frozen=True)
@@ -44,8 +57,15 @@ class Profile:
     """The data that the idle apps touch."""
     synchronous_actions: frozenset[str] = frozenset()
     """The recorded requests that have never caused any work after their responses."""
+    cached_readers: tuple[str, ...] = ()
+    """The actions that only read, and that fill a cache. They are repeated after each run: see ``learn.caches``."""
+    deletions: frozenset[str] = frozenset()
+    """The recorded DELETE requests whose paths end with the id of the row that they delete."""
     ambient: frozenset[Point] = frozenset()
     """The statements that most recorded requests send: see ``recorded.kinds``."""
+    restarts: Restarts = field(default_factory=Restarts)
+    heartbeats: frozenset[Signature] = frozenset()
+    """The periodic requests that the first watch of the idle apps has missed: see ``learn.heartbeats``."""
 
     def with_effects(self, action: str, effects: Counter[Point]) -> "Profile":
         return replace(self, effects={**self.effects, action: effects})

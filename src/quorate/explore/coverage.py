@@ -4,9 +4,12 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from quorate.explore import waits
+from quorate.explore.application.executables import FIXED_CLOCK
 from quorate.explore.case import Profile
+from quorate.explore.language import tr
 from quorate.explore.oracle import Oracle
 from quorate.explore.runner import Runner
+from quorate.explore.services import SERVICES
 from quorate.explore.verdict.findings import Result, route_of
 from quorate.explore.workload import OCCURRENCES, AppTraits, Workload
 from quorate.runtime.process.faketime import MISSING
@@ -27,41 +30,56 @@ def describe(
     locations: dict[str, list[str]] = defaultdict(list)
     written = {step.point.service for workload in workloads for step in workload.steps if step.is_effect}
     for server in runner.servers.upstream_databases:
-        variable = "PGDATABASE" if server.service == "postgres" else "MYSQL_DATABASE"
-        locations["The other databases of these upstream servers"].append(server.service)
+        variable = SERVICES[server.service].database_variable
+        locations[tr("The other databases of these upstream servers")].append(server.service)
         if server.service in written and not any(each.has_changed_rows(server.prefix) for each in oracles):
             result.gaps.append(
-                f"The writes to {server.service}, because none has changed the database that {variable} names."
-                " Set it to the application's database."
+                tr(
+                    "The writes to {service}, because none has changed the database that {variable} names. "
+                    "Set it to the application's database.",
+                    service=server.service,
+                    variable=variable,
+                )
             )
     for oracle in oracles:
         for reason, names in oracle.noise.not_compared.items():
             locations[reason] += map(route_of, names)
         backlogs = [" then ".join(map(str, schedule)) for schedule in oracle.allowed_backlogs]
-        locations["Differences that also arise if the workers begin only after both actions"] += backlogs
-    locations["Ignored by the scenario"] += runner.scenario.ignore
+        locations[tr("Differences that also arise if the workers begin only after both actions")] += backlogs
+    locations[tr("Ignored by the scenario")] += runner.scenario.ignore
     for reason, location in sorted({tolerated for outcome in result.outcomes for tolerated in outcome.tolerated}):
         locations[reason].append(location)
-    locations["The data on these servers"] += runner.scenario.outside
+    locations[tr("The data on these servers")] += [f"{host}:{port}" for host, port in runner.scenario.outside]
     result.not_compared += [
         f"{reason}: {', '.join(sorted(set(names)))}" for reason, names in locations.items() if names
     ]
-    result.not_compared.append("Files, the order of effects, and all but one of the responses to an action.")
+    result.not_compared.append(tr("Files, the order of effects, and all but one of the responses to an action."))
 
 
 def _gaps(runner: Runner, workloads: Sequence[Workload]) -> Iterator[str]:
     """Yield a description of each thing that the scenario asks for but the search could not test."""
-    if runner.scenario.later and not runner.can_pass_time:
+    if runner.scenario.later:
         steps = [step for workload in workloads for step in workload.steps]
         workers = {step.point.app for step in steps if step.is_effect and not step.in_request}
         for app in sorted(runner.profile.background_apps - workers):
-            yield f"The background work of {app}, which may wait for a timer, because {MISSING}. Or set later = false."
+            work = tr("The background work of {app}, which may wait for a timer", app=app)
+            if app in runner.fixed_clocks:
+                yield tr(
+                    "{work}, because {reason}. Shorten its timers, or set later = false.",
+                    work=work,
+                    reason=tr(FIXED_CLOCK),
+                )
+            elif not runner.can_pass_time:
+                yield tr("{work}, because {reason}. Or set later = false.", work=work, reason=tr(MISSING))
     timers = [workload for workload in workloads if workload.is_timer]
     for point in sorted({str(point) for timer in timers for point in timer.irregular}):
-        yield f"The write of a timer at {point}, because only one of two fault-free runs has sent it."
+        yield tr("The write of a timer at {point}, because only one of two fault-free runs has sent it.", point=point)
     for workload in workloads:
         if not workload.footprint and not workload.is_timer:
-            yield f"The action {workload.schedule[-1]}, because it has touched no data. Check its URL and its login."
+            yield tr(
+                "The action {action}, because it has touched no data. Check its URL and its login.",
+                action=workload.schedule[-1],
+            )
 
 
 def _limits(runner: Runner, workloads: Sequence[Workload], apps: Mapping[str, AppTraits]) -> Iterator[str]:
@@ -70,19 +88,27 @@ def _limits(runner: Runner, workloads: Sequence[Workload], apps: Mapping[str, Ap
     steps = [step for workload in workloads for step in workload.steps]
     for app in scenario.apps:
         if not any(step.is_effect and step.point.app == app.name for step in steps):
-            yield f"Faults in the app {app.name}, because it has written nothing."
+            yield tr("Faults in the app {app}, because it has written nothing.", app=app.name)
         elif scenario.races and not apps[app.name].has_second_copy:
-            reason = "the scenario has one_copy" if app.one_copy else "Kafka gives each partition to one consumer"
-            yield f"Races between two copies of {app.name}, because {reason}."
+            reason = (
+                tr("the scenario has one_copy") if app.one_copy else tr("Kafka gives each partition to one consumer")
+            )
+            yield tr("Races between two copies of {app}, because {reason}.", app=app.name, reason=reason)
+    for service in sorted(set(scenario.services) - {step.point.service for step in steps}):
+        yield tr(
+            "Faults and races in {service}, because the requests that were searched have not used it.", service=service
+        )
+    if runner.deployment.application.has_private_networks:
+        yield tr("Calls to servers that the scenario does not name. They were refused, unless outside lists them.")
     for point in sorted({str(step.point) for step in steps if step.occurrence > OCCURRENCES}):
-        yield f"Faults after the first {OCCURRENCES} occurrences of {point}."
+        yield tr("Faults after the first {count} occurrences of {point}.", count=OCCURRENCES, point=point)
     actions = [workload for workload in workloads if not workload.is_timer]
     for point in sorted({str(point) for action in actions for point in action.irregular}):
-        yield f"Faults at {point}, because only one of two fault-free runs has sent it."
+        yield tr("Faults at {point}, because only one of two fault-free runs has sent it.", point=point)
     for point in sorted({str(step.point) for step in steps if step.point.operation == "CALL"}):
-        yield f"Races and faults between the statements of a stored procedure, at {point}."
+        yield tr("Races and faults between the statements of a stored procedure, at {point}.", point=point)
     if not scenario.races:
-        yield "Races, because the scenario has races = false."
+        yield tr("Races, because the scenario has races = false.")
 
 
 def _timer_limits(runner: Runner, profile: Profile, workloads: Sequence[Workload]) -> Iterator[str]:
@@ -92,14 +118,27 @@ def _timer_limits(runner: Runner, profile: Profile, workloads: Sequence[Workload
     timer, because some clocks cannot be advanced, and some work is taken for housekeeping.
     """
     scenario = runner.scenario
-    late_work = f"Work that starts more than {scenario.quiet or waits.TIMER_WAIT:g} s after its action"
+    late_work = tr(
+        "Work that starts more than {seconds:g} s after its action", seconds=scenario.quiet or waits.TIMER_WAIT
+    )
     timers = [workload for workload in workloads if workload.is_timer]
     writes = sorted({str(step.point) for timer in timers for step in timer.steps if step.is_effect})
     if writes:
-        yield f"{late_work}, except for these writes of timers: {', '.join(writes)}."
+        yield tr("{work}, except for these writes of timers: {writes}.", work=late_work, writes=", ".join(writes))
     elif scenario.later and profile.recovering_apps and not runner.can_pass_time:
-        yield f"{late_work}, because {MISSING}."
+        yield tr("{work}, because {reason}.", work=late_work, reason=tr(MISSING))
     else:
-        yield f"{late_work}."
-    yield "Errors of reads, and a lease that runs out while its holder is paused."
-    yield "Several faults in one run, races of three requests, and races for the memory of one process."
+        yield tr("{work}.", work=late_work)
+    if any(workload.is_punctual for workload in workloads):
+        yield tr("Faults, races with requests, and lost jobs in the work that is dropped when it is overdue.")
+    elif scenario.later and profile.recovering_apps and runner.deployment.application.clocks is None:
+        yield tr("Work that is dropped when it is overdue, because the search could not move running clocks.")
+    for app in sorted(runner.fixed_clocks) if scenario.later else ():
+        yield tr(
+            "Timers of {app} that need a later clock, such as scheduled jobs, delayed retries and the takeover of "
+            "expired leases, because {reason}. No race or fault was tried in that work.",
+            app=app,
+            reason=tr(FIXED_CLOCK),
+        )
+    yield tr("Errors of reads, and a lease that runs out while its holder is paused.")
+    yield tr("Several faults in one run, races of three requests, and races for the memory of one process.")

@@ -68,7 +68,7 @@ class ActionResult(NamedTuple):
     response: DataEntry | None = None
     """The HTTP response by which the action is judged, or None if the action sent no HTTP request to an app."""
     has_written: bool = True
-    """Whether the action made an app write anything. This is measured only in serial runs."""
+    """Whether the action made an app write anything. In an experiment, it must have had all its usual effects."""
     is_response_ordered: bool = True
     """Whether the response must match that of a serial run.
 
@@ -86,6 +86,8 @@ class Observation(NamedTuple):
 
     actions: Sequence[ActionResult]
     data: Sequence[DataEntry]
+    later_reads: Sequence[ActionResult] = ()
+    """The results of the actions that read through a cache, which were repeated after the data had been read."""
 
 
 class ChangeKind(Enum):
@@ -130,6 +132,8 @@ class Difference:
     """The actions of the nearest serial run, in their order."""
     impossible: tuple[str, ...] = ()
     """The actions that reported success, if no serial run lets all of them succeed. Otherwise this is empty."""
+    has_stale_cache: bool = False
+    """Whether the changes are wrong responses to later reads."""
 
     @property
     def has_wrong_data(self) -> bool:
@@ -138,7 +142,7 @@ class Difference:
 
     @property
     def signature(self) -> str:
-        """A summary of the difference without values, in the form that the scenario's ``accept`` setting uses."""
+        """A summary of the difference without values."""
         parts = {f"{change.kind.value} {location}" for change in self.changes for location in change.locations}
         if self.impossible:
             parts.add(f"success of {' and '.join(sorted(self.impossible))}")

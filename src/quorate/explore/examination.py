@@ -9,26 +9,34 @@ To avoid false alarms, a difference is reported only if it remains after three c
 If a check ends with an error, the difference is still reported, together with that error.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
 from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
+from quorate.explore.application.executables import FIXED_CLOCK
 from quorate.explore.application.idle import now
 from quorate.explore.case import Case
 from quorate.explore.data import ActionResult, ChangeKind, Observation
 from quorate.explore.experiment import Experiment
+from quorate.explore.experiments.expiry import EXPIRY
+from quorate.explore.language import tr
 from quorate.explore.oracle import Oracle
 from quorate.explore.runner import ExperimentRun, Runner
-from quorate.explore.stores.store import StoreError
-from quorate.explore.verdict.findings import ExperimentOutcome, Verdict
+from quorate.explore.services.store import StoreError
+from quorate.explore.verdict.anomalies import explain
+from quorate.explore.verdict.causes import Operation
+from quorate.explore.verdict.findings import Event, ExperimentOutcome, Verdict
+from quorate.explore.verdict.noise import stored_times
 from quorate.explore.verdict.ranking import severity_of
-from quorate.explore.workload import Later
+from quorate.explore.workload import Later, Point
 from quorate.runtime.process.faketime import MISSING
 
 _REPLAYS: Final = 2
+_REAL_WAIT_MAX: Final = 3 * waits.SLOW_TIMER
+"""The longest wait for timers in real time. It covers a lease, the timer that notices its end, and a delayed retry."""
 RUN_ERRORS: Final = (ApplicationError, StoreError)
 """The errors that end one run, but not the search."""
 
@@ -60,6 +68,8 @@ def untried(experiment: Experiment, case: Case, command: str) -> ExperimentOutco
         occurrence=step.occurrence,
         when=str(task) if isinstance(task, Later) else "",
         race=experiment.kind.is_race or bool(experiment.competitor),
+        has_competitor=bool(experiment.competitor),
+        expires_session=experiment.kind is EXPIRY,
         with_own_job=experiment.kind.is_race and not (experiment.competitor or experiment.second_copies),
         replay=f"{command} --replay {case.id}{experiment.id}",
         may_be_optional=case.is_recorded and not is_first_effect and step.point.app not in case.profile.background_apps,
@@ -83,10 +93,13 @@ class Examination:
         self._is_known = is_known
         self.experiment = experiment
         self.stopped_at_fault = False
+        self._has_tried_recovery = False
         self._runner = runner
         self.oracle = oracle
         self._blank = untried(experiment, oracle.case, command)
         self._started_at = now()
+        self._real_wait = 0.0
+        """The seconds for which the recovery has waited for the timers of apps whose clocks cannot be moved."""
         self._snapshots: list[_Snapshot] = []
         """The states of the run before and during recovery. The run passes if any of these states is correct."""
 
@@ -96,7 +109,8 @@ class Examination:
             await self.oracle.load(runner)
             # For recorded requests, most noise is already known from replaying each request alone. A second fault-free
             # run is therefore needed only if the outcome is wrong.
-            await self.oracle.prepare(runner, self.experiment.serial_schedules, twice=not runner.case.is_recorded)
+            await self.oracle.prepare(runner, self.oracle.schedules(self.experiment), twice=not runner.case.is_recorded)
+            await self.oracle.prepare(runner, self.experiment.overdue_schedules)
             snapshot = await self._run()
             if not snapshot.run.was_injected:
                 await self.oracle.record(runner, self.experiment.schedule)
@@ -132,7 +146,7 @@ class Examination:
                     await self._recover()
         except RUN_ERRORS as error:
             self._runner.replace_processes()
-            return replace(self.verdict(), recovery=f"The search could not finish its confirmation: {error}")
+            return replace(self.verdict(), recovery=tr("The confirmation did not finish: {error}", error=error))
         return replace(self.verdict(), recovery=self._chances())
 
     def verdict(self) -> ExperimentOutcome:
@@ -153,38 +167,26 @@ class Examination:
             return replace(self._blank, failure=run.untested_reason or "")
         checker = self.oracle.checker(self._runner, self.experiment, snapshot.recovery, snapshot.clock_shift)
         actions, difference, tolerated = checker.compare(snapshot.observation)
-        signature = difference.signature if difference else None
-        patterns = self._runner.scenario.accept
-        is_accepted = signature and any(signature == pattern or fnmatchcase(signature, pattern) for pattern in patterns)
-        failure = snapshot.failed_check
-        if failure or (difference and not is_accepted):
-            verdict = Verdict.WRONG
-        elif run.untested_reason:
-            verdict, failure = Verdict.NOT_TESTED, run.untested_reason
-        elif is_accepted:
+        outcome = replace(self._blank, actions=actions, tolerated=tolerated, duration=now() - self._started_at)
+        verdict = Verdict.RECOVERED if snapshot.recovery else Verdict.PASSED
+        if difference or snapshot.failed_check:
+            # Only wrong outcomes keep their events, because the captured bytes use a lot of memory.
+            wrong = replace(outcome, difference=difference, failure=snapshot.failed_check or "", events=run.events)
+            wrong = explain(wrong, self.oracle.fault_free(self._runner, self.experiment))
+            wrong = replace(wrong, severity=severity_of(wrong))
+            if wrong.failure or not self._runner.scenario.accepts(wrong.cause.id, wrong.severity):
+                return replace(wrong, verdict=Verdict.KNOWN if self._is_known(wrong) else Verdict.WRONG)
             verdict = Verdict.ACCEPTED
-        else:
-            verdict = Verdict.RECOVERED if snapshot.recovery else Verdict.PASSED
-        outcome = replace(
-            self._blank,
-            verdict=verdict,
-            actions=actions,
-            difference=None if is_accepted else difference,
-            failure=failure or "",
-            # Events are kept only for wrong outcomes, because their captured bytes use a lot of memory.
-            events=run.events if verdict is Verdict.WRONG else (),
-            tolerated=tolerated,
-            duration=now() - self._started_at,
-        )
-        if verdict is not Verdict.WRONG:
-            return outcome
-        outcome = replace(outcome, severity=severity_of(outcome))
-        return replace(outcome, verdict=Verdict.KNOWN) if self._is_known(outcome) else outcome
+        if run.untested_reason:
+            return replace(outcome, failure=run.untested_reason)
+        return replace(outcome, verdict=verdict)
 
-    async def _run(self) -> _Snapshot:
+    async def _run(self, *, is_replay: bool = False) -> _Snapshot:
         """Run the experiment. If its outcome is wrong, give background work a little longer."""
         runner, profile = self._runner, self._runner.profile
-        run = await runner.run(self.experiment, self.oracle.checker(runner, self.experiment).has_failed)
+        run = await runner.run(
+            self.experiment, self.oracle.checker(runner, self.experiment).has_failed, is_replay=is_replay
+        )
         snapshot = await self._snapshot(run._replace(events=list(run.events)))
         if not profile.is_synchronous and self._may_recover(self._compare(snapshot)):
             await runner.latest_run.linger(profile.longest_sleep + waits.START_QUIET)
@@ -192,13 +194,12 @@ class Examination:
         return snapshot
 
     async def _snapshot(self, run: ExperimentRun, recovery: Sequence[Later] = ()) -> _Snapshot:
-        return _Snapshot(
-            run,
-            await self._runner.observe(run.actions),
-            await self._runner.check(),
-            recovery,
-            self._runner.servers.clock_shift,
-        )
+        runner = self._runner
+        observation, failed_check = await runner.observe(run.actions), await runner.check()
+        # No serial run tells what a reader should get at a later time, so then only a stale cache is read again.
+        if not recovery or _has_stale_cache(self._compare(self._snapshots[0])):
+            observation = observation._replace(later_reads=await runner.read_caches())
+        return _Snapshot(run, observation, failed_check, recovery, runner.servers.clock_shift)
 
     # ---- Confirming a wrong outcome
 
@@ -210,9 +211,13 @@ class Examination:
             return
         await oracle.repeat(runner, experiment)
         if self._is_wrong() and not runner.profile.background_apps.isdisjoint(experiment.second_copies):
-            # A second worker took part. Use new processes to learn whether the data contains a worker's name or PID.
-            runner.replace_processes()
-            await oracle.repeat(runner, experiment)
+            # A second copy took part, so learn whether the data contains a process's name or PID. In a fault-free run,
+            # a second copy must not race for background work, so the first copy gets a new process instead.
+            if oracle.has_background_work(runner, experiment):
+                await runner.replace_workers()
+                await oracle.repeat(runner, experiment)
+            else:
+                await oracle.repeat(runner, experiment, experiment.second_copies)
         if self._is_wrong() and self._has_time_changed_the_difference():
             recovery = self._snapshots[-1].recovery
             await oracle.prepare(runner, [(*schedule, *recovery) for schedule in experiment.serial_schedules])
@@ -244,10 +249,12 @@ class Examination:
         """Run the experiment again, and wait long enough for any retry. Return whether it went wrong again."""
         runner = self._runner
         for _ in range(_REPLAYS):
-            snapshot = await self._run()
+            snapshot = await self._run(is_replay=True)
             outcome = self._compare(snapshot)
             if outcome.verdict is not Verdict.WRONG:
                 continue
+            for earlier in self._snapshots:
+                _copy_sites(snapshot.run.events, earlier.run.events)
             if self.experiment.kind.is_race:
                 self._snapshots = [snapshot]
             if self._may_recover(outcome):
@@ -266,22 +273,31 @@ class Examination:
         difference = outcome.difference
         if outcome.verdict is not Verdict.WRONG or difference is None:
             return outcome.verdict is Verdict.WRONG
+        if difference.has_stale_cache:
+            return True
         sent = [change for change in difference.changes if change.entry.kind.is_message]
         return difference.has_wrong_data and not any(change.kind is ChangeKind.DOUBLED for change in sent)
 
     async def _recover(self) -> None:
-        """Restart the apps until the data is correct: first at the current time, and then with advanced clocks."""
+        """Restart the apps, and then let time pass, until the data is correct."""
         runner, outcome = self._runner, self.verdict()
         if not runner.profile.recovering_apps or not self._may_recover(outcome):
             return
+        self._has_tried_recovery = True
+        due = self._due_soon()
         await runner.latest_run.let_consumers_commit()
-        await self._restart(Later())
+        # A restart also clears the memory. That cannot help after a crash, and in production none follows a race.
+        needs_startup = any(map(runner.latest_run.needs_startup, runner.profile.recovering_apps))
+        if needs_startup or not (outcome.race or runner.latest_run.has_killed):
+            await self._restart(Later())
         # Do not advance the clock if the wrong keys would simply expire, because that would hide the bug. The same
         # applies to a race in which only the user's check has failed, because an expiring key may have caused that
         # failure.
         changes = outcome.difference.changes if outcome.difference else ()
         expiring = [change.entry.ttl is not None and change.kind is not ChangeKind.MISSING for change in changes]
-        time_may_hide = all(expiring) if changes else outcome.race
+        time_may_hide = all(expiring) if changes and not _has_stale_cache(outcome) else outcome.race
+        if runner.fixed_clocks & runner.profile.recovering_apps and runner.scenario.later and not time_may_hide:
+            await self._wait_for_timers(due)
         if runner.can_pass_time and not time_may_hide:
             # A job queue may mark a job as lost in one pass, and act on that only in the next.
             if await self._restart(Later(waits.LEASE)):
@@ -289,28 +305,99 @@ class Examination:
             if runner.uses_fast_clock and await self._restart(Later(speed=waits.FAST_CLOCK)):
                 await self._restart(Later(waits.LEASE))
 
+    def _stored_times(self) -> set[float]:
+        """Return the times in the entries that the run has wrongly left, such as a retry's or the end of a lease."""
+        difference = self._compare(self._snapshots[-1]).difference
+        changes = difference.changes if difference else ()
+        left = [change.entry for change in changes if change.kind is not ChangeKind.MISSING]
+        return stored_times(entry for entry in left if not entry.kind.is_message)
+
+    def _until(self, stored: float) -> float:
+        return stored - self._runner.deployment.application.real_time()
+
+    def _due_soon(self) -> set[float]:
+        """Return the times in the latest wrong data that are near enough to wait for."""
+        return {stored for stored in self._stored_times() if 0 < self._until(stored) <= waits.SLOW_TIMER}
+
+    async def _wait_for_timers(self, due: set[float]) -> None:
+        """Wait in real time while the wrong data holds a time that is about to come, or that has only just passed."""
+        deployment, started_at = self._runner.deployment, now()
+        while self._is_wrong() and now() < started_at + _REAL_WAIT_MAX:
+            due = (due & self._stored_times()) | self._due_soon()
+            if not due or self._until(max(due)) < -waits.SLOW_TIMER:
+                return
+            await deployment.wait_at_most(waits.TIMER_WAIT)
+            await deployment.wait_until_idle(self._runner.profile.quiet)
+            # Drop the earlier states, so that a finding does not show work as missing that has been done since.
+            previous = self._snapshots[-1]
+            self._snapshots = [await self._snapshot(previous.run, previous.recovery)]
+            self._real_wait = now() - started_at
+
     async def _restart(self, later: Later) -> bool:
         """Take one step of the recovery, if it is still needed. Return whether the apps have written anything."""
         if not self._is_wrong():
             return False
         previous = self._snapshots[-1]
         has_written = await self._runner.latest_run.pass_time(later)
-        self._snapshots.append(await self._snapshot(previous.run, (*previous.recovery, later)))
+        run = previous.run._replace(events=list(self._runner.latest_run.trace.events))
+        self._snapshots.append(await self._snapshot(run, (*previous.recovery, later)))
         return has_written
 
     def _chances(self) -> str:
         runner, recovery = self._runner, self._snapshots[-1].recovery
         if not runner.profile.recovering_apps:
-            return "No app touches the data outside a request, so a restart would repair nothing."
-        if not recovery:
+            return tr("No app touches the data outside a request, so a restart would repair nothing.")
+        if not self._has_tried_recovery:
             return ""
+        waited = tr("The search waited, and restarted the apps.") if Later() in recovery else tr("The search waited.")
+        if self._real_wait:
+            waited += " " + tr("It spent {seconds:.0f} s on times that the data held.", seconds=self._real_wait)
+        return f"{waited} {self._chances_with_time(recovery)}"
+
+    def _chances_with_time(self, recovery: Sequence[Later]) -> str:
+        runner = self._runner
+        fixed = ", ".join(sorted(runner.fixed_clocks & runner.profile.recovering_apps))
+        if fixed:
+            return self._chances_with_fixed_clock(fixed)
         hours = sum(later.seconds for later in recovery) // 3600
         if hours:
-            return (
-                f"The search waited, and restarted the apps at once and up to {hours} hours later. It cannot move the "
-                "clocks of Go, of Node.js with librdkafka, of static programs, and of upstream servers."
-            )
+            text = tr("It also let {hours} hours pass.", hours=hours)
+            has_upstream = runner.servers.upstream_databases
+            return f"{text} {tr('It cannot move the clocks of upstream servers.')}" if has_upstream else text
         if runner.can_pass_time:
-            return "The search waited, and restarted the apps. It did not let time pass, which could hide the damage."
-        reason = MISSING if runner.scenario.later else "the scenario has later = false"
-        return f"The search waited, and restarted the apps. It did not move their clock, because {reason}."
+            return tr("It did not let time pass, which could hide the damage.")
+        reason = tr(MISSING) if runner.scenario.later else tr("the scenario has later = false")
+        return tr("It did not move the clocks, because {reason}.", reason=reason)
+
+    def _chances_with_fixed_clock(self, apps: str) -> str:
+        text = tr(
+            "It could not move the clock of {apps}, because {reason}. A later timer there, such as a retry or the end "
+            "of a lease, may still repair the data.",
+            apps=apps,
+            reason=tr(FIXED_CLOCK),
+        )
+        delays = [self._until(stored) for stored in self._stored_times()]
+        nearest = min((delay for delay in delays if delay > waits.SLOW_TIMER), default=None)
+        if nearest is None:
+            return text
+        return f"{text} " + tr("The wrong data holds a time that is {minutes:.0f} minutes away.", minutes=nearest / 60)
+
+
+def _has_stale_cache(outcome: ExperimentOutcome) -> bool:
+    return outcome.difference is not None and outcome.difference.has_stale_cache
+
+
+def _copy_sites(replay: Sequence[Event], events: Sequence[Event]) -> None:
+    """Give each operation of a run the source line that it has had in the run's replay."""
+
+    def by_statement(run: Sequence[Event]) -> dict[tuple[str, Point], list[Operation]]:
+        operations = defaultdict(list)
+        for label, operation in dict.fromkeys((event.request, event.operation) for event in run):
+            if operation:
+                operations[label, operation.point].append(operation)
+        return operations
+
+    replayed = by_statement(replay)
+    for statement, operations in by_statement(events).items():
+        for operation, twin in zip(operations, replayed.get(statement, ()), strict=False):
+            operation.site = twin.site

@@ -2,14 +2,16 @@
 
 import hashlib
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from contextvars import Context
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple
 
+from quorate.explore import waits
 from quorate.explore.application.traffic import PAUSE, PAUSE_COMMIT, Injection, Target
 from quorate.explore.footprints import Footprint
 from quorate.explore.run import Run
-from quorate.explore.workload import AppTraits, Schedule, Step, Workload
+from quorate.explore.workload import AppTraits, Later, Schedule, Step, Workload
 
 
 class Surroundings(NamedTuple):
@@ -45,6 +47,13 @@ class ExperimentKind(ABC):
     def plan(cls, workload: Workload, surroundings: Surroundings) -> Iterator["Experiment"]:
         """Yield the experiments for the steps of one workload. This must do no I/O."""
 
+    def shared_property(self, experiment: "Experiment") -> Hashable | None:
+        """Return the property of the application that the experiment tests, if others of this kind test it too.
+
+        Once one of them has passed without a failed action, the others are skipped.
+        """
+        return None
+
     async def perform(self, experiment: "Experiment", run: Run) -> str | None:
         """Act once the fault is injected. If the run will prove nothing, return the reason."""
         return None
@@ -70,7 +79,8 @@ class Experiment(NamedTuple):
     @property
     def id(self) -> str:
         """The argument of ``--replay``."""
-        identity = [*map(str, self.schedule), self.kind.key, *self.step.point, self.step.occurrence, self.competitor]
+        tasks = Context().run(list, map(str, self.schedule))  # An empty context selects English.
+        identity = [*tasks, self.kind.key, *self.step.point, self.step.occurrence, self.competitor]
         return hashlib.sha256(repr(identity).encode()).hexdigest()[:8]
 
     @property
@@ -78,6 +88,14 @@ class Experiment(NamedTuple):
         # Only the response of a poll shows whether it has found work, so a poll gets its fault there.
         is_after_poll = self.step.is_poll and self.kind.injection is not PAUSE_COMMIT
         return Target(self.step, self.kind.injection, self.kind.at_response or is_after_poll)
+
+    @property
+    def overdue_schedules(self) -> list[Schedule]:
+        """For work at a stored time, the run in which it is overdue. A pause makes it late, so the app may drop it."""
+        *earlier, task = self.schedule
+        if isinstance(task, Later) and task.is_punctual:
+            return [(*earlier, task._replace(seconds=task.seconds + waits.LEASE, is_punctual=False))]
+        return []
 
     @property
     def serial_schedules(self) -> list[Schedule]:

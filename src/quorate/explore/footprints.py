@@ -6,13 +6,13 @@ request touches, as with a script, its footprint is the whole service. For the s
 lower case: MySQL may ignore their case, and does so on macOS.
 """
 
+import hashlib
 import re
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from quorate.faults.protocols.redis import RedisRequest
 from quorate.faults.protocols.sql import Statement
 from quorate.faults.protocols.sql_request import SqlRequest
 from quorate.faults.request import Request
@@ -23,23 +23,12 @@ KEYS: Final = " (keys)"
 A foreign key check reads this name, and a deletion or a lock writes it. So the check does not conflict with an ordinary
 update of the parent table.
 """
-_EVERYTHING: Final = "*"
+EVERYTHING: Final = "*"
+"""The name that stands for all data of a service."""
 _GENERATED: Final = re.compile(
     r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|(?<![^\W_])(?!v\d\b)[^\W_\d]*\d[^\W_]*", re.I
 )
 """A UUID, or a word that contains a digit. An API version such as ``v2`` does not match."""
-_UNNAMED_KEYS: Final = re.compile(
-    r"KEYS|SCAN|DBSIZE|RANDOMKEY|SORT(_RO)?|Z(UNION|INTER|DIFF)STORE|GEORADIUS(BYMEMBER)?"
-)
-"""Matches the Redis commands that may touch other keys than those in ``Request.names``."""
-_POSTGRES_CATALOG: Final = re.compile(
-    r"""pg_(am|attrdef|attribute|class|collation|constraint|database|depend|description|enum|extension|index(es)?
-    |inherits|language|locks|matviews|namespace|opclass|prepared_\w+|proc|range|replication_\w+|roles|sequences?|settings
-    |stat_\w+|tables|timezone_\w+|trigger|type|user|views|(control|get)_\w+)""",
-    re.VERBOSE,
-)
-"""Matches the system tables that drivers and ORMs read. An application's own tables may begin with ``pg_`` too."""
-_KAFKA_WRITES: Final = ("Produce", "EndTxn")
 
 
 @lru_cache(maxsize=1 << 14)
@@ -67,6 +56,13 @@ class Catalog(NamedTuple):
     foreign_keys: tuple[ForeignKey, ...] = ()
     nontransactional: frozenset[str] = frozenset()
     """The tables whose changes need no commit and survive a rollback, such as those of MyISAM."""
+    columns: frozenset[str] = frozenset()
+    """The name and the type of each column, with its table."""
+
+    @property
+    def digest(self) -> str:
+        """A checksum of the columns. Saved data fits only a database with the same one."""
+        return hashlib.sha256("\n".join(sorted(self.columns)).encode()).hexdigest()
 
 
 def merged(catalogs: Collection[Catalog]) -> Catalog:
@@ -77,6 +73,7 @@ def merged(catalogs: Collection[Catalog]) -> Catalog:
         indirect_writers=_lowercase(name for each in catalogs for name in each.indirect_writers),
         foreign_keys=tuple(ForeignKey(key.child.lower(), key.parent.lower(), key.cascades) for key in keys),
         nontransactional=_lowercase(name for each in catalogs for name in each.nontransactional),
+        columns=frozenset(column for each in catalogs for column in each.columns),
     )
 
 
@@ -104,20 +101,21 @@ class Footprint:
     @property
     def is_exact(self) -> bool:
         """Whether all touched data is known by name. This is False if a trigger, a function or a script is involved."""
-        return all(name != _EVERYTHING for _, name in self.reads | self.writes)
+        return all(name != EVERYTHING for _, name in self.reads | self.writes)
 
     def shares_data_with(self, other: "Footprint") -> bool:
         return _intersect(self.reads | self.writes, other.reads | other.writes)
 
     def conflicts_with(self, other: "Footprint") -> bool:
         """Return whether the order of the two can matter, because one writes what the other reads or writes."""
-        return _intersect(self.writes, other.reads | other.writes) or _intersect(other.writes, self.reads)
+        writes_its_data = _intersect(self.writes, other.writes) or _intersect(self.writes, other.reads)
+        return writes_its_data or _intersect(other.writes, self.reads)
 
 
 def union(footprints: Iterable[Footprint]) -> Footprint:
     reads: set[tuple[str, str]] = set()
     writes: set[tuple[str, str]] = set()
-    for footprint in footprints:
+    for footprint in set(footprints):  # A request may repeat a statement hundreds of times.
         reads |= footprint.reads
         writes |= footprint.writes
     return Footprint(frozenset(reads), frozenset(writes))
@@ -126,41 +124,34 @@ def union(footprints: Iterable[Footprint]) -> Footprint:
 def _intersect(first: frozenset[tuple[str, str]], second: frozenset[tuple[str, str]]) -> bool:
     return (
         not first.isdisjoint(second)
-        or any((service, _EVERYTHING) in second for service, _ in first)
-        or any((service, _EVERYTHING) in first for service, _ in second)
+        or any((service, EVERYTHING) in second for service in _services(first))
+        or any((service, EVERYTHING) in first for service in _services(second))
     )
 
 
-def footprint_of(service: str, request: Request, catalog: Catalog) -> Footprint:
-    """Return the footprint of a request. It is empty if the request touches no data, as BEGIN or a ping."""
-    if isinstance(request, SqlRequest):
-        footprints = [_of_statement(service, statement, catalog) for statement in request.statements]
-        if request.write:  # A commit publishes the writes of earlier requests.
-            tables = _lowercase(request.names["table"])
-            is_known = tables and not request.names["function"] and catalog.indirect_writers.isdisjoint(tables)
-            footprints.append(_named(service, (), tables if is_known else [_EVERYTHING]))
-        return union(footprints)
-    names = _names(service, request)
-    return _named(service, (), names) if request.write else _named(service, names, ())
+@lru_cache(maxsize=1 << 12)
+def _services(names: frozenset[tuple[str, str]]) -> frozenset[str]:
+    return frozenset(service for service, _ in names)
 
 
-def _named(service: str, reads: Iterable[str], writes: Iterable[str]) -> Footprint:
+@lru_cache(maxsize=1 << 12)
+def _interned(footprint: Footprint) -> Footprint:
+    """Return one object for all equal footprints. They then need little memory, and compare quickly."""
+    return footprint
+
+
+def sql_footprint(service: str, request: SqlRequest, catalog: Catalog, ignored: re.Pattern[str] | None) -> Footprint:
+    """Return the footprint of a SQL request, without the tables that match ``ignored``."""
+    footprints = [_of_statement(service, statement, catalog, ignored) for statement in request.statements]
+    if request.write:  # A commit publishes the writes of earlier requests.
+        tables = _lowercase(request.names["table"])
+        is_known = tables and not request.names["function"] and catalog.indirect_writers.isdisjoint(tables)
+        footprints.append(named_footprint(service, (), tables if is_known else [EVERYTHING]))
+    return _interned(union(footprints))
+
+
+def named_footprint(service: str, reads: Iterable[str], writes: Iterable[str]) -> Footprint:
     return Footprint(frozenset((service, name) for name in reads), frozenset((service, name) for name in writes))
-
-
-def _names(service: str, request: Request) -> list[str]:
-    if isinstance(request, RedisRequest):
-        keys = request.names["key"]
-        if request.is_queued:
-            return []
-        if request.names.get("script") or _UNNAMED_KEYS.fullmatch(request.operation) or (request.write and not keys):
-            return [_EVERYTHING]
-        return [stable_name(key) for key in keys]
-    if service == "kafka":
-        return list(request.names.get("topic", [_EVERYTHING])) if request.operation in _KAFKA_WRITES else []
-    # A request with a path counts as touching the whole service. This is because a write to a path also affects the
-    # parent path and the results of prefix queries, and because the data behind a URL is unknown.
-    return [_EVERYTHING] if request.write or request.names.get("path") else []
 
 
 def _with_children(tables: set[str], catalog: Catalog) -> set[str]:
@@ -169,16 +160,12 @@ def _with_children(tables: set[str], catalog: Catalog) -> set[str]:
     return tables if children <= tables else _with_children(tables | children, catalog)
 
 
-def _of_statement(service: str, statement: Statement, catalog: Catalog) -> Footprint:
-    tables = {
-        table.lower()
-        for table in statement.tables
-        if not (service == "postgres" and _POSTGRES_CATALOG.fullmatch(table))
-    }
+def _of_statement(service: str, statement: Statement, catalog: Catalog, ignored: re.Pattern[str] | None) -> Footprint:
+    tables = {table.lower() for table in statement.tables if not (ignored and ignored.fullmatch(table))}
     names = _lowercase(statement.names)
     reads = {*tables, *names} if tables else set()
     if not catalog.indirect_readers.isdisjoint(names):
-        reads.add(_EVERYTHING)
+        reads.add(EVERYTHING)
     deletes = "delete" in statement.names or statement.command in ("TRUNCATE", "REPLACE")
     writes: set[str] = set()
     if statement.locks:
@@ -186,8 +173,8 @@ def _of_statement(service: str, statement: Statement, catalog: Catalog) -> Footp
     if statement.writes:
         reached = _with_children(tables, catalog) if deletes else tables
         is_indirect = statement.calls or not catalog.indirect_writers.isdisjoint(reached)
-        writes = {_EVERYTHING} if is_indirect or not tables else reached
+        writes = {EVERYTHING} if is_indirect or not tables else reached
         reads |= {key.parent + KEYS for key in catalog.foreign_keys if key.child in tables}
     if statement.locks or deletes:
         writes = writes | {key.parent + KEYS for key in catalog.foreign_keys if key.parent in writes}
-    return _named(service, reads, writes)
+    return named_footprint(service, reads, writes)

@@ -5,18 +5,19 @@ salts and ids. The knowledge of which fields are noise is shared between all run
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.case import Case
-from quorate.explore.data import DataEntry, EntryKind, Observation
+from quorate.explore.data import ActionResult, DataEntry, EntryKind, Observation
 from quorate.explore.experiment import Experiment
 from quorate.explore.footprints import union
 from quorate.explore.runner import Recording, Runner
+from quorate.explore.verdict.anomalies import FaultFree
 from quorate.explore.verdict.comparison import Checker
 from quorate.explore.verdict.noise import Noise
-from quorate.explore.workload import Later, Point, Schedule, Step, effects_of
+from quorate.explore.workload import Later, Point, Schedule, Step, Task, effects_of
 
 
 class Oracle:
@@ -43,7 +44,7 @@ class Oracle:
             self.noise.learn((runner, (), ()), runner.seed)
 
     def add(self, runner: Runner, recording: Recording) -> None:
-        schedule, (actions, data) = recording.workload.schedule, recording.observation
+        schedule, (actions, data, _) = recording.workload.schedule, recording.observation
         self._recordings[runner, schedule].append(recording)
         if len(self._recordings[runner, schedule]) > 1:
             self._repeated.add(schedule)
@@ -65,11 +66,16 @@ class Oracle:
         return any(
             rows(data) != rows(self._seeds.get(runner, runner.seed))
             for (runner, _), recordings in self._recordings.items()
-            for _, data in (recording.observation for recording in recordings)
+            for _, data, _ in (recording.observation for recording in recordings)
         )
 
     def knows_noise(self, experiment: Experiment) -> bool:
         return self._repeated.issuperset(filter(None, experiment.serial_schedules))
+
+    def has_background_work(self, runner: Runner, experiment: Experiment) -> bool:
+        """Return whether any serial run of an experiment has had a step outside a request."""
+        runs = [run for schedule in experiment.serial_schedules for run in self._recordings[runner, schedule]]
+        return not all(step.in_request for run in runs for step in run.workload.steps)
 
     def is_irregular(self, runner: Runner, experiment: Experiment) -> bool:
         """Return whether the experiment targets a background read that some of the runner's fault-free runs lack."""
@@ -91,8 +97,9 @@ class Oracle:
         self, runner: Runner, experiment: Experiment, recovery: Sequence[Later] = (), clock_shift: int = 0
     ) -> Checker:
         """Return the checker for a run of an experiment. ``recovery`` lists the restarts that followed the run."""
-        runs = []
+        runs: list[Observation] = []
         for schedule in experiment.serial_schedules:
+            first = len(runs)
             if not schedule:
                 runs.append(Observation((), self._seeds[runner]))
             # A race is compared only with runs in which no time has passed for recovery. Otherwise a change that time
@@ -102,6 +109,7 @@ class Oracle:
                     recording.observation for recording in self._recordings[runner, (*schedule, *recovery[:length])]
                 ]
             runs += self._backlogs.get((runner, schedule), [])
+            runs[first:] = [run._replace(later_reads=self._later_reads(runner, schedule)) for run in runs[first:]]
         return Checker(
             self.noise,
             self._seeds[runner],
@@ -110,7 +118,38 @@ class Oracle:
             has_workers=bool(runner.profile.background_apps),
             clock_shift=clock_shift,
             true_dates=_true_dates(experiment, clock_shift),
+            also_allowed=[
+                run.observation for late in experiment.overdue_schedules for run in self._recordings[runner, late]
+            ],
+            deletions=self.case.profile.deletions,
+            unix_time=runner.deployment.application.real_time(),
         )
+
+    def _later_reads(self, runner: Runner, schedule: Schedule) -> Sequence[ActionResult]:
+        readers = self.case.profile.cached_readers
+        recordings = self._recordings[runner, (*schedule, *readers)] if readers else []
+        return recordings[-1].observation.actions[-len(readers) :] if recordings else ()
+
+    def schedules(self, experiment: Experiment) -> list[Schedule]:
+        """Return the schedules to record for an experiment. Their prefixes are its serial runs."""
+        return [(*schedule, *self.case.profile.cached_readers) for schedule in experiment.serial_schedules]
+
+    def fault_free(self, runner: Runner, experiment: Experiment) -> FaultFree:
+        """Return the steps of the fault-free runs, with which a wrong outcome is explained."""
+
+        def steps(*schedule: Task) -> list[Step]:
+            runs = self._recordings[runner, schedule]
+            return list(runs[-1].workload.steps) if runs else []
+
+        schedule, competitor = experiment.schedule, experiment.competitor
+        *earlier, task = schedule
+        second_runs = {competitor: steps(*schedule, competitor), str(task): steps(*earlier, competitor, task)}
+        all_steps = [step for end in range(len(schedule)) for step in steps(*schedule[: end + 1])]
+        actions = [action for run in self._recordings[runner, schedule] for action in run.observation.actions[-1:]]
+        has_body = all(action.response and len(action.response.fields) > 1 for action in actions)
+        seed = set(self._seeds[runner])
+        changes = [seed.symmetric_difference(run.observation.data) for run in self._recordings[runner, schedule][-1:]]
+        return FaultFree(all_steps, second_runs, has_body, {entry.resource for some in changes for entry in some})
 
     async def prepare(self, runner: Runner, schedules: Sequence[Schedule], *, twice: bool = True) -> None:
         """Record the schedules that the runner has not recorded yet.
@@ -122,16 +161,18 @@ class Oracle:
             while not self.has(runner, schedule) or (twice and schedule not in self._repeated):
                 await self.record(runner, schedule, first_entrance=int(self.has(runner, schedule)))
 
-    async def repeat(self, runner: Runner, experiment: Experiment) -> None:
-        """Record an experiment's serial runs once more, on the runner's present processes."""
-        schedules = experiment.serial_schedules
+    async def repeat(self, runner: Runner, experiment: Experiment, second_copies: Collection[str] = ()) -> None:
+        """Record an experiment's serial runs once more, on the present processes and these further second copies."""
+        schedules = self.schedules(experiment)
         for schedule in schedules:
             if not schedule or not any(other[:-1] == schedule for other in schedules):
-                await self.record(runner, schedule)
+                await self.record(runner, schedule, second_copies=second_copies)
 
-    async def record(self, runner: Runner, schedule: Schedule, *, first_entrance: int = 0) -> Recording:
+    async def record(
+        self, runner: Runner, schedule: Schedule, *, first_entrance: int = 0, second_copies: Collection[str] = ()
+    ) -> Recording:
         """Record a schedule. Raises ApplicationError if its first action does not work even on new processes."""
-        recordings = await runner.record(schedule, first_entrance=first_entrance)
+        recordings = await runner.record(schedule, first_entrance=first_entrance, second_copies=second_copies)
         has_server_error = any(action.status >= 500 for action in recordings[-1].observation.actions)
         is_usual = any(
             _statuses(earlier) == _statuses(recordings[-1]) for earlier in self._recordings[runner, schedule]
@@ -141,7 +182,7 @@ class Oracle:
             # An earlier fault may have killed a thread. Record again on new processes, so that a run without that
             # thread's work is not accepted as correct.
             runner.replace_processes()
-            recordings = await runner.record(schedule, first_entrance=first_entrance)
+            recordings = await runner.record(schedule, first_entrance=first_entrance, second_copies=second_copies)
         problem = _malfunction(runner, recordings[0]) or await runner.check()
         if problem:
             raise ApplicationError(f"in the fault-free run of {', '.join(map(str, schedule)) or 'the seed'}, {problem}")

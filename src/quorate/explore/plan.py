@@ -22,7 +22,9 @@ def experiments(workloads: Sequence[Workload], apps: Mapping[str, AppTraits], *,
     planned: list[Experiment] = []
     for workload in workloads:
         for kind in ExperimentKind.__subclasses__():
-            planned += kind.plan(workload, surroundings)
+            # After a fault, recovery moves the clock, and a job that must not be late would be dropped by that alone.
+            if kind.is_race or not workload.is_punctual:
+                planned += kind.plan(workload, surroundings)
     early = [experiment for experiment in planned if experiment.step.occurrence <= OCCURRENCES]
     return sorted(early, key=lambda experiment: experiment.kind.rank)
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorate.explore import waits
-from quorate.explore.application.apps import with_output
+from quorate.explore.application.apps import ApplicationError, with_output
 from quorate.explore.application.deployment import Deployment
 from quorate.explore.application.idle import now
 from quorate.explore.application.interface import Copy
@@ -16,10 +16,17 @@ from quorate.explore.application.reverse_proxy import decisive_response
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.case import Case, Profile
 from quorate.explore.data import ActionResult
+from quorate.explore.footprints import union
+from quorate.explore.language import tr
 from quorate.explore.verdict.findings import ANY_APP
+from quorate.explore.verdict.noise import stored_times
 from quorate.explore.workload import Later, Point, effects_of
 
 _SILENCES_MAX: Final = 3
+
+
+class ImitationError(Exception):
+    """A crash could not be imitated, so the run must be repeated with a real one."""
 
 
 class Caller:
@@ -32,8 +39,9 @@ class Caller:
         self._deployment = deployment
         self._entrance = entrance
         self._is_recorded = isinstance(case.actions[name], WebRequest)
+        self._usual_effects = set(case.profile.effects.get(name, ()))
         self._result: ActionResult | None = None
-        deployment.traffic.action_started(name, entrance)
+        self._label = deployment.traffic.action_started(name, entrance)
         ports = case.snapshot.ports if case.snapshot else {}
         self._client = deployment.application.act(case.actions[name], entrance, ports)
 
@@ -56,10 +64,19 @@ class Caller:
         status = self._client.status
         if self._result is None and (status is not None or self._deployment.is_idle(waits.CALLER_TIMEOUT)):
             response = decisive_response(self.name, self._client.exchanges)
-            self._result = ActionResult(self.name, status == 0, response)
-            self.ended_at = now()
+            effects = self._deployment.traffic.effects_of(self._label)
+            has_written = bool(effects) and effects >= self._usual_effects
+            self._result = ActionResult(self.name, status == 0, response, has_written)
+            self.ended_at = self._deployment.clock.elapsed
             self._deployment.traffic.action_ended(self._result, self._entrance, timed_out=status is None)
         return self._result is not None
+
+    @property
+    def request_count(self) -> int:
+        return len(self._client.exchanges)
+
+    def disconnect(self) -> None:
+        self._client.disconnect()
 
     def close(self) -> None:
         self._client.close()
@@ -72,8 +89,13 @@ class Run:
         self.deployment = deployment
         self.traffic = deployment.traffic
         self.trace = deployment.traffic.begin_run()
+        self.trace.heartbeats = case.profile.heartbeats
         self.callers: list[Caller] = []
         """The actions that ``call`` has started."""
+        self.began_at = deployment.clock.elapsed
+        self.may_imitate = False
+        """Whether a crash may be imitated by restoring data, and the start of a second copy by thawing it."""
+        self.has_imitated_crash = self.has_killed = False
         self._case = case
         self._open_callers = ExitStack()
 
@@ -159,7 +181,8 @@ class Run:
         def is_blocked() -> bool:
             if caller.has_ended():
                 has_finished = effects_of(steps[caller.first_step :]) >= usual_effects
-                is_overdue = now() > caller.ended_at + self.profile.longest_sleep + waits.PAUSE_MAX
+                waited = self.deployment.clock.elapsed - caller.ended_at
+                is_overdue = waited > self.profile.longest_sleep + waits.PAUSE_MAX
                 return is_overdue or self.deployment.is_idle(waits.SETTLE if has_finished else self.settle_time)
             waits_for_lock = any(call.in_request for call in self.traffic.pending.keys() - {self.trace.hit})
             return self.deployment.is_idle(waits.QUIET_MIN if waits_for_lock else self.profile.quiet)
@@ -191,6 +214,18 @@ class Run:
             return list(self.deployment.first_copies.values())
         return [copy for copy in self.deployment.running if hit and copy.tap is hit.tap]
 
+    def needs_startup(self, app: str) -> bool:
+        """Return whether a new process might do something with this run's data that a running one does not."""
+        if app not in self.profile.recovering_apps:
+            return False
+        startup, written = self.profile.restarts.only_at_startup.get(app), union(self.trace.written)
+        if startup is None:
+            return True
+        return startup.conflicts_with(written) if written else bool(startup)
+
+    def thawable(self, apps: Iterable[str]) -> list[str]:
+        return [app for app in apps if self.may_imitate and not self.needs_startup(app)]
+
     def resume(self) -> None:
         """Let the paused request continue."""
         events = self.trace.events
@@ -203,7 +238,7 @@ class Run:
         for copy in copies:
             copy.is_terminating = True
             copy.process.terminate()
-            self.traffic.note(copy.tap.name, "gets SIGTERM")
+            self.traffic.note(copy.tap.name, tr("gets SIGTERM"))
         await deployment.wait_until_idle(waits.QUIET_MIN)
         self.resume()
         await deployment.wait_at_most(waits.GRACE_PERIOD, lambda: not any(copy.is_running for copy in copies))
@@ -213,10 +248,10 @@ class Run:
     # ---- Time
 
     async def pass_time(self, later: Later) -> bool:
-        """Restart the apps at a later time, and wait for their work. Return whether they have written anything."""
+        """Go on to a later time, and wait for the apps' work. Return whether they have written anything."""
         deployment = self.deployment
         self.traffic.begin_task()
-        await self.restart(later)
+        await self.move_to(later)
         await deployment.wait_until(lambda: not deployment.is_starting)
         if later.speed > 1:
             await self.wait_for_fast_timers()
@@ -227,7 +262,18 @@ class Run:
         self.traffic.unprompted.clear()
         return bool(effects_of(self.trace.steps))
 
-    async def wait_for_fast_timers(self) -> None:
+    async def wait_for_fast_timers(self, step: float = waits.TIMER_STEP) -> None:
+        """Let the timers of the next few minutes fire, and wait for their work. Live clocks move ``step`` at a time."""
+        deployment = self.deployment
+        if deployment.application.clocks:
+            apps = [
+                app for app in self.profile.recovering_apps if deployment.first_copies[app].process.allows_fast_clock()
+            ]
+            deployment.go_ahead()
+            for _ in range(round(waits.FAST_CLOCK * waits.TIMER_WAIT / step)):
+                await deployment.fire_timers(apps, step)
+            await deployment.wait_at_most(waits.START_QUIET)
+            return
         # A process with a fast clock is rarely idle, so idle time cannot be used here. First wait in real time for its
         # timers to fire. Then wait for the resulting work, in time that is adjusted for the machine's load.
         clock, end = self.deployment.clock, now() + waits.TIMER_WAIT - waits.START_QUIET
@@ -235,22 +281,73 @@ class Run:
         end = clock.fair_time + waits.START_QUIET
         await self.deployment.wait_until(lambda: clock.fair_time > end)
 
-    async def restart(self, later: Later) -> None:
-        """Kill the apps and start them at a later time, without waiting until they are ready."""
-        deployment = self.deployment
-        if later.seconds or later.speed > 1:
+    async def move_to(self, later: Later, second_copies: Sequence[str] = ()) -> None:
+        """Go on to a later time, and return once the apps' work may begin. They are restarted if that can matter.
+
+        At a stored time, the ``second_copies`` of these apps are running too, because they would start too late for it.
+        """
+        self.trace.heartbeats = frozenset()  # One of them may be a scheduled job, which is tested as a timer.
+        await (self._approach(later, second_copies) if later.is_punctual else self._jump(later))
+
+    async def _approach(self, later: Later, second_copies: Sequence[str]) -> None:
+        """Jump to some minutes before a stored time, and let the clocks run up to it. The task begins there."""
+        deployment, clocks, target = self.deployment, self.deployment.application.clocks, self.trace.target
+        assert clocks is not None
+        self.traffic.begin_task()
+        present = clocks.unix_time()
+        future = [time for time in stored_times(await deployment.servers.read()) if time > present]
+        due_at = min(future, key=lambda time: abs(time - present - later.seconds), default=present + later.seconds)
+        await self._jump(Later(max(1, int(due_at - present - waits.FAST_CLOCK * waits.TIMER_WAIT))))
+        await deployment.wait_until(lambda: not deployment.is_starting)
+        await deployment.start_second_copies(second_copies, self.thawable(second_copies))
+        if clocks.unix_time() > due_at:
+            raise ApplicationError(f"the apps were not ready in time for the work that is due {later}")
+        while due_at - clocks.unix_time() > waits.TIMER_STEP + waits.START_QUIET:
+            await deployment.fire_timers(self.profile.recovering_apps, waits.TIMER_STEP)
+        await deployment.wait_until(lambda: clocks.unix_time() > due_at - waits.START_QUIET)
+        self.traffic.begin_task(target)
+        self.traffic.touch()
+        await deployment.wait_until(lambda: clocks.unix_time() > due_at or self.trace.hit is not None)
+        self.traffic.touch()
+
+    async def _jump(self, later: Later) -> None:
+        deployment, apps = self.deployment, self.profile.recovering_apps
+        can_keep_running = self.profile.restarts.allow_clock_to_go_back and not deployment.has_sessions
+        if not later.moves_clock or not can_keep_running or any(map(self.needs_startup, apps)):
+            await self._restart(later)
+            return
+        await deployment.freeze(*(deployment.second_copies[app] for app in sorted(apps)))
+        await deployment.wait_at_most(waits.QUIET_MIN, lambda: not self.traffic.pending)
+        await self._shift_clocks(later.seconds)
+        text = tr("go on {later}", later=later) if later.seconds else tr("go on for some minutes")
+        self.traffic.note(tr("the apps"), text)
+        deployment.expect_polls(*(deployment.first_copies[app] for app in self.profile.background_apps))
+
+    async def _restart(self, later: Later) -> None:
+        deployment, apps = self.deployment, self.profile.recovering_apps
+        has_live_clocks = deployment.application.clocks is not None
+        if later.moves_clock:
             deployment.needs_new_processes = True
-            # Only the apps that can recover get the shifted clock. The others keep the real clock, so that the actions'
-            # logins do not expire there.
-            for name, copy in deployment.first_copies.items():
-                if name in self.profile.recovering_apps:
-                    shift = deployment.servers.clock_shift + later.seconds
-                    copy.clock_variables = copy.process.clock_variables(shift, later.speed)
-        # Advancing the clock restarts the SQL servers, which breaks all connections, so all apps must restart.
-        # Otherwise, only the apps that can recover are restarted.
-        apps = deployment.first_copies.keys() if later.seconds else self.profile.recovering_apps
-        await deployment.stop(*(copy for copy in deployment.running if copy.tap.app in apps))
-        if later.seconds:
-            await deployment.servers.pass_time(later.seconds)
-        self.traffic.note("the apps", f"are restarted {later}" if later.seconds else "are restarted")
+            deployment.go_ahead()
+        if later.moves_clock and not has_live_clocks:
+            shift = deployment.servers.clock_shift + later.seconds
+            for copy in (deployment.first_copies[app] for app in apps):
+                copy.clock_variables = copy.process.clock_variables(shift, later.speed)
+        # Advancing the clock ends all sessions. Without live clocks, it also breaks all connections to SQL servers.
+        restarts_all = later.seconds and (deployment.has_sessions or not has_live_clocks)
+        if not later.moves_clock and self.profile.restarts.allow_clock_to_go_back:
+            await deployment.freeze(*(deployment.second_copies[app] for app in sorted(apps)))
+        await deployment.stop(*(copy for copy in deployment.running if restarts_all or copy.tap.app in apps))
+        await self._shift_clocks(later.seconds)
+        text = tr("are restarted {later}", later=later) if later.seconds else tr("are restarted")
+        self.traffic.note(tr("the apps"), text)
         await deployment.start(*(copy for copy in deployment.first_copies.values() if not copy.is_running))
+
+    async def _shift_clocks(self, seconds: int) -> None:
+        """Advance the servers and the apps that can recover. The others keep their time, so logins stay valid."""
+        if not seconds:
+            return
+        self.deployment.go_ahead()
+        if clocks := self.deployment.application.clocks:
+            clocks.shift(self.profile.recovering_apps, seconds)
+        await self.deployment.servers.pass_time(seconds)

@@ -15,9 +15,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from quorate.errors import UsageError
+from quorate.explore.services import SERVICES
 
-SQL_SERVICES: Final = ("postgres", "mysql")
-SERVICES: Final = (*SQL_SERVICES, "kafka", "redis", "zookeeper", "consul")
 LATER_MAX: Final = 1000 * 24 * 3600
 _DEFAULT_LATER: Final = 25 * 3600
 """After 25 hours, daily jobs are due, but job queues have not yet deleted their unfinished jobs."""
@@ -25,19 +24,36 @@ _NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
 _PORT: Final = re.compile(r"\$PORT\b|\$\{PORT\b")
 _ROUTE: Final = re.compile(r"([A-Z]+|\*) +(/\S*)")
 _TOPIC: Final = re.compile(r"([\w.-]{1,249})(?::([1-9][0-9]{0,3}))?", re.ASCII)
-_TAKEN_VARIABLES: Final = ("PATH", "HOME", "PORT", "USER", "SHELL", "DATABASE_URL", "REDIS_URL", "HTTP_URL", "SCRATCH")
+_TAKEN_VARIABLES: Final = (
+    "PATH",
+    "HOME",
+    "PORT",
+    "USER",
+    "SHELL",
+    "DATABASE_URL",
+    "REDIS_URL",
+    "HTTP_URL",
+    "SCRATCH",
+    "BUILD",
+)
 
 TEMPLATE: Final = """\
-# A scenario for `quorate explore`. Commands run in a shell, in the folder of this file. They get
-# DATABASE_URL, libpq's variables, KAFKA_BOOTSTRAP_SERVERS, REDIS_URL, HTTP_URL, SMTP_HOST and SMTP_PORT.
+# A scenario for `quorate explore`. Commands run in a shell, in the folder of this file. They have a private network,
+# in which the usual ports lead to temporary servers that accept any login. They also get DATABASE_URL, libpq's
+# variables, KAFKA_BOOTSTRAP_SERVERS, REDIS_URL, HTTP_URL, SMTP_HOST and SMTP_PORT.
 # SCRATCH names a private folder for files such as PID files and cookies.
 
-services = ["postgres"]  # also mysql, mariadb, kafka, redis, zookeeper and consul
+services = ["postgres"]  # also mysql, mariadb, kafka, redis, zookeeper and consul; "mysql:13306" adds a port
 # compose = "compose.yaml"  # take the servers from this file instead
 # topics = ["orders", "payments:3"]
+# budget = "10m"  # begin no run after this time
 
+# build = "go build -o $BUILD/server ."  # runs once, with access to the internet
 schema = "python manage.py migrate"  # runs before the apps start
 traffic = "pytest tests/api"  # any command that sends HTTP requests to $WEB; or pass --record, and use a browser
+# openapi = "/openapi.json"  # generate requests from this file, or from this path of the web app
+# login = "curl -fsS $WEB/login -d user=admin -d password=example"  # prints the token for those requests
+# har = "session.har"  # repeat the requests that a browser has exported
 # skip = ["POST /login", "* /admin/*"]  # the recorded requests that are not searched
 # setup = "curl -fsS -XPOST $WEB/orders"  # runs after that; each run starts from its data
 # check = "python invariants.py"  # your own invariant: any exit status but 0 is a finding
@@ -56,6 +72,7 @@ traffic = "pytest tests/api"  # any command that sends HTTP requests to $WEB; or
 [apps]
 web = "gunicorn shop.wsgi -b 127.0.0.1:$PORT"
 # api = "PORT=$PORT npm start"  # a web app that reads its port from the environment
+# admin = { command = "./admin", port = 8080 }  # a web app with a fixed port
 # worker = "celery -A shop worker"
 
 # Instead of traffic, or beside it: requests that you write yourself. Each must exit with status 0 when it runs alone.
@@ -84,6 +101,8 @@ class App(NamedTuple):
     """Whether the app listens on ``$PORT``."""
     one_copy: bool = False
     """Whether the search must never run two copies of the app."""
+    port: int = 0
+    """The web app's port if it is fixed, or 0 if the search chooses it."""
 
     @property
     def variable(self) -> str:
@@ -108,15 +127,25 @@ class Scenario:
     services: Sequence[str]
     wants_mariadb: bool
     """Whether the service ``mysql`` must be MariaDB."""
+    service_ports: Mapping[int, str]
+    """The service of each port that the application uses instead of the usual one."""
     compose: str
     topics: Mapping[str, int]
     """The number of partitions of each topic."""
+    build: str
     schema: str
     setup: str
     check: str
     apps: Sequence[App]
     actions: Mapping[str, str]
     traffic: str
+    openapi: str
+    """The file of an OpenAPI document, or its path on the first web app."""
+    login: str
+    har: str
+    har_base: str
+    """The URL in the HAR file that stands for the first web app, or an empty string."""
+    budget: str
     skip: Sequence[str]
     retry: Collection[str]
     races: bool
@@ -125,8 +154,10 @@ class Scenario:
     quiet: float | None
     timeout: float
     ignore: Sequence[str]
-    accept: Sequence[str]
-    outside: Sequence[str]
+    accept: Sequence[tuple[str, int]]
+    """The id of each harmless finding's cause, and its rank."""
+    outside: Sequence[tuple[str, int]]
+    """A shell pattern for the host, and the port, of each further server that the apps may use."""
     env: Mapping[str, str]
     routes: Sequence[Route]
     fake: str
@@ -135,8 +166,17 @@ class Scenario:
     def folder(self) -> Path:
         return self.path.absolute().parent
 
+    @property
+    def has_sources(self) -> bool:
+        """Whether the scenario has a source of requests to record."""
+        return bool(self.traffic or self.openapi or self.har)
+
     def skips(self, route: str) -> bool:
         return _matches(route, self.skip)
+
+    def accepts(self, cause: str, rank: int) -> bool:
+        """Return whether a wrong outcome belongs to an accepted finding, and is no worse than that was."""
+        return any(cause == known and rank >= accepted_rank for known, accepted_rank in self.accept)
 
     def retries(self, name: str) -> bool:
         """Return whether the caller of an action or a route repeats it after a failure."""
@@ -212,8 +252,22 @@ class _Table:
 
 
 _KEYS: Final = (
-    *("services", "compose", "topics", "schema", "setup", "check", "retry", "races", "later", "quiet", "timeout"),
+    *(
+        "services",
+        "compose",
+        "topics",
+        "build",
+        "schema",
+        "setup",
+        "check",
+        "retry",
+        "races",
+        "later",
+        "quiet",
+        "timeout",
+    ),
     *("ignore", "accept", "outside", "one_copy", "traffic", "skip", "apps", "actions", "env", "http"),
+    *("openapi", "login", "har", "har_base", "budget"),
 )
 
 
@@ -230,7 +284,7 @@ def load(path: Path, *, has_recording: bool = False, compose: str = "") -> Scena
     except ValueError as error:
         raise UsageError(f"{path}: expected a scenario in TOML: {error}") from None
     top.allow_only(_KEYS)
-    services = [] if compose else top.choices("services", (*SERVICES, "mariadb"))
+    services, service_ports = ([], {}) if compose else _services(top)
     if "mysql" in services and "mariadb" in services:
         raise top.error("services", "either mysql or mariadb; a compose file can start both")
     compose = compose or top.text("compose", "the path of a Compose file")
@@ -239,9 +293,13 @@ def load(path: Path, *, has_recording: bool = False, compose: str = "") -> Scena
     if top.texts("topics") and services and "kafka" not in services:
         raise top.error("services", "kafka, because there are topics")
     apps, actions = _apps(top), _commands(top, "actions")
-    has_traffic = has_recording or bool(top.text("traffic").strip())
+    has_traffic = has_recording or any(top.text(key, "a string").strip() for key in ("traffic", "openapi", "har"))
     if not has_traffic and not actions:
-        raise top.error("traffic", "a command that sends requests to $WEB, a table [actions], or the option --record")
+        expected = "a command that sends requests to $WEB; or else openapi, har, [actions] or the option --record"
+        raise top.error("traffic", expected)
+    for key, needed in ("login", "openapi"), ("har_base", "har"):
+        if top.text(key, "a string") and not top.text(needed):
+            raise top.error(needed, f"a value, because {key} has no effect without it")
     if has_traffic and not any(app.is_web_app for app in apps):
         raise top.error(
             "apps", "a web app for the traffic, whose command contains $PORT", list(top.table("apps").values)
@@ -253,14 +311,21 @@ def load(path: Path, *, has_recording: bool = False, compose: str = "") -> Scena
         path=path,
         services=tuple("mysql" if name == "mariadb" else name for name in services),
         wants_mariadb="mariadb" in services,
+        service_ports=service_ports,
         compose=compose,
         topics=_topics(top),
+        build=top.text("build"),
         schema=top.text("schema"),
         setup=top.text("setup"),
         check=top.text("check"),
         apps=apps,
         actions=actions,
         traffic=top.text("traffic"),
+        openapi=top.text("openapi"),
+        login=top.text("login"),
+        har=top.text("har"),
+        har_base=top.text("har_base"),
+        budget=top.text("budget", 'a duration such as "10m"'),
         skip=_requests(top, "skip", (), has_traffic=has_traffic),
         retry=_requests(top, "retry", actions, has_traffic=has_traffic),
         races=top.flag("races") is not False,
@@ -268,12 +333,49 @@ def load(path: Path, *, has_recording: bool = False, compose: str = "") -> Scena
         quiet=top.seconds("quiet"),
         timeout=top.seconds("timeout") or 120.0,
         ignore=top.texts("ignore"),
-        accept=top.texts("accept"),
-        outside=top.texts("outside"),
+        accept=_accepted(top),
+        outside=_outside(top),
         env=_variables(top.table("env")),
         routes=[_route(http, key) for key in http.values if key != "fake"],
         fake=fake,
     )
+
+
+def _services(top: _Table) -> tuple[list[str], dict[int, str]]:
+    """Return the services, and the service of each port that is given with one, as in ``mysql:13306``."""
+    services, ports = [], {}
+    for text in top.texts("services"):
+        name, _, port = text.partition(":")
+        if name not in (*SERVICES, "mariadb") or (port and not _is_port(port)):
+            raise top.error("services", f"some of {', '.join(SERVICES)}, mariadb, each with an optional :PORT", text)
+        services.append(name)
+        if port:
+            ports[int(port)] = "mysql" if name == "mariadb" else name
+    return list(dict.fromkeys(services)), ports
+
+
+def _is_port(text: str) -> bool:
+    return text.isascii() and text.isdigit() and 0 < int(text[:6]) < 1 << 16
+
+
+def _accepted(top: _Table) -> list[tuple[str, int]]:
+    accepted = []
+    for line in top.texts("accept"):
+        found = re.fullmatch(r"rank ([1-4]) .*#([0-9a-f]{6})", line)
+        if found is None:
+            raise top.error("accept", 'the line that a finding prints, such as "rank 2 at INSERT logs #5f0c1e"', line)
+        accepted.append((found[2], int(found[1])))
+    return accepted
+
+
+def _outside(top: _Table) -> list[tuple[str, int]]:
+    servers = []
+    for text in top.texts("outside"):
+        host, _, port = text.rpartition(":")
+        if not host or not _is_port(port):
+            raise top.error("outside", 'a host and a port number, such as "*:9200" or "api.example.com:443"', text)
+        servers.append((host, int(port)))
+    return servers
 
 
 def _requests(top: _Table, key: str, actions: Collection[str], *, has_traffic: bool) -> list[str]:
@@ -302,19 +404,40 @@ def _commands(top: _Table, key: str) -> dict[str, str]:
         raise top.error(key, 'a table with at least one line such as name = "command"')
     for name, value in table.values.items():
         # Catch a common mistake: in TOML, a top-level key that is appended to the file becomes part of the last table.
-        if name in ("schema", "setup", "check", "traffic") or (name in _KEYS and not isinstance(value, str)):
+        if name in ("schema", "setup", "check", "traffic", "openapi", "har", "budget") or (
+            name in _KEYS and not isinstance(value, str)
+        ):
             raise table.error(name, "this key above the first table, or another name")
         if not _NAME.fullmatch(name):
             raise table.error(name, "a name of letters, digits, _ and -", name)
-        if not table.text(name).strip():
-            raise table.error(name, "a shell command")
-    return {name: table.text(name) for name in table.values}
+    return {name: _command(table, name, may_have_port=key == "apps") for name in table.values}
+
+
+def _command(table: _Table, name: str, *, may_have_port: bool) -> str:
+    if may_have_port and isinstance(table.values[name], dict):
+        table, name = table.table(name), "command"
+        table.allow_only(("command", "port"))
+    if not table.text(name).strip():
+        raise table.error(name, "a shell command")
+    return table.text(name)
+
+
+def _fixed_port(apps: _Table, name: str) -> int:
+    if not isinstance(apps.values[name], dict):
+        return 0
+    port = apps.table(name).values.get("port")
+    if not isinstance(port, int) or not _is_port(str(port)):
+        raise apps.table(name).error("port", "the number of the port on which the app listens")
+    return port
 
 
 def _apps(top: _Table) -> list[App]:
     commands = _commands(top, "apps")
     one_copy = top.selection("one_copy", commands)
-    apps = [App(name, command, bool(_PORT.search(command)), name in one_copy) for name, command in commands.items()]
+    apps = []
+    for name, command in commands.items():
+        port = _fixed_port(top.table("apps"), name)
+        apps.append(App(name, command, bool(port or _PORT.search(command)), name in one_copy, port))
     for app in apps:
         if app.is_web_app and app.variable in _TAKEN_VARIABLES:
             raise top.table("apps").error(app.name, f"a name that does not replace ${app.variable}", app.name)

@@ -5,8 +5,8 @@ promising race. The other races follow, and then the faults.
 """
 
 import asyncio
-from collections import deque
-from collections.abc import Awaitable, Callable, Sequence, Set
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable, Hashable, Sequence, Set
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
@@ -18,7 +18,7 @@ from quorate.explore.experiment import Experiment
 from quorate.explore.oracle import Oracle
 from quorate.explore.runner import Runner
 from quorate.explore.selection import Selection
-from quorate.explore.verdict.findings import ExperimentOutcome, Result, Severity, Verdict, same_cause
+from quorate.explore.verdict.findings import ExperimentOutcome, Result, Severity, Verdict
 from quorate.explore.workload import Workload
 
 _START_PAYBACK: Final = 3
@@ -45,6 +45,8 @@ class Batch(NamedTuple):
     experiments: Sequence[Experiment]
     workloads: Sequence[Workload] = ()
     """The workloads from which the experiments were planned. The coverage report needs them."""
+    sources: Sequence["Source"] = ()
+    """The further experiments that can be planned now."""
 
 
 class Source(NamedTuple):
@@ -55,6 +57,8 @@ class Source(NamedTuple):
     subjects: Set[plan.Subject]
     """The parts of the application that its races may test."""
     has_faults: bool = False
+    is_pair: bool = False
+    """Whether it must first find data on which two recorded requests both work."""
 
 
 class _Entry(NamedTuple):
@@ -102,7 +106,10 @@ class Scheduler:
         self._suspicions: list[_Suspicion] = []
         self._unconfirmed: list[tuple[Examination, ExperimentOutcome]] = []
         self._prepared_sources = 0
+        self._shown_properties: set[Hashable] = set()
         self._raced: set[plan.Subject] = set()
+        self._pair_yields: Counter[bool] = Counter()
+        """The number of prepared pairs that have given races, and of those that have not."""
         self._work: dict[Runner, _Entry | Source] = {}
         """The present work of each busy runner."""
         self._runners: set[Runner] = set()
@@ -142,9 +149,10 @@ class Scheduler:
                 await self._changed.wait()  # A busy runner may still add experiments.
                 continue
             work = self._work[runner] = self._take(runner)
-            started_at, idle_before = now(), runner.deployment.clock.now
+            clock = runner.deployment.clock
+            started_at, idle_before = now(), clock.now - clock.skipped
             await (self._examine(runner, work) if isinstance(work, _Entry) else self._prepare(runner, work))
-            self._costs.append(_Cost(now() - started_at, runner.deployment.clock.now - idle_before))
+            self._costs.append(_Cost(now() - started_at, clock.now - clock.skipped - idle_before))
             del self._work[runner]
             self._changed.set()
         self._changed.set()
@@ -200,7 +208,10 @@ class Scheduler:
         if first_races:
             return _best(first_races, runner)
         covered = self._raced.union(*(work.subjects for work in self._work.values() if isinstance(work, Source)))
-        return next((source for source in self.sources if not source.subjects <= covered), None)
+        candidates = [source for source in self.sources if not source.subjects <= covered]
+        # Preparing a pair takes several runs. If most pairs give no race, begin with those of a request with itself.
+        avoids_pairs = self._pair_yields[False] > self._pair_yields[True]
+        return min(candidates, key=lambda source: avoids_pairs and source.is_pair, default=None)
 
     def _other_work(self, runner: Runner) -> _Entry | Source:
         """Return the most promising work. A runner stays with its recorded case, because that saves fault-free runs."""
@@ -228,13 +239,22 @@ class Scheduler:
             self._result.gaps.append(f"{source.name}: {error}")
             return
         self._prepared_sources += 1
+        if source.is_pair:
+            self._pair_yields[bool(batch and batch.experiments)] += 1
         if batch:
             self.add(batch)
+            self.sources.extendleft(batch.sources)
         self._report()
 
     async def _examine(self, runner: Runner, entry: _Entry) -> None:
+        tested = entry.experiment.kind.shared_property(entry.experiment)
+        if tested is not None and tested in self._shown_properties and not runner.settings.real_restarts:
+            self._add_equivalent(entry)
+            return
         examination = Examination(runner, entry.oracle, entry.experiment, self._limits.command, self._limits.is_known)
         outcome = await examination.attempt()
+        if outcome.verdict is Verdict.PASSED and all(action.succeeded for action in outcome.actions):
+            self._shown_properties.add(tested)
         self._skip_equivalent_kill(examination, outcome)
         if outcome.verdict is not Verdict.WRONG:
             self._add(examination, outcome)
@@ -276,7 +296,9 @@ class Scheduler:
         self._report()
 
     def _add_similar(self, examination: Examination, confirmed: ExperimentOutcome) -> None:
-        self._result.add(examination.verdict(), like=confirmed)
+        outcome = examination.verdict()
+        # The confirmation may have shown another cause or a milder result. That holds for this outcome too.
+        self._result.add(replace(outcome, cause=confirmed.cause, severity=max(outcome.severity, confirmed.severity)))
         self._report()
 
     def _skip_equivalent_kill(self, examination: Examination, outcome: ExperimentOutcome) -> None:
@@ -290,9 +312,12 @@ class Scheduler:
         has_ended = examination.stopped_at_fault and not any(action.succeeded for action in outcome.actions)
         if has_ended and profile.is_synchronous and not profile.recovering_apps and entry in self._queue:
             self._queue.remove(entry)
-            self._result.add(
-                replace(untried(kill, entry.oracle.case, self._limits.command), verdict=Verdict.EQUIVALENT)
-            )
+            self._add_equivalent(entry)
+
+    def _add_equivalent(self, entry: _Entry) -> None:
+        outcome = untried(entry.experiment, entry.oracle.case, self._limits.command)
+        self._result.add(replace(outcome, verdict=Verdict.EQUIVALENT))
+        self._report()
 
     def _report(self) -> None:
         findings = [found for found in self._result.findings if found.outcome.severity is Severity.DATA_LOSS]
@@ -316,4 +341,8 @@ def _entry_of(examination: Examination) -> _Entry:
 
 
 def _resembles(outcome: ExperimentOutcome, other: ExperimentOutcome) -> bool:
-    return same_cause(outcome, other) and (outcome.symptom, outcome.severity) == (other.symptom, other.severity)
+    def evidence(wrong: ExperimentOutcome) -> object:
+        # A confirmation can revise the cause. That must not carry over from a false success to an honest failure.
+        return wrong.cause.id, wrong.symptom, wrong.severity, all(action.succeeded for action in wrong.actions)
+
+    return evidence(outcome) == evidence(other)

@@ -8,10 +8,11 @@ assumption, because each kind of request is watched by itself.
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import Final
 
 from quorate.common import internal_errors
 from quorate.errors import QuorateError, UsageError
@@ -23,7 +24,8 @@ from quorate.explore.application.interface import Application
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.case import Case, LateWorkError, Profile
 from quorate.explore.events import SearchEvent, StageStarted
-from quorate.explore.learn import idle_work, survey, timers
+from quorate.explore.language import tr
+from quorate.explore.learn import idle_work, restarts, survey, timers
 from quorate.explore.oracle import Oracle
 from quorate.explore.recorded import archive
 from quorate.explore.recorded.cases import TrafficCases
@@ -34,11 +36,16 @@ from quorate.explore.scenario import Scenario
 from quorate.explore.scheduler import Batch, Limits, Scheduler, Source
 from quorate.explore.secrets import Secrets
 from quorate.explore.selection import Selection
+from quorate.explore.sources.senders import record_sources
 from quorate.explore.tasks import together
 from quorate.explore.verdict.findings import Result
 from quorate.explore.verdict.noise import Noise
 from quorate.explore.workload import AppTraits, Schedule
 from quorate.runtime.loop import log_failure
+
+_RECORDING_SHARE: Final = 1 / 3
+_REPLAY_SHARE: Final = 1 / 3
+"""The shares of the remaining budget that the recording and the first replays may take."""
 
 
 @dataclass(frozen=True)
@@ -63,6 +70,8 @@ class Options:
     recording: RecordedTraffic | None = None
     """Traffic that an earlier search has recorded."""
     settings: RunnerSettings = field(default_factory=RunnerSettings)
+    build: Callable[[], Awaitable[None]] | None = None
+    """Builds the application before the budget begins."""
 
 
 class Search:
@@ -76,10 +85,11 @@ class Search:
         self._emit = emit
         self._started_at = 0.0
         self._stacks: list[AsyncExitStack] = []
-        self._has_traffic = bool(scenario.traffic or options.records_user or options.recording)
+        self._has_traffic = bool(scenario.has_sources or options.records_user or options.recording)
         self._is_recording_user = False
         self._start_time = 0.0
         """The real seconds that the slowest deployment has needed for its schema and its apps."""
+        self._skips_silence = False
         self._apps: Mapping[str, AppTraits] = {}
 
     def end_recording(self) -> bool:
@@ -92,6 +102,10 @@ class Search:
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(log_failure)
         earlier_errors = internal_errors.total()
+        if self._options.build:
+            if self._scenario.build:
+                self._emit(StageStarted("building"))
+            await self._options.build()
         self._started_at = now()
         with internal_errors.counted(loop.call_soon_threadsafe):
             has_only_web_apps = all(app.is_web_app for app in self._scenario.apps)
@@ -115,8 +129,11 @@ class Search:
             async with self._within_budget():
                 runners = await self._start_runners(assumed)
                 profile = runners[0].profile
-                if traffic is None and scenario.traffic:
-                    traffic = await self._record_command(runners[0])
+                if traffic and not self._fits_schema(traffic, runners[0]):
+                    traffic = None
+                if traffic is None and scenario.has_sources:
+                    traffic = await self._record_command(runners)
+                await together(runner.write_archives() for runner in runners)
                 scheduler = Scheduler(runners[0], self.result, self._limits(), self._emit)
                 cases = await self._plan_traffic(traffic, runners, scheduler) if traffic else None
                 if scenario.actions:
@@ -147,10 +164,14 @@ class Search:
         totals = () if profile.is_synchronous else range(len(runners) + 1, self._options.runners + 1)
         await together([*map(scheduler.serve, runners), *map(serve_further_runner, totals)])
 
+    def _time_after(self, share: float) -> float:
+        """Return the time at which this share of the remaining budget has passed."""
+        return now() + share * (self._started_at + self._options.budget - now())
+
     def _limits(self) -> Limits:
         options = self._options
         if options.selection.shard_count > 1:
-            self.result.limits.append(f"The other {options.selection.shard_count - 1} shards.")
+            self.result.limits.append(tr("The other {count} shards.", count=options.selection.shard_count - 1))
         deadline = self._started_at + options.budget
         is_known = partial(known_findings.has, options.known)
         return Limits(deadline, options.selection, options.command, is_known, options.first_runners)
@@ -175,9 +196,11 @@ class Search:
         self._emit(StageStarted(f"starting {', '.join(app.name for app in self._scenario.apps)} (--jobs {count})"))
         deployments = await together(self._start_deployment(self._new_stack()) for _ in range(first))
         starting = [self._runner_for(deployment, assumed) for deployment in deployments]
+        self._skips_silence = deployments[0].can_skip_silence
         if self._starts_quickly:
             starting += [self._start_runner(assumed, self._new_stack()) for _ in range(count - first)]
-        runners = await together(starting)
+        # The first runner records the traffic, so it should be the one whose JVM then archives the classes in use.
+        runners = sorted(await together(starting), key=lambda runner: not runner.writes_archive)
         profile = assumed.with_idle_work(runner.profile for runner in runners)
         if any(runner.profile.is_synchronous != profile.is_synchronous for runner in runners):
             raise LateWorkError  # One runner has not learned the polls that another has seen.
@@ -188,7 +211,7 @@ class Search:
     @property
     def _starts_quickly(self) -> bool:
         """Whether a further runner can start in the time for which the first ones only watch for polls."""
-        return self._start_time <= waits.TIMER_WAIT
+        return not self._skips_silence and self._start_time <= waits.TIMER_WAIT
 
     async def _start_runner(self, assumed: Profile, stack: AsyncExitStack) -> Runner:
         return await self._runner_for(await self._start_deployment(stack), assumed)
@@ -223,14 +246,17 @@ class Search:
             await runners[0].watch_for_late_work()  # The work that seems to be missing may only be late.
             raise
         self._apps = surveyed.apps
+        learned = await restarts.learn(runners[0])
+        case.profile = replace(case.profile, restarts=learned)
         await timers.learn_housekeeping(runners, oracle.noise, surveyed)
         experiments = partial(plan.experiments, apps=surveyed.apps, races=self._scenario.races)
         scheduler.add(Batch(oracle, experiments(surveyed.workloads), surveyed.workloads))
         probe = timers.TimerProbe(oracle, surveyed)
 
-        async def probe_timers(actions: Schedule, runner: Runner) -> Batch | None:
-            workload = await probe.probe(runner, actions)
-            return Batch(oracle, experiments([*surveyed.workloads, workload]), [workload]) if workload else None
+        async def probe_timers(actions: Schedule, runner: Runner) -> Batch:
+            workloads = [workload] if (workload := await probe.probe(runner, actions)) else []
+            further = probe.stored_time_sources(actions, workload, experiments)
+            return Batch(oracle, experiments([*surveyed.workloads, *workloads]), workloads, further)
 
         if runners[0].can_pass_time and case.profile.recovering_apps:
             name = "Work that a timer starts. Set later = false to do without it. With a later clock"
@@ -240,10 +266,25 @@ class Search:
 
     # ---- Recorded traffic
 
-    async def _record_command(self, runner: Runner) -> RecordedTraffic:
+    def _fits_schema(self, traffic: RecordedTraffic, runner: Runner) -> bool:
+        """Return whether the saved data fits the tables. Raises UsageError if it does not, and cannot be replaced."""
+        if traffic.schema == runner.deployment.traffic.catalog.digest:
+            return True
+        if not self._scenario.has_sources:
+            raise UsageError("the tables have changed since the traffic was recorded; record again with --record")
+        self._emit(StageStarted("the tables have changed since the traffic was recorded, so it is recorded again"))
+        return False
+
+    async def _record_command(self, runners: list[Runner]) -> RecordedTraffic:
+        """Record on the first runner, and replace it in the list if the tests have dropped its tables."""
         self._emit(StageStarted("recording the traffic"))
+        runner = runners[0]
         recorder = Recorder(runner, self._note_request)
-        await recorder.record_command(self._scenario.traffic)
+        await record_sources(recorder, self._time_after(_RECORDING_SHARE))
+        if recorder.has_dropped_tables:
+            await runner.write_archives()
+            await runner.deployment.stop(*runner.deployment.running)
+            runners[0] = await self._start_runner(runner.profile, self._new_stack())
         return self._save(recorder)
 
     async def _record_user(self, assumed: Profile) -> RecordedTraffic:
@@ -255,7 +296,8 @@ class Search:
         def announce(environment: Mapping[str, str]) -> None:
             urls = [f"{app.name} at {environment[app.variable]}" for app in self._scenario.apps if app.is_web_app]
             self._is_recording_user = True
-            self._emit(StageStarted(f"recording {', '.join(urls)}\nUse it in a browser, then press Ctrl-C to search."))
+            self._emit(StageStarted(f"recording {', '.join(urls)}"))
+            self._emit(StageStarted("use it in a browser, then press Ctrl-C to search"))
 
         self._emit(StageStarted("starting the application"))
         async with AsyncExitStack() as stack:
@@ -269,7 +311,11 @@ class Search:
 
     def _save(self, recorder: Recorder) -> RecordedTraffic:
         traffic = classify(recorder.requests)
-        traffic = traffic._replace(gaps=recorder.gaps, limits=[*traffic.limits, *recorder.limits])
+        traffic = traffic._replace(
+            gaps=recorder.gaps,
+            limits=[*traffic.limits, *recorder.limits],
+            schema=recorder.deployment.traffic.catalog.digest,
+        )
         path = archive.default_path(self._scenario.path)
         try:
             archive.write(path, traffic)
@@ -294,9 +340,12 @@ class Search:
         if not self._options.selection.replay:
             self.result.gaps += traffic.gaps
         if traffic.bookkeeping:
-            self.result.not_compared.append(f"Data that even reading requests change: {', '.join(traffic.bookkeeping)}")
+            names = ", ".join(traffic.bookkeeping)
+            self.result.not_compared.append(
+                tr("Logs, and data that even reading requests change: {names}", names=names)
+            )
         cases = TrafficCases(traffic, runners, self._options.selection, self.result)
-        await cases.replay()
+        await cases.replay(self._time_after(_REPLAY_SHARE))
         self._apps = cases.apps
         scheduler.workloads += cases.workloads
         scheduler.sources.extend(cases.sources())

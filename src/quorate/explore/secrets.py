@@ -59,6 +59,9 @@ _LONG_HEX: Final = re.compile(r"[0-9a-fA-F]{32}")
 _ALTERNATION: Final = re.compile(r"[A-Za-z](?=\d)|\d(?=[A-Za-z])|[a-z](?=[A-Z](?![a-z]{2}))")
 _ALTERNATIONS_MIN: Final = 4
 """The number of switches between digits, lowercase and uppercase letters that marks a word as random."""
+_SECRET_CODE: Final = re.compile(rf"{_NAME}|auth|login", re.IGNORECASE)
+_STRING: Final = re.compile(r"""(?P<quote>["'])(?:\\.|(?!(?P=quote)).)+(?P=quote)""")
+_WORD: Final = re.compile(r"[\w.+/$-]+")
 _MULTIPART_FIELD: Final = re.compile(r'; name="([^"]+)"\r\n(?:[^\r]+\r\n)*\r\n([^\r]*)')
 _NO_SECRET: Final = re.compile(r"|true|false|null|none|-?\d{1,3}|<\w+>|[*?]+|\[\]|\{\}", re.IGNORECASE)
 _KNOWN_LENGTH_MIN: Final = 6
@@ -81,7 +84,14 @@ class Secrets:
         secrets = cls()
         secrets.learn_fields(os.environ)
         secrets.learn_fields(scenario.env)
-        commands = [scenario.schema, scenario.setup, scenario.check, scenario.traffic, *scenario.actions.values()]
+        commands = [
+            scenario.schema,
+            scenario.setup,
+            scenario.check,
+            scenario.traffic,
+            scenario.login,
+            *scenario.actions.values(),
+        ]
         secrets.learn_fields({"commands": "\n".join([*commands, *(app.command for app in scenario.apps)])})
         return secrets
 
@@ -134,6 +144,14 @@ class Secrets:
         for secret in sorted((known for known in self._known if known in text), key=lambda known: (-len(known), known)):
             text = text.replace(secret, MASK)
         return _LONG_WORD.sub(lambda found: MASK if _is_random(found[0]) else found[0], mask_credentials(text))
+
+    def mask_code(self, line: str) -> str:
+        """Mask a line of source code. If it mentions a secret or a login, none of its strings is shown."""
+        if _SECRET_CODE.search(line):
+            line = _STRING.sub(rf"\g<quote>{MASK}\g<quote>", line)
+            # Assignments are left alone now, because their right sides are expressions.
+            return _WORD.sub(lambda found: self.mask(found[0]), line)
+        return self.mask(line)
 
     def mask_field(self, name: str, value: str) -> str:
         """Return the masked value of a column, a parameter or a field, and remember its secrets."""

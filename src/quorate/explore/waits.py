@@ -45,7 +45,7 @@ timeout of httpx. A request that sleeps for longer is reported as not tested.
 CALLER_TIMEOUT: Final = 30.0
 """The silence after which an action's caller gives up. It is gunicorn's default timeout."""
 PAUSE_MAX: Final = 3.0
-"""The real seconds for which a pause continues after the competitor has ended, in addition to the apps' sleeps.
+"""The seconds, idle or not, for which a pause continues after the competitor has ended, besides the apps' sleeps.
 
 This gives the competitor's background work time to run. The value must stay well below the paused request's own
 timeout, which is often 10 s, because a timeout would look like a failure caused by the race.
@@ -58,8 +58,20 @@ LEASE: Final = 5 * 3600
 The longest default lease that we know is that of graphile-worker, which lasts four hours. Even if the clocks advance
 twice, less time passes than the 24 hours for which idempotency keys are usually kept.
 """
+EXPIRY_MIN: Final = 600
+"""The seconds by which a stored time must be ahead to count as an expiry, and not as the time of the write."""
 SLOW_TIMER: Final = 65.0
-"""The longest sleep of a scheduler for which experiments wait in real time. It covers a cron that ticks each minute."""
+"""The longest sleep of a scheduler for which experiments wait. It covers a cron that ticks each minute."""
+SKIP_MAX: Final = 0.25
+"""The longest silence that is skipped in one step.
+
+A step may coincide with bytes that are on their way through a proxy. To the app, it then looks like a delay this long.
+"""
+TIMER_STEP: Final = 2.5
+"""The seconds by which running clocks advance at a time to make slow timers fire.
+
+It is below the usual client timeouts, and gives a loop that sleeps for a second at a time more than 60 rounds.
+"""
 FAST_CLOCK: Final = 30
 """The factor by which the apps' clocks are sped up to make slow timers fire.
 

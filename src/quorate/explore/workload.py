@@ -1,10 +1,14 @@
 """The requests that an application sends during a task, in the form from which experiments are planned."""
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from quorate.explore.footprints import Footprint, stable_name, union
+from quorate.explore.language import tr
+from quorate.explore.services import traits_of
+from quorate.explore.services.traits import ServiceTraits
 from quorate.faults.protocols.sql_request import SqlRequest
 from quorate.faults.request import Request
 
@@ -15,7 +19,7 @@ _INCIDENTAL_SELECTORS: Final = ("client", "partition", "host")
 
 
 class Later(NamedTuple):
-    """A restart of the apps, during which time passes."""
+    """The passing of time. The apps are restarted if that can matter, and always if the clock does not move."""
 
     seconds: int = 0
     speed: int = 1
@@ -24,9 +28,19 @@ class Later(NamedTuple):
     """The seconds that the new processes may sleep before they begin to work."""
     until: frozenset["Point"] = frozenset()
     """The effects to wait for. Once all of them have occurred, the wait ends early."""
+    is_punctual: bool = False
+    """Whether the clock runs up to the stored time that is about ``seconds`` away, instead of jumping past it."""
+
+    @property
+    def moves_clock(self) -> bool:
+        return bool(self.seconds) or self.speed > 1
 
     def __str__(self) -> str:
-        return f"{self.seconds / 3600:.3g} hours later" if self.seconds else "a restart"
+        if 0 < self.seconds < 120:
+            return tr("{count} seconds later", count=self.seconds)
+        if 0 < self.seconds < 3600:
+            return tr("{count} minutes later", count=self.seconds // 60)
+        return tr("{count:.3g} hours later", count=self.seconds / 3600) if self.seconds else tr("a restart")
 
 
 Task = str | Later
@@ -54,17 +68,25 @@ class Point(NamedTuple):
                 resources.append(",".join(sorted(names)))
         statements = request.statements if isinstance(request, SqlRequest) else ()
         variant = {stable_name(name) for statement in statements if statement.tables for name in statement.names}
-        # A client sends a script's text once per connection or server, and then its hash. Both are the same step.
-        operation = request.operation.replace("EVALSHA", "EVAL")
+        operation = traits_of(service).stable_operation(request.operation)
         return cls(app, service, operation, " ".join(resources), " ".join(sorted(variant)))
 
     def __str__(self) -> str:
         return f"{self.app}: {self.service} {self.operation} {self.resources}".strip()
 
     @property
+    def names(self) -> set[str]:
+        """The tables, keys, topics and paths that the request names, in lower case."""
+        return {stable_name(name).lower() for name in re.split("[ ,]", self.resources) if name}
+
+    @property
+    def traits(self) -> ServiceTraits:
+        return traits_of(self.service)
+
+    @property
     def commits_offsets(self) -> bool:
         """Whether this is a Kafka consumer's offset commit, which clients send on a timer, long after the work."""
-        return self.operation == "OffsetCommit"
+        return self.operation in self.traits.offset_commits
 
 
 class Step(NamedTuple):
@@ -104,6 +126,11 @@ class Workload(NamedTuple):
     def is_timer(self) -> bool:
         """Whether the task is the passing of time, and not an action."""
         return isinstance(self.schedule[-1], Later)
+
+    @property
+    def is_punctual(self) -> bool:
+        task = self.schedule[-1]
+        return isinstance(task, Later) and task.is_punctual
 
     @property
     def effects(self) -> list[Step]:

@@ -33,9 +33,12 @@ class Process(NamedTuple):
 
 
 class Sender:
-    """The client at the other end of one connection."""
+    """The client at the other end of one connection. ``identity`` names its process, if that is known in advance."""
 
-    def __init__(self, adapter: AnyAdapter, connection: Connection, by_process: ProcessSessions) -> None:
+    def __init__(
+        self, adapter: AnyAdapter, connection: Connection, by_process: ProcessSessions, identity: str = ""
+    ) -> None:
+        self._identity = identity
         self.adapter = adapter
         self._addresses = connection.peer, connection.local
         self._by_process = by_process
@@ -50,9 +53,9 @@ class Sender:
 
     @cached_property
     def _of_process(self) -> Sessions:
-        if not (self.adapter.detached_sessions and self.process.pid):
+        if not (self.adapter.detached_sessions and (self._identity or self.process.pid)):
             return self._sessions
-        sessions = self._by_process.setdefault(self.process.identity, {})
+        sessions = self._by_process.setdefault(self._identity or self.process.identity, {})
         _trim(self._by_process, _PROCESSES_MAX)
         return sessions
 

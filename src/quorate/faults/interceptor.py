@@ -380,7 +380,7 @@ class Interceptor:
 
     def connected(self, connection: Connection) -> None:
         self._connection, self._state = connection, State.OPEN
-        self._sender = Sender(self.adapter, connection, self._sessions)
+        self._sender = Sender(self.adapter, connection, self._sessions, self._policy.only_client)
         self._handler.connected(self)
 
     def writing_paused(self) -> None:

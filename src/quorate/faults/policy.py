@@ -79,6 +79,8 @@ class FaultPolicy:
     """False while no request can get a fault. The server then gets each part of a request as soon as it arrives."""
     keeps_values = False
     """Whether each request gets a ``capture``, which may contain secrets."""
+    only_client = ""
+    """The name of the process that opens all connections, or "" if there may be several."""
 
     def arrived(self, exchange: Exchange) -> Fault | None:
         """Return the fault to inject before the server receives the request, or None."""

@@ -25,8 +25,8 @@ class SupervisorProcess:
     SIGHUP to an orphaned group that contains a stopped process.
     """
 
-    def __init__(self, description: ClusterDescription) -> None:
-        """Start the process. Any thread may do so."""
+    def __init__(self, description: ClusterDescription, variables: Mapping[str, str] | None = None) -> None:
+        """Start the process, with some extra environment variables for its servers. Any thread may do so."""
         if not description.data_dir:
             data_dir = os.path.join(tempfile.gettempdir(), f"quorate-testing-{os.urandom(8).hex()}")
             description = description._replace(data_dir=data_dir, temporary=True)
@@ -38,7 +38,8 @@ class SupervisorProcess:
         self._owner = os.getpid()
         self._errors = tempfile.TemporaryFile()  # noqa: SIM115
         modules = [type(producer).__module__ for producer in description.producers]
-        request = Request(modules, self._services, os.environ.copy(), self.data_dir if self._temporary else "")
+        environment = {**os.environ, **(variables or {})}
+        request = Request(modules, self._services, environment, self.data_dir if self._temporary else "")
         with tempfile.TemporaryFile() as file:
             pickle.dump(description, file)
             file.flush()
@@ -46,6 +47,7 @@ class SupervisorProcess:
             self._process = fork_client.start(request, file.fileno(), self._errors.fileno()) or subprocess.Popen(
                 launcher.python(launcher.SUPERVISOR, str(file.fileno()), str(self._owner), str(self._owner)),
                 bufsize=0,
+                env=environment,
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=self._errors,

@@ -15,7 +15,9 @@ pytestmark = [pytest.mark.compat, pytest.mark.skipif(CHROMIUM is None, reason="C
 
 
 def test_ctrl_c_begins_the_search_of_what_the_user_has_clicked(tmp_path: Path) -> None:
-    command = [*EXPLORE, str(with_traffic(tmp_path, "skip = ['POST /users']")), "--record", "--jobs=1"]
+    project = tmp_path / "project"  # The browser's profile has SQLite files, so it must be elsewhere.
+    project.mkdir()
+    command = [*EXPLORE, str(with_traffic(project, "skip = ['POST /users']")), "--record", "--jobs=1"]
     with subprocess.Popen(
         command,
         env=environment(SECRET="fixed"),
@@ -37,4 +39,4 @@ def test_ctrl_c_begins_the_search_of_what_the_user_has_clicked(tmp_path: Path) -
         finally:
             search.terminate()
     assert search.returncode == 1, output
-    assert "a concurrent update is lost or applied twice (note:1)" in output
+    assert "lost update: a write relies on a read that is out of date (note:1)" in output

@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import socket
 from pathlib import Path
 
 import pytest
@@ -12,11 +11,8 @@ from tests.support import macos
 from tests.support.processes import free_ports
 
 from quorate.explore.experiments.race import PAUSE
-from quorate.runtime.process import host_names
 
 pytestmark = pytest.mark.slow
-
-NAMES = ["store:6379"] if host_names.is_supported() else []
 
 
 def with_compose(folder: Path, services: str, keys: str = "") -> Path:
@@ -26,20 +22,14 @@ def with_compose(folder: Path, services: str, keys: str = "") -> Path:
     return scenario
 
 
+@pytest.mark.usefixtures("namespaces")
 def test_race_in_a_second_redis_is_found_through_its_published_port(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     services = f"cache: {{image: redis}}, store: {{image: redis, ports: ['{port}:6379']}}"
     scenario = with_compose(tmp_path, services, f"[env]\nREDIS_HOSTS = '127.0.0.1:{port}'")
-    output = explore(scenario, 1, replay(PAUSE, "redis SET count", competitor="go"))
+    output = explore(scenario, 1, replay(PAUSE, "redis SET count", competitor="go"), "--jobs=2")
     assert "store/count: value is 1, expected 2" in output
     assert "second web -> redis" in output
-
-
-def test_published_port_of_the_users_own_server_is_refused(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as own:
-        port = own.getsockname()[1]
-        scenario = with_compose(tmp_path, f"store: {{image: redis, ports: ['{port}:6379']}}")
-        assert f"compose.yaml: port {port}: " in explore(scenario, 2)
 
 
 def test_second_cluster_is_refused(tmp_path: Path) -> None:
@@ -47,12 +37,17 @@ def test_second_cluster_is_refused(tmp_path: Path) -> None:
     assert "one and two are in different clusters of zookeeper" in explore(scenario, 2)
 
 
-@pytest.mark.parametrize("address", ["$QUORATE_STORE_HOST:$QUORATE_STORE_PORT", *NAMES])
-def test_name_and_variables_of_a_member_lead_through_the_proxy(tmp_path: Path, address: str) -> None:
+@pytest.mark.usefixtures("namespaces")
+@pytest.mark.parametrize(
+    ("address", "options"), [("$QUORATE_STORE_HOST:$QUORATE_STORE_PORT", ["--host-network"]), ("store:6379", [])]
+)
+def test_name_and_variables_of_a_member_lead_through_the_proxy(
+    tmp_path: Path, address: str, options: list[str]
+) -> None:
     file = tmp_path / "other.yaml"
     file.write_text("services: {cache: {image: redis}, store: {image: redis}}")
     scenario = http_server(tmp_path, "count", f"{QUICK}[env]\nREDIS_HOSTS = '{address}'")
-    output = explore(scenario, 1, replay(PAUSE, "redis SET count", competitor="go"), f"--compose={file}")
+    output = explore(scenario, 1, replay(PAUSE, "redis SET count", competitor="go"), f"--compose={file}", *options)
     assert "store/count: value is 1, expected 2" in output
 
 

@@ -13,16 +13,15 @@ from urllib.parse import urlsplit
 import pymysql
 import pytest
 from pymysql.constants import CLIENT
-from tests.explore.integration.test_recipes import DIAGNOSES
 from tests.explore.integration.test_stores import changes
 from tests.explore.support.mysql_recipes import port_recipe
-from tests.explore.support.scenarios import explore
+from tests.explore.support.scenarios import EXPECTED_FINDINGS, explore, findings_of
 from tests.support import databases
 from tests.support.clusters import running_cluster
 
 from quorate.explore.footprints import Catalog, ForeignKey
-from quorate.explore.stores.mysql import MySqlStore
-from quorate.explore.stores.store import StoreBusyError
+from quorate.explore.services.mysql.store import MySqlStore
+from quorate.explore.services.store import StoreBusyError
 from quorate.testing import Cluster
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(1200)]
@@ -107,15 +106,18 @@ def test_open_transaction_makes_the_store_busy_and_loses_no_trigger(url: str) ->
                 pytest.raises(StoreBusyError),
             ):
                 await store.restore(saved)
-            execute(url, "XA START 'left'; DELETE FROM `Users`; XA END 'left'; XA PREPARE 'left'").close()
+            owner = execute(url, "XA START 'left'; DELETE FROM `Users`; XA END 'left'; XA PREPARE 'left'")
+            asyncio.get_running_loop().call_later(0.3, owner.close)  # A busy server notices a killed client this late.
             await store.restore(saved)
             assert await store.save() == saved
             return await store.catalog()
         finally:
             await store.close()
 
-    assert asyncio.run(run()) == Catalog(
-        frozenset(), frozenset(["Users"]), (ForeignKey("history", "Users", cascades=True),)
+    catalog = asyncio.run(run())
+    assert "stock amount int" in catalog.columns
+    assert catalog == Catalog(
+        frozenset(), frozenset(["Users"]), (ForeignKey("history", "Users", cascades=True),), columns=catalog.columns
     )
 
 
@@ -124,13 +126,18 @@ def test_open_transaction_makes_the_store_busy_and_loses_no_trigger(url: str) ->
     [
         pytest.param(*case, marks=() if case == ("mariadb", "sql_check_then_act", False) else pytest.mark.soak)
         for case in product(
-            ["mysql", "mariadb"], [name for name in DIAGNOSES if name.startswith("sql_")], [False, True]
+            ["mysql", "mariadb"],
+            [name for name in EXPECTED_FINDINGS["recipes"] if name.startswith("sql_")],
+            [False, True],
         )
     ],
 )
 def test_recipe_has_the_same_verdict_as_on_postgres(tmp_path: Path, service: str, name: str, fixed: bool) -> None:
-    output = explore(port_recipe(name, tmp_path, service), 0 if fixed else 1, "--jobs=1", FIXED=str(int(fixed)))
-    assert re.findall(r"FINDING \d+: (.*?) \(", output) == ([] if fixed else [DIAGNOSES[name].title])
+    scenario = port_recipe(name, tmp_path, service)
+    if fixed:
+        explore(scenario, 0, "--jobs=1", FIXED="1")
+    else:
+        assert findings_of(scenario, "--jobs=1", FIXED="0") == EXPECTED_FINDINGS["recipes"][name]
 
 
 def test_transaction_on_myisam_can_be_left_half_done(tmp_path: Path) -> None:

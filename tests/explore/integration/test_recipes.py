@@ -8,78 +8,58 @@ from collections.abc import Collection
 from pathlib import Path
 
 import pytest
-from tests.explore.support.scenarios import explore
+from tests.explore.support.scenarios import EXPECTED_FINDINGS, explore, findings_of
 from tests.support import snippets
 from tests.support.databases import why_no_postgres
 from tests.support.processes import ROOT
 
-from quorate.explore.verdict.advice import Diagnosis
-from quorate.runtime.process import faketime
+from quorate.explore.verdict.advice import ADVICE
 
 RECIPES = ROOT / "examples/recipes"
 PAGE = snippets.DOCS / "testing/recipes.md"
-DIAGNOSES = {
-    "consul_applied_twice": Diagnosis.WRONG_VALUE,
-    "guide_consumer": Diagnosis.DUPLICATE,
-    "guide_locks": Diagnosis.CHECK_THEN_ACT,
-    "guide_optimistic": Diagnosis.CHECK_THEN_ACT,
-    "guide_outbox": Diagnosis.LOST_MESSAGE,
-    "guide_transactions": Diagnosis.PARTIAL,
-    "kafka_commit_timed_out": Diagnosis.DUPLICATE,
-    "kafka_duplicate_after_retry": Diagnosis.FAILED_CHECK,
-    "kafka_early_commit": Diagnosis.LOST_MESSAGE,
-    "kafka_ignored_error": Diagnosis.LOST_MESSAGE,
-    "kafka_offset_ahead_of_work": Diagnosis.LOST_WORK,
-    "kafka_processed_twice": Diagnosis.WRONG_VALUE,
-    "redis_applied_twice": Diagnosis.WRONG_VALUE,
-    "redis_job_between_lists": Diagnosis.LOST_MESSAGE,
-    "sql_check_then_act": Diagnosis.CHECK_THEN_ACT,
-    "sql_commit_taken_for_failure": Diagnosis.WRONG_VALUE,
-    "sql_stale_row_saved": Diagnosis.LOST_UPDATE,
-    "zookeeper_lock_left_behind": Diagnosis.LOST_WORK,
-    "zookeeper_lost_create": Diagnosis.DUPLICATE,
-    "zookeeper_lost_lock": Diagnosis.LOST_UPDATE,
-    "zookeeper_own_lock": Diagnosis.LOST_WORK,
-}
+EXPECTED = EXPECTED_FINDINGS["recipes"]
+SLOW_BUGS = ("framework_django", "framework_sqlalchemy", "zookeeper_lock_left_behind", "kafka_processed_twice")
+SLOW_FIXES = (*SLOW_BUGS, "guide_outbox")
+"""The searches that only ``make soak`` runs. CI has a quicker one with the same mechanisms."""
 NO_RACES = "races = false\n"
 SCENARIOS = sorted(RECIPES.glob("*.toml"))
 
 pytestmark = pytest.mark.timeout(1200)
 
 
-def each_recipe(*, in_ci: Collection[str]) -> pytest.MarkDecorator:
-    """Parametrize a test with all scenarios. Only the tier ``compat`` installs the programs that they run."""
-    cases = [
-        pytest.param(path, id=path.stem, marks=pytest.mark.compat if path.stem in in_ci else pytest.mark.soak)
-        for path in SCENARIOS
-    ]
+def each_recipe(slow: Collection[str]) -> pytest.MarkDecorator:
+    cases = [pytest.param(path, id=path.stem, marks=[pytest.mark.soak] * (path.stem in slow)) for path in SCENARIOS]
     return pytest.mark.parametrize("scenario", cases)
 
 
-def search(scenario: Path, *, fixed: bool) -> str:
-    """Return the output of a search, which must have a finding unless the program is fixed."""
+def require_tools(scenario: Path) -> None:
     text = scenario.read_text()
     keys = tomllib.loads(text)
     missing = [tool for tool in ("psql", "curl", "kcat", "redis-cli") if tool in text and not shutil.which(tool)]
+    if keys.get("later", True) and not shutil.which("cc"):
+        missing.append("a C compiler")
     if "postgres" in keys["services"] and why_no_postgres():
         missing.append("PostgreSQL")
-    if keys.get("later", True) and not faketime.find_library():
-        missing.append("libfaketime")
     if missing:
         pytest.skip(f"needs {', '.join(missing)}: scripts/deps/install compat")
-    return explore(scenario, 0 if fixed else 1, "--jobs=2", FIXED=str(int(fixed)))
 
 
-@each_recipe(in_ci=["kafka_ignored_error", "redis_applied_twice", "sql_check_then_act"])
-def test_a_bug_is_one_finding_with_the_right_advice(scenario: Path) -> None:
-    output = search(scenario, fixed=False)
-    assert output.count("FINDING") == 1, output
-    assert f"FINDING 1: {DIAGNOSES[scenario.stem].title}" in output
+def search_fix(scenario: Path) -> None:
+    require_tools(scenario)
+    assert "incomplete" not in explore(scenario, 0, "--jobs=1", FIXED="1")
 
 
-@each_recipe(in_ci=["redis_applied_twice"])
+@pytest.mark.compat
+@each_recipe(SLOW_BUGS)
+def test_a_bug_has_its_anomaly_its_rank_and_its_line(scenario: Path) -> None:
+    require_tools(scenario)
+    assert findings_of(scenario, "--jobs=1", FIXED="0") == EXPECTED[scenario.stem]
+
+
+@pytest.mark.compat
+@each_recipe(SLOW_FIXES)
 def test_a_fix_passes_every_fault(scenario: Path) -> None:
-    assert "incomplete" not in search(scenario, fixed=True)
+    search_fix(scenario)
 
 
 @pytest.mark.soak
@@ -88,7 +68,7 @@ def test_a_fix_passes_the_races_that_its_scenario_turns_off(tmp_path: Path, name
     shutil.copytree(RECIPES, tmp_path, dirs_exist_ok=True)
     scenario = tmp_path / name
     scenario.write_text(scenario.read_text().replace(NO_RACES, ""))
-    assert "incomplete" not in search(scenario, fixed=True)
+    search_fix(scenario)
 
 
 def has_lines(program: Path, code: str) -> bool:
@@ -99,14 +79,22 @@ def has_lines(program: Path, code: str) -> bool:
 
 def test_each_recipe_shows_lines_of_its_program() -> None:
     for section in PAGE.read_text().split("\n## ")[1:]:
-        introduction, code, _ = re.split(r"```\w*", section)
-        (name,) = re.findall(r"examples/recipes/(\w+\.py)", introduction)
-        assert has_lines(RECIPES / name, code), name
+        parts = re.split(r"```\w*", section)
+        for introduction, code in zip(parts[::2], parts[1::2], strict=False):
+            (name,) = re.findall(r"examples/recipes/([\w/]+\.(?:py|java))", introduction)
+            assert has_lines(RECIPES / name, code), name
 
 
-def test_each_scenario_has_a_diagnosis_and_a_page() -> None:
-    assert [path.stem for path in SCENARIOS] == list(DIAGNOSES)
-    assert [name for name in DIAGNOSES if not name.startswith("guide_") and name not in PAGE.read_text()] == []
+def test_each_program_has_its_findings_and_a_page() -> None:
+    assert [*(path.stem for path in SCENARIOS), "spring/explore", "spring/schedulers"] == list(EXPECTED)
+    programs = [path.stem for path in (*SCENARIOS, *RECIPES.glob("spring/src/**/*.java"))]
+    assert [name for name in programs if not name.startswith("guide_") and name not in PAGE.read_text()] == []
+
+
+def test_each_advice_links_to_a_recipe_that_exists() -> None:
+    headings = re.findall(r"^## (.*)", PAGE.read_text(), re.MULTILINE)
+    anchors = {"", *(re.sub(r"\W+", "-", heading.lower()) for heading in headings)}
+    assert {advice.recipe for advice in ADVICE.values()} <= anchors
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,14 @@
 """Searches of the requests that an API test suite sends."""
 
 import re
+import shutil
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
-from tests.explore.support.scenarios import explore, with_traffic
+from tests.explore.support.scenarios import QUICK, explore, with_traffic
+from tests.support.processes import ROOT
 
 from quorate.runtime.process import faketime
 
@@ -14,13 +18,14 @@ pytestmark = pytest.mark.slow
 def test_a_race_between_two_tests_is_found_accepted_and_replayed(tmp_path: Path) -> None:
     scenario, baseline = with_traffic(tmp_path), f"--baseline={tmp_path}/known.txt"
     output = explore(scenario, 0, "--jobs=2", baseline, "--update-baseline", SECRET="fixed")
-    assert re.findall(r"FINDING \d", output) == ["FINDING 1"]
+    # The program is outside the scenario's folder, so no source line shows that both routes share their code.
+    assert re.findall(r"FINDING \d", output) == ["FINDING 1", "FINDING 2"]
     assert (
         "race of POST /notes/{id}/pin and POST /notes/{id}/star | changed note:*.value.pin"
         in (tmp_path / "known.txt").read_text()
     )
 
-    (replay,) = re.findall(r"--replay (\S+)", output)
+    replay, _ = re.findall(r"--replay (\S+)", output)
     with_traffic(tmp_path, "traffic = 'false'")
     assert "1 known" in explore(scenario, 0, f"--replay={replay}", baseline, SECRET="fixed")
 
@@ -35,6 +40,29 @@ def test_failed_traffic_a_new_secret_and_a_call_to_itself_are_explained(tmp_path
 
 def test_traffic_that_never_arrives_is_not_a_pass(tmp_path: Path) -> None:
     assert "traffic sent no request to $WEB" in explore(with_traffic(tmp_path, "traffic = 'true'"), 3, "--jobs=1")
+
+
+@pytest.mark.parametrize("reads", ["", "1"], ids=["without our server", "reading from our server"])
+def test_a_request_that_writes_elsewhere_is_not_replayed(tmp_path: Path, reads: str) -> None:
+    assert "$REDIS_URL" in explore(with_traffic(tmp_path, "traffic = '@ test /file'"), 3, "--jobs=1", READS=reads)
+    assert (tmp_path / "own-data.txt").read_text() == "x"
+
+
+@pytest.mark.usefixtures("namespaces")
+def test_writes_to_a_cache_do_not_excuse_those_to_sqlite(tmp_path: Path) -> None:
+    scenario = with_traffic(tmp_path, "traffic = '@ test /sqlite'")
+    assert "keep data in the new SQLite file own.sqlite3" in explore(scenario, 3, "--jobs=1")
+    assert "own.sqlite3 is read-only" in explore(scenario, 3, "--jobs=1")
+    assert "own.sqlite3 has changed" in explore(scenario, 3, "--jobs=1", "--host-network")
+    with closing(sqlite3.connect(tmp_path / "own.sqlite3")) as own:
+        assert own.execute("select count(*) from notes").fetchone() == (2,)
+
+
+@pytest.mark.soak
+def test_a_recording_that_the_budget_ends_is_searched(tmp_path: Path) -> None:
+    scenario = with_traffic(tmp_path, "traffic = '@ test; sleep 3600'")
+    output = " ".join(explore(scenario, 1, "--jobs=1", "--budget=60s", SECRET="fixed").split())
+    assert "took a third of the budget" in output
 
 
 @pytest.mark.soak
@@ -72,3 +100,18 @@ def test_the_shards_together_run_each_experiment_once(tmp_path: Path) -> None:
         return sum(map(int, re.findall(r"from (\d+) races? and (\d+) fault", output)[0]))
 
     assert experiments("1/2") + experiments("2/2") == experiments("1/1")
+
+
+@pytest.mark.compat
+def test_a_recording_that_lacks_a_new_column_is_replaced(tmp_path: Path) -> None:
+    shutil.copytree(ROOT / "examples/recipes", tmp_path, dirs_exist_ok=True, ignore=shutil.ignore_patterns("spring"))
+    scenario = tmp_path / "explore.toml"
+    text = f"""services = ["postgres"]\n{QUICK}traffic = "curl -fsS -XPOST $WEB/book"
+        schema = 'psql -c "CREATE TABLE hall (free int); INSERT INTO hall VALUES (1)"'
+        apps.web = "python sql_check_then_act.py $PORT"
+    """
+    scenario.write_text(text)
+    explore(scenario, 1, "--jobs=1")
+    scenario.write_text(text.replace("free int", "free int, version int NOT NULL").replace("(1)", "(1, 0)"))
+    recording = f"--recording={tmp_path}/.quorate-recordings/explore.recording"
+    assert "it is recorded again" in explore(scenario, 0, "--jobs=1", recording, FIXED="1")

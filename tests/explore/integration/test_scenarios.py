@@ -1,6 +1,7 @@
 """``quorate explore`` in real processes: a bug of each kind, bad input, and the clean-up."""
 
 import json
+import re
 import signal
 import socket
 import subprocess
@@ -49,13 +50,15 @@ def test_the_pop_with_the_job_gets_the_fault_and_computing_is_not_idle(tmp_path:
     output = explore(worker(tmp_path, "compute"), 1, replay(LOST_RESPONSE, "redis BRPOP jobs"))
     assert "lost response at web: redis BRPOP jobs" in output
     assert "missing Redis key done" in output
-    assert "did not move their clock" in output
+    assert "did not move the clocks" in output
 
 
-@pytest.mark.parametrize(("accepted", "status"), [("missing bob", 0), ("missing carol", 1)])
-def test_accept_covers_only_its_own_difference(tmp_path: Path, accepted: str, status: int) -> None:
-    scenario = server(tmp_path, "transfer", f"{SERIAL}accept = ['{accepted}']")
-    assert ("1 wrong" if status else "1 accepted") in explore(scenario, status, replay(REFUSAL, "redis SET bob"))
+def test_accept_covers_only_its_own_finding(tmp_path: Path) -> None:
+    refusal = replay(REFUSAL, "redis SET bob")
+    (accept,) = re.findall("accept = .*", explore(server(tmp_path, "transfer"), 1, refusal, "--lang=zh"))
+    assert "1 accepted" in explore(server(tmp_path, "transfer", SERIAL + accept), 0, refusal)
+    other_cause = re.sub(r"#\w+", "#000000", accept)
+    assert "1 wrong" in explore(server(tmp_path, "transfer", SERIAL + other_cause), 1, refusal)
 
 
 def test_a_budget_that_ends_during_the_start_is_no_pass(tmp_path: Path) -> None:
@@ -119,7 +122,7 @@ def test_a_connection_to_the_users_own_server_needs_permission(tmp_path: Path, i
     with socket.create_server(("127.0.0.1", 0)) as own:
         port = own.getsockname()[1]
         scenario = server(tmp_path, "mirror", SERIAL + (f"outside = ['*:{port}']" if is_allowed else ""))
-        output = explore(scenario, 0 if is_allowed else 3, "--jobs=1", MIRROR=str(port))
+        output = explore(scenario, 0 if is_allowed else 3, "--jobs=1", "--host-network", MIRROR=str(port))
     assert is_allowed or f"not searched: apps.web is connected to 127.0.0.1:{port}" in output
 
 

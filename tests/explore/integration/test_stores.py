@@ -17,13 +17,13 @@ from tests.support.limits import TIMEOUT_S
 
 from quorate.explore.footprints import ForeignKey
 from quorate.explore.reports.text import describe
-from quorate.explore.stores.consul import ConsulStore
-from quorate.explore.stores.kafka import KafkaStore
-from quorate.explore.stores.postgres import PostgresStore
-from quorate.explore.stores.redis import RedisStore
-from quorate.explore.stores.store import SqlStore, Store, StoreBusyError
-from quorate.explore.stores.store_set import PlacedStore, StoreSet
-from quorate.explore.stores.zookeeper import ZooKeeperStore
+from quorate.explore.services.consul import ConsulStore
+from quorate.explore.services.kafka import KafkaStore
+from quorate.explore.services.postgres.store import PostgresStore
+from quorate.explore.services.redis import RedisStore
+from quorate.explore.services.store import SqlStore, Store, StoreBusyError
+from quorate.explore.services.store_set import PlacedStore, StoreSet
+from quorate.explore.services.zookeeper import ZooKeeperStore
 from quorate.explore.verdict.comparison import changes_between
 from quorate.explore.verdict.noise import Noise
 from quorate.testing import Cluster, Kafka, Registry, ZooKeeper

@@ -1,11 +1,16 @@
 """The search reaches the work of workers and timers, and says so if it has not tested that work."""
 
+from contextlib import suppress
+from functools import partial
 from itertools import count
 from pathlib import Path
 
+import pytest
 from tests.explore.support import programs
 from tests.explore.support.programs import Process
 from tests.explore.support.simulation import Program, Simulation
+
+from quorate.explore.verdict.findings import Verdict
 
 REMINDERS = Program({"remind": programs.remind_later})
 
@@ -13,14 +18,16 @@ REMINDERS = Program({"remind": programs.remind_later})
 def test_a_write_that_a_timer_sends_only_sometimes_is_a_gap(tmp_path: Path) -> None:
     runs = count()
 
-    async def remind_once(process: Process) -> None:
+    async def remind_sometimes(process: Process) -> None:
         due = await process.get("due")
         if due and float(due) <= process.time():
             await process.take("due")
-            if not next(runs):
+            if next(runs) % 2:
                 await process.increment("reminders")
 
-    result = Simulation({"web": REMINDERS, "worker": programs.polling(remind_once)}, "quiet = 0.6").search(tmp_path)
+    result = Simulation({"web": REMINDERS, "worker": programs.polling(remind_sometimes)}, "quiet = 0.6").search(
+        tmp_path
+    )
     assert result.gaps == [
         "The write of a timer at worker: redis INCR reminders, because only one of two fault-free runs has sent it."
     ]
@@ -41,3 +48,102 @@ def test_a_frozen_second_copy_saves_starts_and_changes_no_verdict(tmp_path: Path
     assert verdicts[0] == verdicts[1]
     assert results[0].findings
     assert freezing.starts["web"] < restarting.starts["web"]
+
+
+def test_the_report_names_the_app_whose_clock_cannot_be_moved(tmp_path: Path) -> None:
+    worker = programs.polling(programs.ship_under_lease)._replace(follows_clock=False)
+    result = Simulation({"web": Program({"order": programs.enqueue}), "worker": worker}).search(tmp_path)
+    recovery = result.findings[0].outcome.recovery
+    assert "minutes away" in recovery
+    assert "could not move the clock of worker" in recovery
+    assert "may still repair the data" in recovery
+    assert "hours later" not in recovery
+    assert any(limit.startswith("Timers of worker") for limit in result.limits)
+
+
+def test_a_silent_worker_whose_clock_cannot_be_moved_is_a_gap(tmp_path: Path) -> None:
+    worker = programs.polling(programs.send_due_reminder)._replace(follows_clock=False)
+    result = Simulation({"web": REMINDERS, "worker": worker}).search(tmp_path)
+    assert [gap.partition(",")[0] for gap in result.gaps] == ["The background work of worker"]
+
+
+@pytest.mark.parametrize("is_recorded", [False, True])
+@pytest.mark.parametrize("claims_job", [False, True])
+def test_a_scheduler_that_drops_overdue_jobs_is_tested_at_the_stored_time(
+    tmp_path: Path, is_recorded: bool, claims_job: bool
+) -> None:
+    async def run_if_due(process: Process) -> float:
+        """Return the seconds until the next job."""
+        due = await process.get("due")
+        delay = float(due) - process.time() if due else 3600
+        if delay <= 0:
+            is_own = not claims_job or await process.take("due")
+            if is_own and delay > -1:
+                await process.increment("reminders")
+            await process.take("due")
+        return delay
+
+    async def schedule(process: Process) -> None:
+        await process.get("due")  # A pause here would precede the stored time.
+        while True:
+            with suppress(ConnectionError):
+                await process.sleep(max(0.01, await run_if_due(process)))
+
+    result = Simulation({"web": REMINDERS._replace(background=schedule)}, is_recorded=is_recorded).search(tmp_path)
+    races = [outcome for outcome in result.outcomes if outcome.race and outcome.point == "web: redis INCR reminders"]
+    assert result.is_complete
+    assert (races[0].when, races[0].verdict) == ("10 minutes later", Verdict.PASSED if claims_job else Verdict.WRONG)
+    assert all(outcome.symptom == "changed reminders.value" for outcome in result.having(Verdict.WRONG) if outcome.race)
+
+
+def test_an_earlier_stored_time_does_not_hide_the_job(tmp_path: Path) -> None:
+    async def remind(process: Process) -> None:
+        await process.set(editable_until=process.time() + 300, due=process.time() + 600)
+
+    async def send_if_on_time(process: Process) -> None:
+        due = await process.get("due")
+        if due and due != "done" and 0 <= process.time() - float(due) < 30:
+            sent = int(await process.get("reminders") or 0)
+            await process.set(due="done", reminders=sent + 1)
+
+    result = Simulation({"web": Program({"remind": remind}), "worker": programs.polling(send_if_on_time)}).search(
+        tmp_path
+    )
+    assert [str(found.outcome) for found in result.findings] == [
+        "pause at worker: redis GET reminders (remind) 10 minutes later"
+    ]
+
+
+def test_a_worker_is_not_accused_of_a_deadline_that_the_search_made_it_miss(tmp_path: Path) -> None:
+    async def send_under_lease(process: Process) -> None:
+        due = await process.get("due")
+        is_on_time = due and due != "done" and 0 <= process.time() - float(due) < 3600
+        if is_on_time and float(await process.get("lease") or 0) < process.time():
+            await process.set(lease=process.time() + 60)
+            await process.set(due="done", lease=0, reminder="sent")
+
+    result = Simulation({"web": REMINDERS, "worker": programs.polling(send_under_lease)}).search(tmp_path)
+    assert any(outcome.when == "10 minutes later" for outcome in result.outcomes)
+    assert result.is_complete
+    assert not result.findings
+
+
+def test_the_search_waits_for_a_short_lease_if_the_clock_cannot_be_moved(tmp_path: Path) -> None:
+    worker = programs.polling(partial(programs.ship_under_lease, lease=45))._replace(follows_clock=False)
+    result = Simulation({"web": Program({"order": programs.enqueue}), "worker": worker}).search(tmp_path)
+    assert Verdict.RECOVERED in {outcome.verdict for outcome in result.outcomes}
+    assert not result.findings
+
+
+def test_a_standby_that_stays_silent_at_the_stored_time_has_passed(tmp_path: Path) -> None:
+    async def schedule_if_leader(process: Process) -> None:
+        while process.is_first_copy:
+            with suppress(ConnectionError):
+                due = await process.get("due")
+                delay = float(due) - process.time() if due else 3600
+                if delay <= 0 and await process.take("due") and delay > -1:
+                    await process.increment("reminders")
+            await process.sleep(max(0.01, delay))
+
+    result = Simulation({"web": REMINDERS._replace(background=schedule_if_leader)}).search(tmp_path)
+    assert {outcome.verdict for outcome in result.outcomes if outcome.when == "10 minutes later"} == {Verdict.PASSED}

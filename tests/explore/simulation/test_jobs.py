@@ -25,8 +25,8 @@ def test_a_further_runner_starts_only_if_it_pays(
         await programs.enqueue(process)
 
     web = Program({"order": order}, start_time=start_time)
-    simulation = Simulation(
-        {"web": web, "worker": programs.polling(programs.take_then_ship, interval)}, "later = false"
-    )
+    # The worker's silence cannot be skipped, so the runs wait for it.
+    worker = programs.polling(programs.take_then_ship, interval)._replace(follows_clock=False)
+    simulation = Simulation({"web": web, "worker": worker}, "later = false")
     assert simulation.search(tmp_path, jobs=2, processors=1, budget=budget).outcomes
     assert simulation.deployments == deployments

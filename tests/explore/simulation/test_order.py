@@ -18,8 +18,7 @@ async def book(process: Process) -> None:
 def test_every_route_and_timer_gets_a_race_before_any_gets_a_second(tmp_path: Path, is_recorded: bool) -> None:
     routes = {"book": book, "change": book, "upgrade": book, "remind": programs.remind_later}
     apps = {"web": Program(routes), "worker": programs.polling(programs.send_due_reminder)}
-    result = Simulation(apps, "quiet = 0.6", is_recorded).search(tmp_path, budget=150)
-    assert result.untried
+    result = Simulation(apps, "quiet = 0.6", is_recorded).search(tmp_path)
     at_timer = [outcome.point for outcome in result.outcomes].index("worker: redis INCR reminders")
     tested: set[str] = set()
     for outcome in result.outcomes[:at_timer]:

@@ -34,7 +34,7 @@ def trained(
     """Return a checker that has learned from fault-free runs, and from the data before and after a ``restart``."""
     noise = Noise(ignore)
     noise.learn_seed(seed)
-    for actions, data in runs:
+    for actions, data, _ in runs:
         responses = [action.response for action in actions if action.response]
         noise.learn(tuple(action.name for action in actions), [*data, *responses])
     if restart:

@@ -55,11 +55,11 @@ async def take_then_ship(process: Process) -> None:
         await process.set(parcel="shipped")
 
 
-async def ship_under_lease(process: Process) -> None:
-    """Take over a job ten minutes after another worker has claimed it."""
+async def ship_under_lease(process: Process, lease: float = 600) -> None:
+    """Take over a job ``lease`` seconds after another worker has claimed it."""
     job = await process.get("job")
     if job == "waiting" or (job and job != "done" and float(job) < process.time()):
-        await process.set(job=process.time() + 600)
+        await process.set(job=process.time() + lease)
         await process.set(job="done", parcel="shipped")
 
 

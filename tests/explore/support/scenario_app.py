@@ -238,6 +238,20 @@ def serve_http(handler: str, port: str) -> None:
                     connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
 
 
+def serve_with_schedule(port: str) -> None:
+    """Finish a transfer at a start, but at most once an hour. Keep the latest time in a file, as Celery beat does."""
+    path = f"{os.environ['SCRATCH']}/last-run"
+    is_half_done = call("GET", "alice") and not call("GET", "bob")
+    with open(path, "a+") as file:
+        file.seek(0)
+        last_run = max(map(float, file), default=None)
+        if last_run is None or time.time() > last_run + 3600:
+            print(time.time(), file=file)
+            if is_half_done:
+                transfer()
+    serve_http("transfer", port)
+
+
 def post() -> None:
     ask("POST / HTTP/1.1\r\nHost: web\r\n\r\n")
 

@@ -1,19 +1,34 @@
 """Writes and runs scenarios for ``scenario_app``."""
 
+import json
 import os
 import subprocess
 import sys
+import tempfile
+import tomllib
+from functools import cache
 from pathlib import Path
 
 from tests.support.processes import PACKAGES, ROOT
 
 from quorate.explore.experiment import Experiment, ExperimentKind
 from quorate.explore.footprints import Footprint
+from quorate.explore.network.namespaces import Namespaces
 from quorate.explore.workload import Point, Schedule, Step
 
 EXPLORE = (sys.executable, "-m", "quorate", "explore")
 QUICK = "quiet = 0.2\nlater = false\n"
 SERIAL = QUICK + "races = false\n"
+
+
+@cache
+def has_namespaces() -> bool:
+    with tempfile.TemporaryDirectory() as folder:
+        try:
+            Namespaces(Path(folder)).close()
+        except OSError:
+            return False
+    return True
 
 
 def environment(**variables: str) -> dict[str, str]:
@@ -58,7 +73,9 @@ def replay(kind: ExperimentKind, request: str, *, competitor: str = "", schedule
 def explore(scenario: Path, status: int, *options: str, **variables: str) -> str:
     """Return the output of a search that must exit with ``status``."""
     command = [*EXPLORE, str(scenario), *options]
-    done = subprocess.run(command, env=environment(**variables), capture_output=True, text=True)
+    done = subprocess.run(
+        command, env=environment(**variables), stdin=subprocess.DEVNULL, capture_output=True, text=True
+    )
     output = done.stderr + done.stdout
     assert done.returncode == status, output
     assert "Traceback" not in done.stderr, output
@@ -71,3 +88,19 @@ def with_traffic(folder: Path, keys: str = "traffic = '@ test'", apps: str = "")
     path = folder / "explore.toml"
     path.write_text(text.replace("@", f'python -I "{ROOT}/tests/explore/support/traffic_app.py"'))
     return path
+
+
+EXPECTED_FINDINGS = tomllib.loads(Path(__file__).with_name("expected_findings.toml").read_text())
+
+
+def findings_of(scenario: Path, *options: str, **variables: str) -> list[str]:
+    """Search a program with bugs, and return its findings in the form of ``EXPECTED_FINDINGS``."""
+    with tempfile.TemporaryDirectory() as folder:
+        report = Path(folder, "report.json")
+        print(explore(scenario, 1, f"--json={report}", *options, **variables))  # noqa: T201
+        findings = json.loads(report.read_text())["findings"]
+    rows = []
+    for finding in findings:
+        location = finding["location"] or {"path": "", "line": 0}
+        rows.append(f"{finding['anomaly']}, rank {finding['rank']}, {Path(location['path']).name}:{location['line']}")
+    return sorted(rows)

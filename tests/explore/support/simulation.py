@@ -28,7 +28,8 @@ from quorate.explore.recorded.kinds import RecordedTraffic, RequestKind, Sample
 from quorate.explore.runner import RunnerSettings
 from quorate.explore.scenario import App, Scenario
 from quorate.explore.search import Options, Search
-from quorate.explore.stores.messages import MessageStore
+from quorate.explore.services.messages import MessageStore
+from quorate.explore.verdict.causes import Operation
 from quorate.explore.verdict.findings import Result
 from quorate.faults.protocols.redis import RedisRequest
 from quorate.faults.request import RequestOutcome
@@ -47,14 +48,62 @@ class Program(NamedTuple):
     routes: Mapping[str, Code] = {}
     background: Code | None = None
     start_time: float = 0.3
+    follows_clock: bool = True
+
+
+class SimulatedClocks:
+    """The clocks of one application's running apps."""
+
+    has_hidden_timer = False
+
+    def __init__(self, apps: Collection[str]) -> None:
+        self.lead = 0.0
+        self.shifts = dict.fromkeys(apps, 0.0)
+        self._monotonic = dict.fromkeys(apps, 0.0)
+        self._sleeps: dict[asyncio.Timeout, tuple[str, float]] = {}
+
+    @asynccontextmanager
+    async def timeout(self, app: str, seconds: float) -> AsyncIterator[None]:
+        async with asyncio.timeout(seconds) as timeout:
+            self._sleeps[timeout] = app, now() + self._monotonic[app] + seconds
+            try:
+                yield
+            finally:
+                del self._sleeps[timeout]
+
+    def unix_time(self) -> float:
+        return self.time_of(max(self.shifts, key=self.shifts.__getitem__))
+
+    def time_of(self, app: str) -> float:
+        return EPOCH + now() + self.lead + self.shifts[app]
+
+    def skip(self, limit: float) -> float:
+        seconds = max(0.0, min([limit, *(end - now() - self._monotonic[app] for app, end in self._sleeps.values())]))
+        self.lead += seconds
+        self._fire_timers(self._monotonic, seconds)
+        return seconds
+
+    def shift(self, apps: Collection[str], seconds: float, *, fires_timers: bool = False) -> None:
+        for app in apps:
+            self.shifts[app] += seconds
+        self._fire_timers(apps, seconds if fires_timers else 0.0)
+
+    def _fire_timers(self, apps: Collection[str], seconds: float) -> None:
+        for app in apps:
+            self._monotonic[app] += seconds
+        for timeout, (app, end) in self._sleeps.items():
+            if not timeout.expired():
+                timeout.reschedule(end - self._monotonic[app])
 
 
 class SimulatedServers:
     """The keys of one application."""
 
     upstream_databases = ()
+    can_rewind = True
 
-    def __init__(self) -> None:
+    def __init__(self, clocks: SimulatedClocks) -> None:
+        self.clocks = clocks
         self.keys: dict[str, str] = {}
         self.clock_shift = 0
 
@@ -73,9 +122,19 @@ class SimulatedServers:
     async def restore(self, snapshot: Snapshot, spared_tables: Collection[str]) -> None:
         self.keys = {key: value.decode() for key, value in snapshot.stores["redis"].items()}
         self.clock_shift = 0
+        self.clocks.shifts = dict.fromkeys(self.clocks.shifts, 0.0)
+
+    @asynccontextmanager
+    async def rewinding(self, spared_tables: Collection[str]) -> AsyncIterator[None]:
+        saved = dict(self.keys)
+        yield
+        self.keys = saved
 
     async def pass_time(self, seconds: int) -> None:
         self.clock_shift += seconds
+
+    async def clear_decision_logs(self) -> None:
+        """There is no two-phase commit."""
 
     async def mark(self) -> None:
         """There are no messages."""
@@ -95,7 +154,8 @@ class SimulatedProcess:
 
     def __init__(self, app: App, tap: Tap, servers: SimulatedServers, simulation: "Simulation") -> None:
         self.app = app
-        self.is_started = False
+        self.is_started = self.writes_archive = False
+        self.is_first_copy = tap.name == tap.app
         self.computing = 0
         """The number of its threads that need a processor."""
         self.wake = asyncio.Event()
@@ -129,17 +189,32 @@ class SimulatedProcess:
 
         await self._request("INCR", [key], execute)
 
+    async def add(self, key: str, member: str) -> None:
+        """Add a member to a set. As in Redis, the response shows whether the member is new."""
+
+        def execute(keys: dict[str, str]) -> str:
+            members = set(keys.get(key, "").split())
+            keys[key] = " ".join(sorted({*members, member}))
+            return "" if member in members else "1"
+
+        await self._request("SADD", [key], execute)
+
     async def take(self, key: str) -> str | None:
         """Delete a key, and return the value that it had."""
         return await self._request("GETDEL", [key], lambda keys: keys.pop(key, None))
 
     def time(self) -> float:
-        return EPOCH + self._shift + self._started_at + (now() - self._started_at) * self._speed
+        if not self.follows_clock():
+            return EPOCH + now()
+        clocks = self._servers.clocks
+        gained = (now() - self._started_at) * (self._speed - 1)
+        return clocks.time_of(self.app.name) + self._shift + gained
 
     async def sleep(self, seconds: float) -> None:
         """Sleep on the app's own clock, or until ``wake`` is set."""
         try:
-            await asyncio.wait_for(self.wake.wait(), seconds / self._speed)
+            async with self._servers.clocks.timeout(self.app.name, seconds / self._speed):
+                await self.wake.wait()
         except TimeoutError:
             return
         self.wake.clear()
@@ -168,7 +243,7 @@ class SimulatedProcess:
         try:
             await self._travel(traffic.before(call))
             value = execute(self._servers.keys)
-            outcome = RequestOutcome(effect=is_write and value is not None, shape="nil" if value is None else "value")
+            outcome = RequestOutcome(effect=is_write and value is not None, shape="value" if value else "nil")
             await self._travel(traffic.after(call, outcome))
         finally:
             traffic.abandon(call)
@@ -203,8 +278,14 @@ class SimulatedProcess:
         assert self._is_listening, f"{self._tap.name} got a request before it was ready"
         return self.spawn(self._program.routes[route])
 
+    async def write_archive(self) -> None:
+        """There is no JVM."""
+
     def exit_status(self) -> int | None:
         return None
+
+    def listening_ports(self) -> Collection[int]:
+        return ()
 
     def is_listening(self) -> bool:
         return self._is_listening
@@ -234,11 +315,14 @@ class SimulatedProcess:
         await asyncio.gather(*self._threads, return_exceptions=True)
         self.is_started = False
 
+    def follows_clock(self) -> bool:
+        return self._program.follows_clock
+
     def allows_fast_clock(self) -> bool:
         return True
 
     def clock_variables(self, seconds: int, speed: int) -> Mapping[str, str]:
-        return {"shift": str(seconds), "speed": str(speed)}
+        return {"shift": str(seconds), "speed": str(speed)} if self.follows_clock() else {}
 
 
 class _Client:
@@ -248,28 +332,36 @@ class _Client:
 
     def __init__(self, route: str, handler: asyncio.Task[None]) -> None:
         self.status: int | None = None
+        self.is_open = True
         self.exchanges = [WebExchange("POST", f"/{route}".encode())]
         handler.add_done_callback(self._respond)
 
     def _respond(self, handler: asyncio.Task[None]) -> None:
-        if not handler.cancelled():
+        self.is_open = False
+        if not handler.cancelled() and self.status is None:
             error = handler.exception()
             assert error is None or isinstance(error, ConnectionError), error
             self.exchanges[0].status = 500 if error else 200
         self.status = int(self.exchanges[0].status != 200)
 
-    def close(self) -> None:
+    def disconnect(self) -> None:
         self.status = 1 if self.status is None else self.status
+
+    def close(self) -> None:
+        self.disconnect()
+        self.is_open = False
 
 
 class SimulatedApplication:
     """An ``Application``. The command of an action is the name of a route of the app ``web``."""
 
-    signals_response = False
+    signals_response = relays_login = waits_for_outsider = has_scratch_changed = has_private_networks = False
+    is_self_contained = True
 
-    def __init__(self, described: Scenario, simulation: "Simulation") -> None:
+    def __init__(self, described: Scenario, simulation: "Simulation", *, real_restarts: bool) -> None:
         self.can_move_clocks = bool(described.later)
-        self.servers = SimulatedServers()
+        self.servers = SimulatedServers(SimulatedClocks(simulation.programs))
+        self.clocks = None if real_restarts else self.servers.clocks
         self.traffic = Traffic(IdleClock(), MessageStore(), self._has_open_request)
         self.first_copies: dict[str, Copy] = {}
         self.second_copies: dict[str, Copy] = {}
@@ -282,7 +374,7 @@ class SimulatedApplication:
                 copies[app.name] = Copy(self.processes[tap], tap)
 
     def _has_open_request(self) -> bool:
-        self._clients = [client for client in self._clients if client.status is None]
+        self._clients = [client for client in self._clients if client.is_open]
         return bool(self._clients)
 
     async def start_helpers(self) -> None:
@@ -297,8 +389,23 @@ class SimulatedApplication:
         self._clients.append(_Client(route, self.processes[copies["web"].tap].handle(route)))
         return self._clients[-1]
 
-    def execute(self, command: str) -> _Client:
+    def execute(self, command: str, *, on_machine: bool = False) -> _Client:
         raise AssertionError(f"a simulated scenario has no commands, but has {command}")
+
+    def save_scratch(self) -> None:
+        """There are no files."""
+
+    def restore_scratch(self) -> None:
+        """There are no files."""
+
+    def real_time(self) -> float:
+        return EPOCH + now()
+
+    def has_live_clock(self, copy: Copy) -> bool:
+        return self.clocks is not None and copy.process.follows_clock()
+
+    def locators(self) -> dict[Tap, Callable[[Operation], None]]:
+        return {}
 
     def sample(self, interval: float, *, checks_bypasses: bool) -> None:
         processes = list(self.processes.values())
@@ -330,7 +437,7 @@ class Simulation:
 
         @asynccontextmanager
         async def open_application() -> AsyncIterator[Application]:
-            application = SimulatedApplication(described, self)
+            application = SimulatedApplication(described, self, real_restarts=real_restarts)
             self.deployments += 1
             try:
                 yield application
@@ -359,4 +466,4 @@ class Simulation:
             request = WebRequest("web", "POST", f"/{route}".encode(), (), b"")
             sample = Sample(number, request, 200, Snapshot({"redis": {}}, {}), (), {})
             kinds.append(RequestKind(f"POST /{route}", [sample], frozenset(), frozenset(), True, ()))
-        return RecordedTraffic(len(kinds), kinds, (), {}, (), ())
+        return RecordedTraffic(len(kinds), kinds, (), {}, (), (), Catalog().digest)

@@ -7,7 +7,9 @@ import hmac
 import json
 import os
 import secrets
+import sqlite3
 import sys
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.request import Request, urlopen
@@ -54,6 +56,15 @@ class Handler(BaseHTTPRequestHandler):
             case ["itself"]:
                 post("/users")
                 self.respond(200)
+            case ["file"]:
+                with open("own-data.txt", "a") as file:
+                    file.write("x")
+                self.respond(200, str(self.database.get("users")) if os.environ.get("READS") else "")
+            case ["sqlite"]:
+                with closing(sqlite3.connect("own.sqlite3")) as own, own:
+                    own.execute("create table if not exists notes (text)")
+                    own.execute("insert into notes values ('a')")
+                self.respond(200, str(self.database.incr("cache")))
             case ["visits"]:
                 self.database.lpush("jobs", "visit")
                 self.respond(202)

@@ -6,7 +6,7 @@ import pytest
 from tests.explore.support.observations import A, B, C, D, key, row, run, signature, trained
 
 from quorate.explore.data import ActionResult, DataEntry, EntryKind, Observation
-from quorate.explore.stores.messages import call, mail
+from quorate.explore.services.messages import call, mail
 
 NEW, PAID, MAIL = row("orders", id=1, paid=0), row("orders", id=1, paid=1), call("POST", "/mail", A, b"to=ann")
 
@@ -139,3 +139,86 @@ def test_a_cache_may_drop_a_key_after_the_last_row_is_deleted() -> None:
 )
 def test_a_key_with_a_ttl_is_compared(observation: Observation, is_race: bool, expected: str | None) -> None:
     assert signature(trained([], [run("add", CART)], is_race=is_race), observation) == expected
+
+
+def test_a_wrong_value_in_the_response_to_a_write_is_no_failure() -> None:
+    checker = trained(counted(0).data, [counted(1, answered(200, total="1"))], is_race=True)
+    assert not checker.has_failed(answered(200, total="-1"))
+    assert checker.has_failed(answered(200, total="-1", has_written=False))
+    assert checker.has_failed(answered(200, error="sold out"))
+
+
+def test_an_empty_response_after_a_failed_write_is_a_finding() -> None:
+    checker = trained(counted(0).data, [counted(1, FIRST)])
+    assert signature(checker, counted(0, answered(200, has_written=False))) == "stale counter.total"
+
+
+@pytest.mark.parametrize(
+    ("deletions", "expected"), [(["add"], None), ([], "changed response.status, success of add and add")]
+)
+def test_only_the_deletion_of_a_named_row_may_succeed_twice(deletions: list[str], expected: str | None) -> None:
+    done, gone = answered(204), answered(404, has_written=False)
+    checker = trained([NEW], [Observation([done], []), Observation([done, gone], [])], is_race=True)
+    assert signature(replace(checker, deletions=deletions), Observation([done, done], [])) == expected
+
+
+def session(token: str, expires: str = "2040-01-01T00:00:00") -> DataEntry:
+    return row("sessions", id=token, expires=expires)
+
+
+TOKENS = [digit * 32 for digit in "abc"]
+
+
+@pytest.mark.parametrize(
+    ("tokens", "expires", "expected"),
+    [
+        (TOKENS, "2040-01-01T00:00:00", None),
+        (TOKENS, "2020-01-01T00:00:00", "changed sessions.user"),
+        ([A, B, C], "2040-01-01T00:00:00", "changed sessions.user"),
+    ],
+    ids=["a session", "no expiry", "an ordinary id"],
+)
+def test_a_failed_login_may_leave_an_empty_session(tokens: list[str], expires: str, expected: str | None) -> None:
+    first, second, empty = (session(token, expires) for token in tokens)
+    logins = [run("login", replace(each, fields={**each.fields, "user": "ann"})) for each in (first, second)]
+    checker = replace(trained([], logins), unix_time=1.8e9)
+    assert signature(checker, run("login!", empty)) == expected
+    assert signature(checker, run("login")) == "missing sessions"
+
+
+def test_a_row_that_was_paid_for_is_no_session() -> None:
+    runs = [run("subscribe", PAID, session(token)) for token in TOKENS]
+    assert signature(replace(trained([NEW], runs), unix_time=1.8e9), run("subscribe!", PAID)) == "missing sessions"
+
+
+def after_read(observation: Observation, price: int) -> Observation:
+    response = DataEntry(EntryKind.RESPONSE, "response", {"status": "200", "body": str(price)})
+    return observation._replace(later_reads=[ActionResult("read", True, response)])
+
+
+@pytest.mark.parametrize(
+    ("cached", "read", "expected"),
+    [(20, 20, None), (10, 20, None), (10, 10, "changed later response.body"), (20, 10, "changed later response.body")],
+)
+def test_a_cache_is_judged_by_the_next_read(cached: int, read: int, expected: str | None) -> None:
+    old, new = (key("price:1", ttl=60, value=value) for value in (10, 20))
+    runs = [after_read(run("read", NEW, old), 10), after_read(run("read pay", PAID), 20)]
+    checker = trained([NEW], [*runs, after_read(run("pay read", PAID, new), 20)], is_race=True)
+    checker.noise.caches.add("price:*")
+    observation = after_read(run("read pay", PAID, key("price:1", ttl=60, value=cached)), read)
+    assert signature(checker, observation) == expected
+
+
+@pytest.mark.parametrize("entry", [key("price:2", ttl=60, value=5), key("lock", ttl=86400, value=1)])
+def test_a_later_read_excuses_only_its_own_keys(entry: DataEntry) -> None:
+    other, cached = key("price:2", ttl=60, value=6), key("price:1", ttl=60, value=10)
+    runs = [after_read(run("read", NEW, other, cached), 10), after_read(run("read pay", PAID, other), 20)]
+    checker = trained([NEW, other], runs, is_race=True)
+    checker.noise.caches.add("price:*")
+    data = {each.resource: each for each in (PAID, other, entry)}
+    assert signature(checker, after_read(run("read pay", *data.values()), 20))
+
+
+def test_a_server_error_that_a_serial_run_has_too_is_not_compared() -> None:
+    checker = trained([], [counted(1, FIRST), counted(1, FIRST, answered(500, trace="a"))], is_race=True)
+    assert signature(checker, counted(1, FIRST, answered(500, trace="b"))) is None

@@ -2,7 +2,8 @@
 
 import pytest
 
-from quorate.explore.footprints import Catalog, ForeignKey, footprint_of, merged
+from quorate.explore.footprints import Catalog, ForeignKey, merged
+from quorate.explore.services import footprint_of
 from quorate.faults.protocols import mysql_sql
 from quorate.faults.protocols import postgres_wire as wire
 from quorate.faults.protocols.mysql import MySqlRequest

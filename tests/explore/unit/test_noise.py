@@ -5,8 +5,9 @@ from dataclasses import replace
 import pytest
 from tests.explore.support.observations import A, B, C, D, key, row, run, signature, trained
 
-from quorate.explore.data import Observation
-from quorate.explore.stores.messages import call
+from quorate.explore.data import DataEntry, EntryKind, Observation
+from quorate.explore.services.messages import call
+from quorate.explore.verdict.noise import Noise
 
 NEW, PAID = row("orders", id=1, paid=0), row("orders", id=1, paid=1)
 
@@ -48,6 +49,17 @@ def test_a_reference_to_the_wrong_new_row_is_not_masked() -> None:
     checker = trained([], [ordered(A, B, A, B), ordered(C, D, C, D)])
     assert signature(checker, ordered(A, D, D, A)) is None
     assert signature(checker, ordered(A, D, D, D)) == "changed lines.of"
+
+
+def test_a_generated_id_may_sort_before_or_after_a_constant_one() -> None:
+    def listed(new: str) -> list[DataEntry]:
+        return [DataEntry(EntryKind.RESPONSE, "GET /items", {"body.0.id": B, "body.1.id": new})]
+
+    noise = Noise()
+    noise.learn_seed([row("items", id=B)])
+    noise.learn("list", listed(C))
+    noise.learn("list", listed(D))
+    assert noise.apply(listed(A)) == noise.apply(listed(C))
 
 
 def test_random_fields_and_names_are_learned() -> None:

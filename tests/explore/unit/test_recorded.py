@@ -114,7 +114,7 @@ def test_a_read_is_raced_only_if_the_other_request_affects_it(later_digest: int 
     read, write = step("SELECT", "notes")._replace(digest=1), step("UPDATE", "notes")
     editor = reduction.SerialRuns(Workload(("edit",), [read, write]), [read._replace(digest=later_digest), write])
     other = reduction.SerialRuns(Workload(("star",), [write]), [write])
-    assert bool(races_between(*reduction.dependent_steps(editor, other), {"web": AppTraits()})) == has_races
+    assert any(races_between(*reduction.dependent_steps(editor, other), {"web": AppTraits()})) == has_races
 
 
 @pytest.mark.parametrize(("operations", "is_needed"), [("SELECT UPDATE", False), ("INSERT UPDATE", True)])
@@ -146,3 +146,22 @@ def test_a_finding_shows_its_worst_outcome_whatever_the_order() -> None:
         for outcome in order:
             result.add(outcome)
         assert [finding.outcomes for finding in result.findings] == [[worst, mild]]
+
+
+@pytest.mark.parametrize(
+    ("worker", "expected"), [([], ["log"]), ([step("SELECT", "log")._replace(in_request=False)], [])]
+)
+def test_a_log_of_requests_is_not_compared_unless_a_worker_reads_it(worker: list[Step], expected: list[str]) -> None:
+    requests = []
+    for path in "/a", "/b", "/c":
+        request = recorded(f"POST {path}", written=[row("log", id=1, path=path)])
+        requests.append(request._replace(steps=[step("INSERT", "log"), *worker]))
+    assert classify(requests).bookkeeping == expected
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"), [("DELETE /notes/1", True), ("DELETE /notes/1/head", False), ("POST /notes/1", False)]
+)
+def test_a_deletion_is_idempotent_only_if_its_path_ends_with_the_row(line: str, expected: bool) -> None:
+    (kind,) = classify([recorded(line, written=[row("notes", id=1)])]).kinds
+    assert kind.deletes_named_row is expected

@@ -3,6 +3,7 @@
 import io
 import json
 import tomllib
+from contextvars import Context
 from dataclasses import replace
 from xml.etree import ElementTree
 
@@ -11,118 +12,93 @@ from tests.support.processes import ROOT
 
 from quorate.cli.commands.explore import exit_status
 from quorate.explore.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
-from quorate.explore.reports import html, json_report, junit, text
+from quorate.explore.language import LANGUAGE
+from quorate.explore.reports import html, json_report, junit, sarif, text
 from quorate.explore.reports.diagram import diagram_of
 from quorate.explore.reports.terminal import TerminalReport
-from quorate.explore.verdict.advice import Diagnosis, diagnose
-from quorate.explore.verdict.findings import ANY_APP, Event, ExperimentOutcome, Finding, Result, Severity, Verdict
+from quorate.explore.stacks.frames import CallSite, Frame, Framework
+from quorate.explore.verdict.advice import fix_for
+from quorate.explore.verdict.causes import Anomaly, Cause, Operation, Role
+from quorate.explore.verdict.findings import Event, ExperimentOutcome, Finding, Result, Severity, Verdict
+from quorate.explore.workload import Point
+from quorate.faults.request import Request
 
 pytestmark = pytest.mark.slow
 
 ORDER = DataEntry(EntryKind.ROW, "orders", {"id": "1", "paid": "false"}, ("id",))
 STALE = Change(ChangeKind.STALE, ORDER, replace(ORDER, fields={"id": "1", "paid": "true"}))
-DOUBLED = Change(ChangeKind.DOUBLED, ORDER)
 UNSENT = Change(ChangeKind.MISSING, DataEntry(EntryKind.RECORD, "events", {}))
 LOGGED = Change(ChangeKind.EXTRA, DataEntry(EntryKind.ROW, "errors", {}))
-MARKED = Change(ChangeKind.DOUBLED, DataEntry(EntryKind.ROW, "processed", {"id": "<id>", "at": "<time>"}))
-EVENTS = [Event("pay", "", "starts"), Event("web", "postgres", "COMMIT <script>\x1b\udcff", "response lost")]
+FRAMES = (
+    Frame("shop/pay.py", 7, "pay", ((6, "def pay():"), (7, "    order.save()"))),
+    Frame("shop/urls.py", 3, "view"),
+)
+SITE = CallSite(FRAMES, frozenset([Framework.DJANGO]))
+COMMIT = Event(
+    "web", "postgres", "COMMIT <script>\x1b\udcff", "response lost", role=Role.FAULT, is_blamed=True, site=SITE
+)
+EVENTS = [Event("pay", "", "starts"), COMMIT]
+CAUSE = Cause(Anomaly.LOST_UPDATE, "UPDATE orders", "0a1b2c", "UPDATE orders")
 
 
-def is_new(result: Result, outcome: ExperimentOutcome) -> bool:
-    """Add an outcome, and return whether it has become a finding of its own."""
-    result.add(outcome)
-    return result.findings[-1].outcome is outcome
+def other_cause(name: str) -> Cause:
+    return CAUSE._replace(id=name, statement=name)
 
 
-def wrong(*changes: Change, succeeded: bool = True, race: bool = False) -> ExperimentOutcome:
-    actions, difference = [ActionResult("pay", succeeded)], Difference(changes, ("pay",))
+def wrong(*changes: Change) -> ExperimentOutcome:
+    actions, difference = [ActionResult("pay", True)], Difference(changes, ("pay",))
     return ExperimentOutcome(
-        "lost response", "web: COMMIT", Verdict.WRONG, actions, race=race, difference=difference, events=EVENTS
+        "lost response", "web: COMMIT", Verdict.WRONG, actions, difference=difference, cause=CAUSE, events=EVENTS
     )
 
 
-@pytest.mark.parametrize(
-    ("outcome", "expected"),
-    [
-        (wrong(UNSENT), Diagnosis.LOST_MESSAGE),
-        (wrong(DOUBLED), Diagnosis.DUPLICATE),
-        (wrong(MARKED), Diagnosis.DUPLICATE),
-        (wrong(MARKED, LOGGED, replace(STALE, kind=ChangeKind.CHANGED)), Diagnosis.WRONG_VALUE),
-        (wrong(STALE), Diagnosis.LOST_WORK),
-        (wrong(STALE, succeeded=False), Diagnosis.PARTIAL),
-        (wrong(STALE, race=True), Diagnosis.LOST_UPDATE),
-        (wrong(replace(STALE, kind=ChangeKind.CHANGED), succeeded=False, race=True), Diagnosis.LOST_RACE),
-        (wrong(DOUBLED, race=True), Diagnosis.CHECK_THEN_ACT),
-    ],
-)
-def test_the_advice_follows_from_the_difference(outcome: ExperimentOutcome, expected: Diagnosis) -> None:
-    assert diagnose(outcome) is expected
-
-
-def test_one_finding_for_each_cause() -> None:
+def test_outcomes_are_grouped_by_their_cause_and_the_worst_is_shown() -> None:
     result = Result("shop")
-    assert is_new(result, wrong(UNSENT))
-    assert not is_new(result, replace(wrong(UNSENT), fault="refusal", point="web: Produce"))
-    assert is_new(result, wrong(STALE))
-    assert is_new(result, wrong(STALE, race=True))
-    assert is_new(result, wrong(DOUBLED))
+    mild, other = replace(wrong(LOGGED), severity=Severity.NOT_ATOMIC), other_cause("ffffff")
+    outcomes = [mild, replace(mild, cause=other), wrong(STALE), wrong(UNSENT)]
+    for outcome in outcomes:
+        result.add(outcome)
+    assert [found.outcomes for found in result.findings] == [[outcomes[2], mild, outcomes[3]], [outcomes[1]]]
+    result.add(replace(wrong(STALE), cause=other_cause("eeeeee")))
+    assert len(result.findings) == 3
 
 
-def test_a_finding_explains_an_outcome_that_was_not_repeated() -> None:
-    similar, unrelated = (replace(wrong(change), verdict=Verdict.UNCONFIRMED) for change in (STALE, DOUBLED))
+@pytest.mark.parametrize(("lines", "count"), [((7, 7), 1), ((7, 8), 2), ((0, 0), 2)])
+def test_two_routes_share_a_finding_only_if_one_line_sends_their_statement(lines: tuple[int, int], count: int) -> None:
     result = Result("shop")
-    result.add(wrong(STALE))
-    assert result.finding_for(similar) is result.findings[0]
-    assert result.finding_for(unrelated) is None
+    for route, line in zip("ab", lines, strict=True):
+        site = CallSite((Frame("pay.py", line, "pay"),)) if line else None
+        operation = Operation(Point("web", "postgres", "UPDATE", "orders"), Request("UPDATE", {}), site=site)
+        events = [replace(COMMIT, request="A", operation=operation)]
+        result.add(replace(wrong(STALE), cause=CAUSE._replace(id=route), events=events))
+    assert len(result.findings) == count
 
 
-def test_an_error_handler_that_all_actions_share_is_one_cause() -> None:
-    logged = wrong(LOGGED)
-    result = Result("shop")
-    assert is_new(result, logged)
-    assert not is_new(result, replace(logged, actions=[ActionResult("cancel", False)], point="web: UPDATE"))
+def test_a_finding_shows_its_line_and_the_fix_for_its_framework() -> None:
+    result = Result("shop", findings=[Finding(1, wrong(STALE))])
+    report = text.finding(result.findings[0])
+    assert "  Code      shop/pay.py:7 in pay\n" in report
+    assert "order.save()\n                called from shop/urls.py:3 in view" in report
+    assert "select_for_update()" in fix_for(wrong(STALE))
+    assert "Django" not in fix_for(replace(wrong(STALE), events=[replace(COMMIT, receiver="redis")]))
+    assert '<span class="here"><i>7</i>    order.save()</span>' in html.render([result])
+    (reported,) = json.loads(sarif.render(result))["runs"][0]["results"]
+    location = {"artifactLocation": {"uri": "shop/pay.py"}, "region": {"startLine": 7}}
+    assert (reported["ruleId"], reported["locations"]) == ("lost_update", [{"physicalLocation": location}])
 
 
-def test_a_finding_about_bookkeeping_hides_no_damage() -> None:
-    counted = Change(ChangeKind.CHANGED, ORDER, replace(ORDER, fields={**ORDER.fields, "attempts": "0"}))
-    result = Result("shop")
-    assert is_new(result, wrong(LOGGED))
-    assert is_new(result, wrong(counted))
-    assert is_new(result, wrong(LOGGED, STALE))
-    assert is_new(result, wrong(counted, race=True))
-    assert is_new(result, wrong(STALE, race=True))
+def test_the_steps_without_a_part_in_the_bug_are_folded() -> None:
+    reads = [Event("web", "postgres", "SELECT 1")] * 5
+    steps = text.excerpt([COMMIT, *reads, replace(COMMIT, fault="")])
+    assert [event.text for event in steps] == [COMMIT.text, "… 5 more steps", COMMIT.text]
 
 
-def test_a_race_between_two_processes_is_one_cause_for_each_kind_of_damage() -> None:
-    result = Result("shop")
-    assert is_new(result, wrong(STALE, race=True))
-    assert not is_new(result, replace(wrong(STALE, race=True), app="worker", point="worker: UPDATE"))
-    assert is_new(result, replace(wrong(Change(ChangeKind.MISSING, ORDER), race=True), point="web: INSERT"))
-
-
-def test_each_step_before_a_lost_webhook_has_the_same_cause() -> None:
-    result = Result("shop")
-    assert is_new(result, wrong(UNSENT, Change(ChangeKind.MISSING, ORDER)))
-    assert not is_new(result, replace(wrong(UNSENT, STALE), app=ANY_APP, point="an app: POST"))
-
-
-def test_a_stale_write_is_one_cause_whatever_it_undoes() -> None:
-    def undone(column: str) -> ExperimentOutcome:
-        change = Change(ChangeKind.STALE, ORDER, replace(ORDER, fields={**ORDER.fields, column: "new"}))
-        return replace(wrong(change, race=True), actions=[ActionResult(column, True), ActionResult("save", True)])
-
-    result = Result("shop")
-    assert is_new(result, undone("name"))
-    assert not is_new(result, undone("address"))
-    # If the commit is held instead of the update, the other action of the pair loses.
-    assert not is_new(result, replace(undone("paid"), actions=undone("name").actions, point="web: UPDATE"))
-
-
-def test_a_half_done_action_is_one_cause_wherever_it_stops() -> None:
-    result = Result("shop")
-    assert is_new(result, wrong(LOGGED, succeeded=False))
-    assert is_new(result, wrong(STALE, succeeded=False))
-    assert not is_new(result, replace(wrong(UNSENT, succeeded=False), app="payment", point="payment: SET"))
+def test_the_reports_can_be_chinese() -> None:
+    result, context = Result("shop", findings=[Finding(1, wrong(STALE))]), Context()
+    context.run(LANGUAGE.set, "zh")
+    assert "  代码      shop/pay.py:7" in context.run(text.finding, result.findings[0])
+    assert "丢失更新" in context.run(html.render, [result])
+    assert json.loads(context.run(json_report.render, result))["findings"][0]["anomaly"] == "lost_update"
 
 
 def test_the_reports() -> None:
@@ -133,7 +109,9 @@ def test_the_reports() -> None:
     assert "stale row orders (id=1): paid is false, expected true" in report
     assert report.endswith("shop: incomplete: 1 finding from 0 races and 2 faults in 0 s, 1 not tested")
     assert report.replace("\n", "").isprintable()
-    assert tomllib.loads("\n".join(text.acceptance(result.findings[0]))) == {"accept": ["stale orders.paid"]}
+    assert tomllib.loads("\n".join(text.acceptance(result.findings[0]))) == {
+        "accept": ["rank 1 at UPDATE orders #0a1b2c"]
+    }
 
     (suite,) = ElementTree.fromstring(junit.render([result]))
     assert [suite.get(name) for name in ("failures", "errors", "skipped")] == ["1", "0", "2"]
@@ -207,7 +185,15 @@ def test_only_the_terminal_abridges_a_large_result() -> None:
     )
     result.findings = [Finding(0, replace(wrong(STALE), severity=Severity(rank))) for rank in (1, 2, 3, 3, 3)]
     for name, change in (("PUT /a #1", STALE), ("PUT /a #2", LOGGED), ("PUT /b", UNSENT)):
-        result.add(replace(wrong(change), actions=[ActionResult(name, False)], app="api", severity=Severity.NOT_ATOMIC))
+        result.add(
+            replace(
+                wrong(change),
+                actions=[ActionResult(name, False)],
+                app="api",
+                severity=Severity.NOT_ATOMIC,
+                cause=other_cause(name),
+            )
+        )
     stream = io.StringIO()
     TerminalReport(stream, print).finish(result)
     assert stream.getvalue().count("  Steps") == 2
@@ -234,4 +220,5 @@ def test_each_field_of_the_json_is_documented() -> None:
     assert (change["expected"]["paid"], change["actual"]["paid"]) == ("true", "false")
     page = (ROOT / "docs/testing/findings.md").read_text()
     names = [*report, *report["counts"], *finding, *change, *finding["outcome"], *finding["steps"][0]]
+    names += [*finding["location"], *(anomaly.name.lower() for anomaly in Anomaly)]
     assert [name for name in names if f"`{name}`" not in page] == []

@@ -24,7 +24,7 @@ def test_every_line_of_the_template_is_valid(tmp_path: Path) -> None:
     path.write_text(re.sub(r'(?m)^# (?!compose)(?=\w+ = |\[|")', "", TEMPLATE).replace('"postgres"', '"kafka"'))
     scenario = load(path)
     assert scenario.topics == {"orders": 1, "payments": 3}
-    assert [app.is_web_app for app in scenario.apps] == [True, True, False]
+    assert [app.is_web_app for app in scenario.apps] == [True, True, True, False]
     assert scenario.routes[0].status == 201
 
 
@@ -35,6 +35,10 @@ def test_every_line_of_the_template_is_valid(tmp_path: Path) -> None:
         ("services", "['mongodb']", "services: expected some of postgres,"),
         ("services", "'redis'", "services: expected a list of strings"),
         ("topics", "['a']", "services: expected kafka"),
+        ("services", "['redis:0']", "services: expected some of postgres,"),
+        ("outside", "['db:*']", "outside: expected a host and a port number"),
+        ("apps", "{web = {command = 'x', port = true}}", "apps.web.port: expected the number of the port"),
+        ("login", "'true'", "openapi: expected a value, because login has no effect"),
         ("quiet", "nan", "quiet: expected a positive number"),
         ("one_copy", "['wbe']", "one_copy: expected some of web, found 'wbe'"),
         ("later", "0", "later: expected true, false, or a number of seconds"),

@@ -1,21 +1,23 @@
 """No report shows a token, a password or a cookie, or a part of one."""
 
 import io
-import tomllib
 from dataclasses import replace
-from fnmatch import fnmatchcase
 
 import pytest
 
 from quorate.explore.application.apps import with_output
 from quorate.explore.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
 from quorate.explore.events import Confirmed, Suspected
-from quorate.explore.reports import html, json_report, junit, text
+from quorate.explore.reports import html, json_report, junit, sarif
 from quorate.explore.reports.masking import masked
 from quorate.explore.reports.terminal import TerminalReport
 from quorate.explore.secrets import Secrets
-from quorate.explore.stores import messages
+from quorate.explore.services import messages
+from quorate.explore.stacks.frames import CallSite, Frame
+from quorate.explore.verdict.causes import Operation, Role
 from quorate.explore.verdict.findings import Event, ExperimentOutcome, Result, Verdict
+from quorate.explore.workload import Point
+from quorate.faults.request import Request
 
 
 @pytest.mark.parametrize(
@@ -101,6 +103,7 @@ def test_every_output_is_masked_before_it_is_shortened() -> None:
         html.render([result]),
         junit.render([result]),
         json_report.render(result),
+        sarif.render(result),
     ):
         assert "***" in output
         assert "open-" not in output
@@ -108,7 +111,27 @@ def test_every_output_is_masked_before_it_is_shortened() -> None:
     assert len(result.error) < 1100
 
 
-def test_a_masked_accept_line_matches_the_real_difference() -> None:
-    raw = result_with_secrets()
-    (pattern,) = tomllib.loads(text.acceptance(masked(raw.findings[0], Secrets()))[0])["accept"]
-    assert fnmatchcase(raw.outcomes[0].symptom, pattern)
+@pytest.mark.parametrize(
+    "line",
+    [
+        'API_SECRET: str = "@"',
+        'os.getenv("@", "@")',
+        "smtp.login('@', '@')",
+        'ds.setPassword("@");',
+        "token = make(user)",
+    ],
+)
+def test_the_strings_near_a_secret_name_are_masked_but_not_the_code(line: str) -> None:
+    code = line.replace('("@",', '("DB_PASSWORD",').replace("@", "hunter2")
+    assert Secrets().mask_code(code) == line.replace("@", "***")
+
+
+def test_a_secret_in_the_source_code_is_masked() -> None:
+    site = CallSite((Frame("app.py", 2, "pay", ((1, 'API_KEY = "open-sesame"'), (2, "charge()"))),))
+    operation = Operation(Point("web", "http", "POST", "/"), Request("POST", {}), site=site)
+    event = Event("web", "http", "POST /", operation=operation, role=Role.FAULT)
+    result = Result("shop")
+    result.add(ExperimentOutcome("refusal", "", Verdict.WRONG, events=[event]))
+    page = html.render([masked(result, Secrets())])
+    assert "charge()" in page
+    assert "open-sesame" not in page

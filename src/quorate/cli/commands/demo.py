@@ -21,6 +21,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
+from quorate.cli.language import locale_language
 from quorate.cluster.data_dir import wait_until_unlocked
 from quorate.cluster.services.postgres import find as find_postgres
 from quorate.common.extras import importing, install_command
@@ -89,7 +90,7 @@ def run(arguments: argparse.Namespace) -> int:
             with importing("demo", f"the demo {name}"):
                 import_module(mechanism.client)
     hide_arguments([arguments.postgres] if arguments.postgres else [])
-    language = arguments.lang or _locale_language()
+    language = arguments.lang or locale_language()
     if not isinstance(sys.stdout, io.TextIOWrapper):
         raise UsageError("standard output is closed, expected a terminal, a pipe or a file")
     sys.stdout.reconfigure(errors="replace")
@@ -177,12 +178,6 @@ def _lacking(name: str) -> list[str]:
     except UsageError as error:
         lacking.append(str(error))
     return lacking
-
-
-def _locale_language() -> str:
-    """Return the language that the variables of gettext select. The locale need not be installed."""
-    names = (os.environ.get(variable) for variable in ("LANGUAGE", "LC_ALL", "LC_MESSAGES", "LANG"))
-    return "zh" if next(filter(None, names), "").startswith("zh") else "en"
 
 
 def _path(module: str) -> Path:

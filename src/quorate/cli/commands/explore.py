@@ -11,25 +11,30 @@ import re
 import shlex
 import signal
 import sys
+from collections import Counter
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
-from quorate.cli import duration, interrupts, output, up_options
+from quorate.cli import duration, explore_init, interrupts, up_options
 from quorate.cli.commands.run import report
+from quorate.cli.language import locale_language
 from quorate.cluster.description import ClusterDescription, Producer
 from quorate.cluster.services import mysql
 from quorate.cluster.uniform.producer import UniformCluster
 from quorate.errors import QuorateError, UsageError
 from quorate.explore import known_findings
 from quorate.explore.application.local import Launcher
+from quorate.explore.init import downloads
+from quorate.explore.language import LANGUAGE, LANGUAGES
 from quorate.explore.recorded import archive
 from quorate.explore.recorded.kinds import RecordedTraffic
-from quorate.explore.reports import html, json_report, junit
+from quorate.explore.reports import html, json_report, junit, sarif
 from quorate.explore.reports.masking import masked
 from quorate.explore.reports.terminal import TerminalReport
 from quorate.explore.runner import RunnerSettings
-from quorate.explore.scenario import LATER_MAX, TEMPLATE, Scenario, load
+from quorate.explore.scenario import LATER_MAX, Scenario, load
 from quorate.explore.search import Options, Search
 from quorate.explore.selection import Selection
 from quorate.explore.verdict.findings import Result, Verdict
@@ -52,20 +57,28 @@ _KAFKA_SETTINGS: Final = {"log.message.timestamp.after.max.ms": str(2 * LATER_MA
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add("scenario", metavar="SCENARIO", nargs="?", default="explore.toml", help="a TOML file (default: %(default)s)")
-    add("--init", action="store_true", help="write a commented scenario to that file")
+    add("--init", action="store_true", help="write a scenario for this project unless the file exists, and try it")
+    add("--yes", action="store_true", help="let --init run the scenario's commands and download servers without asking")
     source = parser.add_mutually_exclusive_group().add_argument
     source("--record", action="store_true", help="serve the application until Ctrl-C, and search what you did in it")
     source("--recording", metavar="FILE", help="search the traffic that an earlier search has saved")
     add("--jobs", metavar="N", type=int, help="the runs at a time (default: one or two per processor, at most 8)")
     add("--budget", metavar="DURATION", default="", help="begin no run after this time, such as 5m")
     add("--allow-partial", action="store_true", help="exit with 0 even if the budget has left experiments untried")
-    add("--real-restarts", action="store_true", help="kill and restart a second copy instead of freezing it (slower)")
+    add(
+        "--real-restarts",
+        action="store_true",
+        help="restart processes for every crash and later clock, and wait in real time (slower)",
+    )
+    add("--host-network", action="store_true", help="run the apps in this machine's network, not in private ones")
     add("--replay", metavar="ID", default="", help="try only the fault of one finding")
     add("--shard", metavar="N/COUNT", default="1/1", help="run one share of the search, such as 2/8")
     add("--baseline", metavar="FILE", help="accept the known findings in this file, so that only new ones fail")
     add("--update-baseline", action="store_true", help="add the findings of this search to that file")
     add("--junit-xml", metavar="FILE", help="also write the result as JUnit XML")
     add("--html", metavar="FILE", help="also write a report with sequence diagrams")
+    add("--sarif", metavar="FILE", help="also write the findings as SARIF, with which GitHub annotates their lines")
+    add("--lang", choices=LANGUAGES, help="the language of the reports (default: that of the locale)")
     add("--json", metavar="FILE", nargs="?", const="-", help="also write the result as JSON (default: standard output)")
     add(
         "--upstream",
@@ -90,28 +103,67 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Return the exit status, once all processes have ended. Raises UsageError."""
     path = Path(arguments.scenario)
+    LANGUAGE.set(arguments.lang or locale_language())
+    downloads.extend_path()
+    launcher = Launcher(real_restarts=arguments.real_restarts, host_network=arguments.host_network)
+    if arguments.init and (arguments.upstream or arguments.reset or arguments.compose):
+        raise UsageError("--init tries the scenario's own servers, so it takes no --upstream, --reset or --compose")
     if arguments.init:
-        _write("--init", path, TEMPLATE, mode="x")
-        output.print_text(f"Wrote {path}. Edit it, and run: quorate explore {shlex.quote(str(path))}\n")
-        return 0
+        _set_up_process()
+        return explore_init.run(path, launcher, partial(_cluster, arguments=arguments), agreed=arguments.yes)
+    if arguments.yes:
+        raise UsageError("--yes has no effect without --init")
     if arguments.json and arguments.json.endswith(".toml"):
         raise UsageError(f"--json {arguments.json} would overwrite that file; put the scenario before --json")
-    if arguments.allow_partial and not arguments.budget:
-        raise UsageError("--allow-partial has no effect without --budget")
     recording = _recording(arguments, path)
     compose = ", ".join(file or "the compose file" for file in arguments.compose)
     scenario = load(path, compose=compose, has_recording=arguments.record or recording is not None)
-    if (scenario.traffic or arguments.record or recording) and (arguments.upstream or arguments.reset):
+    if (scenario.has_sources or arguments.record or recording) and (arguments.upstream or arguments.reset):
         raise UsageError(
             "--upstream and --reset need [actions]: recorded traffic needs servers that the search may restore"
         )
-    launcher = Launcher(scenario, _cluster(scenario, arguments))
+    if arguments.allow_partial and not (arguments.budget or scenario.budget):
+        raise UsageError("--allow-partial has no effect without --budget")
+    cluster = _cluster(scenario, arguments)
+    _set_up_process()
+    with launcher:
+        return _search(arguments, scenario, cluster, recording, launcher)
+
+
+def _set_up_process() -> None:
+    syscalls.raise_file_limit()
+    if not syscalls.read_procfs("self/stat"):
+        for line in _WITHOUT_PROCFS:
+            report(line)
+    # The search adds a handler that counts errors, so Python's default handler would no longer print them.
+    logging.getLogger("quorate").addHandler(logging.StreamHandler())
+    for name in _NOISY_LOGGERS:
+        logging.getLogger(name).setLevel(logging.ERROR)
+
+
+def _search(
+    arguments: argparse.Namespace,
+    scenario: Scenario,
+    cluster: ClusterDescription,
+    recording: RecordedTraffic | None,
+    launcher: Launcher,
+) -> int:
+    for port, count in Counter(app.port for app in scenario.apps if app.port).items():
+        if count > 1:
+            report(f"warning: {count} apps have port {port}, so they reach each other only through their variables")
+    shares_port = not launcher.namespaces and any(app.port for app in scenario.apps)
+    if shares_port:
+        report("warning: without private networks, an app with a fixed port has only one copy")
+        scenario = replace(
+            scenario, apps=[app._replace(one_copy=app.one_copy or bool(app.port)) for app in scenario.apps]
+        )
     options = Options(
-        open_application=launcher.open,
-        runners=_runner_count(scenario, arguments, per_processor=2),
-        first_runners=_runner_count(scenario, arguments, per_processor=1),
+        open_application=partial(launcher.open, scenario, cluster),
+        build=partial(launcher.build, scenario),
+        runners=_runner_count(arguments, per_processor=2, shares_port=shares_port),
+        first_runners=_runner_count(arguments, per_processor=1, shares_port=shares_port),
         command=_command(arguments),
-        budget=duration.seconds("--budget", arguments.budget) or math.inf,
+        budget=duration.seconds("--budget", arguments.budget) or _own_budget(scenario) or math.inf,
         selection=_selection(arguments),
         known=_known_findings(arguments),
         records_user=arguments.record,
@@ -120,18 +172,10 @@ def run(arguments: argparse.Namespace) -> int:
     )
     # Write placeholder reports first. This detects an unwritable path early. It also ensures that a killed search does
     # not leave the clean report of an earlier search in place.
-    _write_reports(arguments, Result(str(path), error="the search did not finish"))
-    if not syscalls.read_procfs("self/stat"):
-        for line in _WITHOUT_PROCFS:
-            report(line)
-    # The search adds a handler that counts errors, so Python's default handler would no longer print them.
-    logging.getLogger("quorate").addHandler(logging.StreamHandler())
-    for name in _NOISY_LOGGERS:
-        logging.getLogger(name).setLevel(logging.ERROR)
+    _write_reports(arguments, Result(str(scenario.path), error="the search did not finish"))
     terminal = TerminalReport(sys.stderr if arguments.json == "-" else sys.stdout, report)
     search: Search = Search(scenario, options, lambda event: terminal.handle(masked(event, search.secrets)))
-    with launcher:
-        was_interrupted = asyncio.run(_run_until_signal(search))
+    was_interrupted = asyncio.run(_run_until_signal(search))
     result = masked(search.result, search.secrets)
     _write_reports(arguments, result)
     terminal.finish(result)
@@ -146,6 +190,10 @@ def run(arguments: argparse.Namespace) -> int:
         report(f"added {len(lines - options.known)} lines to {arguments.baseline}")
         result = replace(result, findings=[])
     return exit_status(result, allows_partial=arguments.allow_partial)
+
+
+def _own_budget(scenario: Scenario) -> float:
+    return duration.seconds(f"{scenario.path}: budget", scenario.budget)
 
 
 def _recording(arguments: argparse.Namespace, scenario: Path) -> RecordedTraffic | None:
@@ -242,15 +290,17 @@ def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescri
     return ClusterDescription([producer], faults=faults, timeout=max(_CLUSTER_TIMEOUT, scenario.timeout))
 
 
-def _runner_count(scenario: Scenario, arguments: argparse.Namespace, per_processor: int) -> int:
+def _runner_count(arguments: argparse.Namespace, per_processor: int, *, shares_port: bool) -> int:
     """Return the number of runners. There is only one if the runs share servers or ports."""
-    is_shared = scenario.compose or arguments.upstream or arguments.reset
+    is_shared = shares_port or arguments.upstream or arguments.reset
     if arguments.jobs is None:
         return 1 if is_shared or arguments.replay else min(8, per_processor * syscalls.cpu_count())
     if arguments.jobs < 1:
         raise UsageError(f"--jobs: expected at least 1, found {arguments.jobs}")
     if arguments.jobs > 1 and is_shared:
-        raise UsageError("--jobs: with compose, --upstream or --reset, only one run at a time is possible")
+        raise UsageError(
+            "--jobs: with --upstream, --reset or a fixed port on the host network, only one job is possible"
+        )
     return int(arguments.jobs)
 
 
@@ -258,6 +308,7 @@ def _command(arguments: argparse.Namespace) -> str:
     argv = ["quorate", "explore", arguments.scenario, *(f"--upstream={server}" for server in arguments.upstream)]
     argv += ["--recording", arguments.recording] if arguments.recording else []
     argv += ["--real-restarts"] if arguments.real_restarts else []
+    argv += ["--host-network"] if arguments.host_network else []
     argv += [f"--compose={file}" for file in arguments.compose]
     argv += [f"--compose-skip={names}" for names in arguments.compose_skip]
     argv += [f"--compose-allow={permission}" for permission in arguments.compose_allow]
@@ -269,14 +320,16 @@ def _write_reports(arguments: argparse.Namespace, result: Result) -> None:
         _write("--junit-xml", Path(arguments.junit_xml), junit.render([result]))
     if arguments.html:
         _write("--html", Path(arguments.html), html.render([result]))
+    if arguments.sarif:
+        _write("--sarif", Path(arguments.sarif), sarif.render(result))
     if arguments.json and arguments.json != "-":
         _write("--json", Path(arguments.json), json_report.render(result))
 
 
-def _write(option: str, path: Path, content: str, mode: str = "w") -> None:
+def _write(option: str, path: Path, content: str) -> None:
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        with path.open(mode, encoding="utf-8") as file:
+        with path.open("w", encoding="utf-8") as file:
             file.write(content)
     except OSError as error:
         raise UsageError(f"{option} {path}: {error.strerror}") from None

@@ -2,26 +2,33 @@
 
 import asyncio
 import os
+import re
 import signal
-import socket
 import subprocess
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from quorate.errors import QuorateError
-from quorate.explore.application.idle import process_tree
+from quorate.explore.application.executables import ignores_preloaded_clock
+from quorate.explore.application.idle import LONG_TICK, process_tree
+from quorate.explore.application.jvm import UnpackedJar
 from quorate.explore.application.reaped_process import ReapedProcess
+from quorate.explore.application.sockets import listening_ports
+from quorate.explore.network.networks import Endpoint, Network
 from quorate.explore.scenario import App
-from quorate.runtime.process import faketime, host_names
+from quorate.explore.stacks.processes import remove_attach_socket
+from quorate.runtime.process import faketime
 from quorate.runtime.process.syscalls import process_status, read_procfs
 from quorate.runtime.process.tree import signal_group
 
-HOST: Final = "127.0.0.1"
 _SHELLS: Final = ("sh", "dash", "bash")
+_ARCHIVE_TIMEOUT: Final = 60.0
 _LINES_SHOWN: Final = 25
+_JAVA_FRAME: Final = re.compile(r"\t+(at |\.\.\. \d+ )")
+"""A line of a Java stack trace. These lines are left out, because the exception's message comes before them."""
 _BYTES_KEPT: Final = 64 << 10
 _WATCHED: Final = 'exec 3<&0 </dev/null; ( { read -r _ <&3; kill -KILL 0; } & ); exec /bin/sh -c "$0" 3<&-'
 """A shell wrapper that runs a command, and kills the command's process group when standard input closes.
@@ -38,7 +45,7 @@ def with_output(message: str, output: str) -> str:
     """Return a message, followed by the end of a process's output."""
     # Drop only whole lines, because a truncated secret could not be masked. The reports shorten long lines after
     # masking.
-    lines = output.strip().splitlines()[-_LINES_SHOWN:]
+    lines = [line.expandtabs(4) for line in output.strip().splitlines() if not _JAVA_FRAME.match(line)][-_LINES_SHOWN:]
     return "\n    ".join([f"{message}. Its output:", *lines]) if lines else f"{message}, and printed nothing"
 
 
@@ -48,7 +55,7 @@ class Command:
     Unlike an app, it has no ``reaper``, because starting one would take longer than most commands run.
     """
 
-    def __init__(self, text: str, environment: Mapping[str, str], folder: Path) -> None:
+    def __init__(self, text: str, environment: Mapping[str, str], folder: Path, network: Network) -> None:
         self._file = tempfile.TemporaryFile()  # noqa: SIM115
         self._process = subprocess.Popen(
             ["/bin/sh", "-c", _WATCHED, text],
@@ -57,7 +64,7 @@ class Command:
             stderr=subprocess.STDOUT,
             env=environment,
             cwd=folder,
-            preexec_fn=host_names.preexec(environment),
+            preexec_fn=network.enter,
             start_new_session=True,
         )
         self.pid = self._process.pid
@@ -84,15 +91,24 @@ class AppProcess:
     """Starts, signals and stops one copy of an app. The same object is used across restarts."""
 
     def __init__(
-        self, app: App, port: int, environment: Mapping[str, str], folder: Path, clock: faketime.FakeClock | None = None
+        self,
+        app: App,
+        endpoint: Endpoint,
+        environment: Callable[[], Mapping[str, str]],
+        folder: Path,
+        clock: faketime.FakeClock | None = None,
+        jar: UnpackedJar | None = None,
     ) -> None:
         self.app = app
         self.tree: ReapedProcess | None = None
         """The present process tree, unless the app is stopped."""
-        self.port = port
-        self._environment = {"PYTHONUNBUFFERED": "1", **environment, **({"PORT": str(port)} if port else {})}
+        self.endpoint = endpoint
+        """The app's network, and its port, which is 0 for a worker."""
+        self._environment = environment
         self._folder = folder
         self._clock = clock
+        self._jar = jar
+        self.writes_archive = False
         self._has_listened = False
 
     @property
@@ -101,6 +117,9 @@ class AppProcess:
 
     def exit_status(self) -> int | None:
         return self.tree.poll() if self.tree else None
+
+    def follows_clock(self) -> bool:
+        return not ignores_preloaded_clock(self.pids())
 
     def allows_fast_clock(self) -> bool:
         return not faketime.has_librdkafka(self.pids())
@@ -111,16 +130,33 @@ class AppProcess:
 
     async def start(self, variables: Mapping[str, str]) -> None:
         """Start the app. The extra environment ``variables`` apply only to the app, and not to its reaper."""
-        argv = ["env", *(f"{name}={value}" for name, value in variables.items()), "/bin/sh", "-c", self.app.command]
+        command, (network, port) = self.app.command, self.endpoint
+        environment = {"PYTHONUNBUFFERED": "1", **self._environment(), **({"PORT": str(port)} if port else {})}
+        if self._jar:
+            self.writes_archive = self._jar.become_writer()
+            command = self._jar.command(environment, is_writer=self.writes_archive)
+        argv = ["env", *(f"{name}={value}" for name, value in variables.items()), "/bin/sh", "-c", command]
         self._has_listened = False
-        self.tree = await asyncio.to_thread(ReapedProcess, argv, self._environment, str(self._folder))
+        self.tree = await asyncio.to_thread(ReapedProcess, argv, environment, str(self._folder), network.enter)
+
+    async def write_archive(self) -> None:
+        """If this JVM was started to write the class archive, make it exit and wait for that."""
+        if not (self._jar and self.writes_archive):
+            return
+        self.terminate()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_ARCHIVE_TIMEOUT):
+                while self.exit_status() is None:  # noqa: ASYNC110
+                    await asyncio.sleep(LONG_TICK)
+            self._jar.publish_archive()
 
     def is_listening(self) -> bool:
         """Return whether a web app has opened its port since its start."""
-        if not self._has_listened:
-            with suppress(OSError), socket.create_connection((HOST, self.port), timeout=0.1):
-                self._has_listened = True
+        self._has_listened = self._has_listened or self.endpoint.is_open()
         return self._has_listened
+
+    def listening_ports(self) -> set[int]:
+        return listening_ports(self.pids())
 
     def output(self) -> str:
         return self.tree.output() if self.tree else ""
@@ -161,6 +197,8 @@ class AppProcess:
     def kill(self) -> None:
         """Kill the app's process group now. The reaper then kills the descendants that have left the group."""
         if self.tree:
+            for pid in self.pids():
+                remove_attach_socket(pid)
             signal_group(self.tree.pid)
 
     async def stop(self) -> None:

@@ -9,14 +9,17 @@ import asyncio
 import os
 import time
 from collections.abc import Callable, Iterable
-from typing import Final, NamedTuple
+from contextlib import suppress
+from typing import Final
 
-from quorate.runtime.process.syscalls import cpu_count, process_ids, process_status, thread_ids
+from quorate.runtime.process.syscalls import cpu_count, open_thread_status, process_ids, process_status, thread_ids
 
 TICK: Final = 0.02
 """The seconds between two samples. Each wait is too long by up to this time, and a sample costs about a millisecond."""
 LONG_TICK: Final = 0.1
 """The seconds between samples during a startup or a long silence, when frequent samples would waste CPU time."""
+SHORT_TICKS: Final = (0.001, 0.002, 0.004, 0.008, 0.016)
+"""The seconds between samples after the clocks have moved, until the timers that were due have run."""
 _DELAY_MAX: Final = TICK
 """The most extra time that a late sample can add to the clock.
 
@@ -25,6 +28,8 @@ If the search was delayed, its proxies were delayed too, so the application may 
 _SLOWDOWN_MAX: Final = 5.0
 """The largest factor by which load can extend a timeout. It is limited because a container sees the host's load."""
 _PROCESSORS: Final = cpu_count()
+_THREAD_COUNT: Final = 17
+"""The index of ``num_threads`` in the result of ``_read_status``."""
 _POLLING_RATE: Final = 0.1
 """The speed of the idle clock while the application is busy with polls that find nothing.
 
@@ -32,24 +37,51 @@ Without this, the clock would never advance for an app that polls in a loop with
 """
 
 
-class _Status(NamedTuple):
-    can_run: bool
-    """Whether the thread is running, or is waiting for a processor or for the disk."""
-    parent: int
-    threads: int
+class _Threads:
+    """The threads of one process. Their files in procfs stay open, because opening costs more than reading."""
+
+    def __init__(self, pid: int) -> None:
+        self._pid = pid
+        self._files: dict[int, int] = {}
+
+    def can_run(self) -> bool:
+        """Return whether a thread is running, or is waiting for a processor or for the disk."""
+        count = -1
+        for thread, file in list(self._files.items()):
+            status = _read_status(file)
+            if not status:
+                os.close(self._files.pop(thread))
+            elif status[0] in b"RD":
+                self._files = {thread: file} | self._files  # The same thread is probably busy the next time too.
+                return True
+            elif count < 0:
+                count = int(status.split()[_THREAD_COUNT])
+        return count != len(self._files) and self._can_new_thread_run()
+
+    def _can_new_thread_run(self) -> bool:
+        added = {}
+        for thread in set(thread_ids(self._pid)) - self._files.keys():
+            with suppress(FileNotFoundError, ProcessLookupError):
+                added[thread] = self._files[thread] = open_thread_status(self._pid, thread)
+        return any(_read_status(file).startswith((b"R", b"D")) for file in added.values())
+
+    def close(self) -> None:
+        for file in self._files.values():
+            os.close(file)
 
 
-def _status(name: str) -> _Status:
-    """Return fields 3, 4 and 20 of proc_pid_stat(5) for a process or thread. If it has ended, its parent is 0."""
-    fields = process_status(name)
-    return _Status(fields[0] in b"RD", int(fields[1]), int(fields[17])) if fields else _Status(False, 0, 0)
+def _read_status(file: int) -> bytes:
+    """Return the fields of proc_pid_stat(5) from the third on, or nothing if the thread has ended."""
+    try:
+        return os.pread(file, 1024, 0).rpartition(b") ")[2]
+    except ProcessLookupError:
+        return b""
 
 
-def _can_run(pid: int) -> bool:
-    main = _status(str(pid))
-    if main.can_run or main.threads <= 1:
-        return main.can_run
-    return any(_status(f"{pid}/task/{thread}").can_run for thread in thread_ids(pid) if thread != pid)
+def _parent(pid: int) -> int:
+    """Return a process's parent, or 0 if it has ended."""
+    fields = process_status(str(pid))
+    return int(fields[1]) if fields else 0
 
 
 class _ProcessTable:
@@ -59,6 +91,16 @@ class _ProcessTable:
         self._listed_at = 0.0
         self._parents: dict[int, int] = {}
         self._children: dict[int, list[int]] = {}
+        self._threads: dict[int, _Threads] = {}
+
+    def is_idle(self, root: int) -> bool:
+        """Return whether no thread of a process or its descendants is ready to run."""
+        for pid in self.tree(root):
+            if pid not in self._threads:
+                self._threads[pid] = _Threads(pid)
+            if self._threads[pid].can_run():
+                return False
+        return True
 
     def tree(self, root: int) -> list[int]:
         """Return a process and its descendants, parents first."""
@@ -74,20 +116,19 @@ class _ProcessTable:
         self._listed_at = time.monotonic()
         if alive.keys() == self._parents.keys():
             return
+        for pid in self._threads.keys() - alive.keys():
+            self._threads.pop(pid).close()
         known, self._parents, self._children = self._parents, {}, {}
         for pid in alive:
             # Reuse the known parent while it is alive, because a process is reparented only when its parent exits.
-            parent = known[pid] if known.get(pid) in alive else _status(str(pid)).parent
+            parent = known[pid] if known.get(pid) in alive else _parent(pid)
             self._parents[pid] = parent
             self._children.setdefault(parent, []).append(pid)
 
 
-process_tree: Final = _ProcessTable().tree
-
-
-def is_idle(root: int) -> bool:
-    """Return whether no thread of a process or its descendants is ready to run."""
-    return not any(map(_can_run, process_tree(root)))
+_TABLE: Final = _ProcessTable()
+process_tree: Final = _TABLE.tree
+is_idle: Final = _TABLE.is_idle
 
 
 def slowdown() -> float:
@@ -112,11 +153,26 @@ class IdleClock:
         self.now = 0.0
         self.fair_time = 0.0
         """The time that has passed, divided by the load per processor. Timeouts use it."""
+        self.skipped = 0.0
+        """The part of the idle time that has not passed in reality."""
+        self.was_idle = False
+        """Whether all trees were idle in the latest sample."""
         self._sampled_at = now()
         self._seen_idle: set[int] = set()
 
-    def skip(self) -> None:
+    @property
+    def elapsed(self) -> float:
+        """The time as the apps see it, whether they are idle or not. It has no defined zero."""
+        return now() + self.skipped
+
+    def add_skipped(self, seconds: float) -> None:
+        self.now += seconds
+        self.fair_time += seconds
+        self.skipped += seconds
+
+    def leave_out_work(self) -> None:
         """Leave out the time since the previous sample, in which the application is known to have worked."""
+        self.was_idle = False
         self._sampled_at = now()
 
     def sample(
@@ -133,8 +189,9 @@ class IdleClock:
         step = min(self._sampled_at - previous, interval + _DELAY_MAX)
         self.fair_time += step / slowdown
 
-        awaited = set(roots) - self._seen_idle
+        awaited, seen_earlier = set(roots) - self._seen_idle, set(self._seen_idle)
         self._seen_idle |= set(filter(is_idle, awaited))
+        self.was_idle = awaited <= self._seen_idle and all(map(is_idle, seen_earlier))
         if awaited <= self._seen_idle:
             self._seen_idle.clear()
             self.now += step

@@ -4,7 +4,8 @@
 code outside this package must take the time from the event loop.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
@@ -15,8 +16,10 @@ from quorate.explore.application.web_client import WebRequest
 from quorate.explore.data import DataEntry
 from quorate.explore.footprints import Catalog
 from quorate.explore.scenario import App
-from quorate.explore.stores.store import Contents
-from quorate.explore.stores.store_set import PlacedStore
+from quorate.explore.services.store import Contents
+from quorate.explore.services.store_set import PlacedStore
+from quorate.explore.stacks.frames import CallSite
+from quorate.explore.verdict.causes import Operation
 
 
 class Snapshot(NamedTuple):
@@ -25,12 +28,16 @@ class Snapshot(NamedTuple):
     stores: Mapping[str, Contents]
     ports: Mapping[str, int]
     """The ports of ``$WEB`` and similar variables in the runner that took the snapshot. They may occur in the data."""
+    unix_time: float = 0.0
+    """The time on that runner's clock, or 0 if it is the real time. No app may see an earlier time with this data."""
 
 
 class Process(Protocol):
     """One copy of an app, with its descendants. The same object is used across restarts."""
 
     app: App
+    writes_archive: bool
+    """Whether the running process can save something at its exit that makes later starts faster."""
 
     @property
     def is_started(self) -> bool:
@@ -39,9 +46,13 @@ class Process(Protocol):
     async def start(self, variables: Mapping[str, str]) -> None:
         """Start the app with some extra environment variables, without waiting until it is ready."""
 
+    async def write_archive(self) -> None:
+        """If ``writes_archive`` is set, end the process gracefully. Call ``stop`` afterwards."""
+
     def exit_status(self) -> int | None:
         """Return the status if the app has exited. It can be read only once."""
 
+    def listening_ports(self) -> Collection[int]: ...
     def is_listening(self) -> bool: ...
     def output(self) -> str: ...
     def handles_sigterm(self) -> bool: ...
@@ -52,6 +63,9 @@ class Process(Protocol):
 
     async def stop(self) -> None:
         """Kill the app, and wait until it has ended."""
+
+    def follows_clock(self) -> bool:
+        """Return whether ``clock_variables`` can change the running app's clock. For a Go program, they cannot."""
 
     def allows_fast_clock(self) -> bool:
         """Return whether the running app would still work with a clock that runs faster."""
@@ -75,7 +89,30 @@ class Client(Protocol):
     def exchanges(self) -> list[WebExchange]:
         """Its HTTP requests to the web apps, with their responses."""
 
+    def disconnect(self) -> None:
+        """Close its connections as a crash of the web app would, but let the app finish the open requests."""
+
     def close(self) -> None: ...
+
+
+class Clocks(Protocol):
+    """The clocks of the running apps, commands and servers."""
+
+    @property
+    def has_hidden_timer(self) -> bool:
+        """Whether a process has ever set a timer that moving its clock does not fire."""
+
+    def unix_time(self) -> float:
+        """Return the time of the servers, which the shifted apps share."""
+
+    def skip(self, limit: float) -> float:
+        """Advance all clocks for good, to the next timer of any app or by ``limit`` seconds. Return the seconds."""
+
+    def shift(self, apps: Collection[str], seconds: float, *, fires_timers: bool = False) -> None:
+        """Advance the wall clocks of some apps and of the servers, until ``Servers.restore`` sets them back.
+
+        With ``fires_timers``, the monotonic clocks of these apps advance too. They never go back.
+        """
 
 
 class Servers(Protocol):
@@ -86,11 +123,16 @@ class Servers(Protocol):
     @property
     def upstream_databases(self) -> Sequence[PlacedStore]: ...
 
+    @property
+    def can_rewind(self) -> bool: ...
+
     async def catalog(self) -> Catalog: ...
     async def read(self) -> list[DataEntry]: ...
     async def save(self) -> Snapshot: ...
     def relocated(self, snapshot: Snapshot) -> Snapshot: ...
     async def restore(self, snapshot: Snapshot, spared_tables: Collection[str]) -> None: ...
+    def rewinding(self, spared_tables: Collection[str]) -> AbstractAsyncContextManager[None]: ...
+    async def clear_decision_logs(self) -> None: ...
     async def mark(self) -> None: ...
     async def forget_messages(self) -> None: ...
     async def pass_time(self, seconds: int) -> None: ...
@@ -126,12 +168,30 @@ class Application(Protocol):
     traffic: Traffic
     first_copies: dict[str, Copy]
     second_copies: dict[str, Copy]
+    has_private_networks: bool
 
     @property
     def servers(self) -> Servers: ...
 
     @property
-    def can_move_clocks(self) -> bool: ...
+    def clocks(self) -> Clocks | None:
+        """None if the clock of a process can be set only at its start."""
+
+    @property
+    def can_move_clocks(self) -> bool:
+        """Whether the apps can get a later clock, while they run or at their start."""
+
+    @property
+    def is_self_contained(self) -> bool:
+        """Whether every server that the apps use is one that the search has started."""
+
+    @property
+    def waits_for_outsider(self) -> bool:
+        """Whether a command or a user is busy with something other than waiting for a web app's response."""
+
+    @property
+    def relays_login(self) -> bool:
+        """Whether a client waits for a login. It and its server may both be asleep while the search does its part."""
 
     @property
     def signals_response(self) -> bool:
@@ -145,8 +205,28 @@ class Application(Protocol):
     def act(self, action: str | WebRequest, entrance: int, ports: Mapping[str, int]) -> Client:
         """Start a command or a recorded request. ``ports`` are the ``Snapshot.ports`` that the request contains."""
 
-    def execute(self, command: str) -> Client:
-        """Start a command that uses the servers directly, so that its requests are not part of any run."""
+    def execute(self, command: str, *, on_machine: bool = False) -> Client:
+        """Start a command that uses the servers directly, so that its requests are not part of any run.
+
+        With ``on_machine``, it gets no private network, and can reach the user's own servers.
+        """
+
+    def save_scratch(self) -> None:
+        """Save the files in the apps' ``$SCRATCH``, where a scheduler may keep the time of its latest run."""
+
+    @property
+    def has_scratch_changed(self) -> bool: ...
+
+    def restore_scratch(self) -> None: ...
+
+    def real_time(self) -> float:
+        """Return the Unix time of a process whose clock cannot be moved."""
+
+    def has_live_clock(self, copy: Copy) -> bool:
+        """Return whether ``clocks`` reach all processes of a running copy."""
+
+    def locators(self) -> Mapping[Tap, Callable[[Operation], CallSite | None]]:
+        """Return for each copy a function that finds the origin of a statement on its arrival, for one run."""
 
     def sample(self, interval: float, *, checks_bypasses: bool) -> None:
         """Advance the idle clock. Raises QuorateError if the application is in a state that cannot be searched."""

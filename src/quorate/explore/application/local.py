@@ -1,126 +1,199 @@
 """An application in real processes on this machine, with a proxy between each process and each server."""
 
 import asyncio
-import os
-import re
+import logging
 import tempfile
-from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, closing
-from functools import partial
+import time
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
 from pathlib import Path
-from string import Template
-from typing import Final, NamedTuple
 
 from quorate.cluster.data_dir import reserved_ports, unavailable_reason
 from quorate.cluster.description import ClusterDescription
-from quorate.common.address import join_host_port, split_host_port
 from quorate.errors import UsageError
-from quorate.explore.application.apps import HOST, AppProcess, Command, with_output
+from quorate.explore.application.apps import ApplicationError, Command, with_output
 from quorate.explore.application.bypasses import BypassDetector
-from quorate.explore.application.idle import IdleClock, is_idle, process_tree, slowdown
+from quorate.explore.application.idle import LONG_TICK, IdleClock, is_idle, now, slowdown
 from quorate.explore.application.interface import Client, Copy
-from quorate.explore.application.mail import start_mail_server
+from quorate.explore.application.jvm import UnpackedJar
+from quorate.explore.application.live_clock import ClockLibrary, LocalClocks
+from quorate.explore.application.locator import Locator
 from quorate.explore.application.reverse_proxy import ReverseProxy, WebExchange
 from quorate.explore.application.servers import LocalServers
-from quorate.explore.application.shared_ports import SharedPortForwarder
+from quorate.explore.application.sqlite_files import ADVICE, SqliteFiles, project_root
 from quorate.explore.application.traffic import Tap, Traffic
 from quorate.explore.application.web_client import WebRequest, send
-from quorate.explore.scenario import App, Scenario
-from quorate.explore.verdict.findings import ANY_APP
-from quorate.faults.forwarder import Address
-from quorate.faults.proxy import Proxy
-from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.runtime.process import faketime, host_names
-from quorate.runtime.process.syscalls import read_procfs
-from quorate.testing.frameworks import framework_variables
+from quorate.explore.application.wiring import SharedResources, Wiring, inherited_variables
+from quorate.explore.network.names import Names
+from quorate.explore.network.namespaces import Namespaces
+from quorate.explore.network.networks import HOST, Endpoint, Network
+from quorate.explore.scenario import Scenario
+from quorate.explore.stacks.frames import CallSite
+from quorate.explore.stacks.project import SourceFiles
+from quorate.explore.verdict.causes import Operation
+from quorate.runtime.process import faketime
 
-_SERVER_VARIABLE: Final = re.compile(
-    r"DATABASE_URL|PG(HOST|HOSTADDR|PORT|SERVICE)|KAFKA_BOOTSTRAP_SERVERS|(REDIS|REDIS_SENTINEL|ZOOKEEPER)_HOSTS"
-    r"|CONSUL_HTTP_ADDR|(MYSQL|MARIADB)_(HOST|(TCP_|UNIX_)?PORT)"
-)
-_SERVER_URL: Final = re.compile(
-    r"(\w+[:+])*(postgres|postgresql|postgis|mysql\w*|mariadb|rediss?|valkeys?|sentinel|kafka)([+:]\w+)?://"
-    r"|\S*@(tcp|unix)\(\S*\)/"  # The address format of Go's MySQL driver.
-)
-
-
-class Entrance(NamedTuple):
-    """The reverse proxy and the environment through which actions reach either the first or the second copies."""
-
-    proxy: ReverseProxy
-    environment: Mapping[str, str]
-    ports: Mapping[str, int]
-    """The ports in that environment, by the name of their variable."""
+log = logging.getLogger(__name__)
 
 
 class Launcher:
-    """Opens the applications of one search. Use it in a ``with`` block, which holds the files that they share."""
+    """Opens the applications of one search. Use it in a ``with`` block, which holds the files that they share.
 
-    def __init__(self, scenario: Scenario, cluster: ClusterDescription) -> None:
-        self._scenario = scenario
-        self._cluster = cluster
+    Attributes:
+        namespaces: None if the applications must use the machine's own network.
+    """
+
+    def __init__(self, *, real_restarts: bool, host_network: bool) -> None:
+        self._real_restarts = real_restarts
+        self._host_network = host_network
         self._ports = (port for port in reserved_ports() if not unavailable_reason(port, HOST))
-        self._clock: faketime.FakeClock | None = None
+        self._library: ClockLibrary | None = None
+        self.namespaces: Namespaces | None = None
+        self._protected: set[Path] = set()
 
-    def __enter__(self) -> None:
-        self._folder = tempfile.TemporaryDirectory(prefix="quorate-explore-")
-        library = faketime.find_library() if self._scenario.later else None
-        self._clock = faketime.FakeClock(library, Path(self._folder.name)) if library else None
+    def __enter__(self) -> "Launcher":
+        self._cleanup = ExitStack()
+        self._folder = Path(self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="quorate-explore-")))
+        try:
+            self._library = None if self._real_restarts else ClockLibrary(self._folder)
+        except OSError as error:
+            log.warning("quorate: the search will be slower, because it cannot move running clocks: %s", error)
+        try:
+            if not self._host_network:
+                self.namespaces = self._cleanup.enter_context(closing(Namespaces(self._folder)))
+        except OSError as error:
+            log.warning(
+                "quorate: the apps get no private networks (%s). They must read their servers' addresses from "
+                "DATABASE_URL and the other variables, and they can reach your own servers",
+                error,
+            )
+        return self
 
     def __exit__(self, *_: object) -> None:
-        self._folder.cleanup()
+        self._cleanup.close()
+
+    async def build(self, scenario: Scenario) -> None:
+        """Run the scenario's ``build``, and prepare what its applications share. Raises ApplicationError."""
+        folder = self._folder / "build"
+        folder.mkdir(exist_ok=True)
+        if scenario.build:
+            environment = inherited_variables() | {"BUILD": str(folder)}
+            with closing(Command(scenario.build, environment, scenario.folder, Network())) as command:
+                while (status := command.status) is None:  # noqa: ASYNC110
+                    await asyncio.sleep(LONG_TICK)
+            if status:
+                raise ApplicationError(with_output(f"build exited with status {status}", command.output))
+        sqlite = SqliteFiles(project_root(scenario.folder), scenario.ignore)
+        if scenario.openapi:  # Generated requests also reach the routes that rewrite settings or generate code.
+            self._protect(sqlite.root)
+        for path in sqlite.paths:
+            if self._protect(sqlite.root / path):
+                log.warning("quorate: the SQLite file %s is read-only. %s", path, ADVICE)
+        library = faketime.find_library() if scenario.later and not self._library else None
+        jars = {}
+        for app in () if self._real_restarts else scenario.apps:
+            if jar := UnpackedJar.of(app.command, scenario.folder, self._folder):
+                jars[app.name] = jar
+        clock = faketime.FakeClock(library, self._folder) if library else None
+        sockets, sources = self._folder / "stacks", SourceFiles(sqlite.root)
+        sockets.mkdir(mode=0o700, exist_ok=True)
+        self._shared = SharedResources(
+            self.namespaces, Names(), self._ports, jars, clock, folder, sqlite, sockets, sources
+        )
+
+    def _protect(self, path: Path) -> bool:
+        """Keep the apps from changing a file or a folder. Return whether this call has done so."""
+        if path in self._protected:
+            return False
+        self._protected.add(path)
+        try:
+            if self.namespaces is None:
+                raise OSError("they have no namespaces")
+            self.namespaces.protect(path)
+        except OSError as error:
+            log.warning("quorate: the apps may change %s (%s)", path, error)
+            return False
+        return True
 
     @asynccontextmanager
-    async def open(self) -> AsyncIterator["LocalApplication"]:
-        """Start a cluster and the proxies, and end all processes after the block."""
+    async def open(self, scenario: Scenario, cluster: ClusterDescription) -> AsyncIterator["LocalApplication"]:
+        """Start a cluster and the proxies, and end all processes after the block. Call ``build`` first."""
+        shared = self._shared
         async with AsyncExitStack() as cleanup:
-            servers = LocalServers(self._cluster, next(self._ports) if self._scenario.fake else 0)
+            clocks = LocalClocks(self._library, [app.name for app in scenario.apps]) if self._library else None
+            fake_port = next(self._ports) if scenario.fake else 0
+            servers = LocalServers(cluster, fake_port, clocks, shared.names if shared.namespaces else None)
             cleanup.push_async_callback(servers.close)
-            await servers.connect(self._scenario)
-            application = LocalApplication(self._scenario, servers, self._clock, cleanup)
-            await application.wire(self._ports)
+            await servers.connect(scenario)
+            application = LocalApplication(scenario, servers, clocks, shared, cleanup)
+            await application.wiring.connect()
             yield application
 
 
 class LocalApplication:
     """An ``interface.Application`` on ``servers``, which must already be connected.
 
-    Call ``wire`` first. Closing ``cleanup`` stops everything that the application has started.
+    Call ``wiring.connect`` first. Closing ``cleanup`` stops everything that the application has started.
     """
 
     def __init__(
-        self, scenario: Scenario, servers: LocalServers, clock: faketime.FakeClock | None, cleanup: AsyncExitStack
+        self,
+        scenario: Scenario,
+        servers: LocalServers,
+        clocks: LocalClocks | None,
+        shared: SharedResources,
+        cleanup: AsyncExitStack,
     ) -> None:
+        self.clocks = clocks
         self.servers = servers
         self.traffic = Traffic(IdleClock(), servers.messages, self._has_open_request)
-        self.first_copies: dict[str, Copy] = {}
-        self.second_copies: dict[str, Copy] = {}
-        self.entrances: list[Entrance] = []
+        self.wiring = Wiring(scenario, servers, self.traffic, clocks, shared, cleanup)
+        self.first_copies, self.second_copies = self.wiring.copies
         self.open_requests: set[int] = set()
         """The ids of the recorded requests that wait for their responses."""
-        self.recorder_ports: dict[str, int] = {}
-        """The recorder's port for each web app. This is empty unless traffic is being recorded."""
+        self.has_private_networks = shared.namespaces is not None
+        self._shared = shared
         self._scenario = scenario
-        self._clock = clock
-        self._cleanup = cleanup
-        self._network = AsyncioEnvironment(asyncio.get_running_loop())
-        self._processes: dict[Tap, AppProcess] = {}
+        self._clock = shared.clock
+        self._ports_shared_at = 0.0
         self._commands: list[_LocalCommand] = []
-        self._routes: dict[Tap | None, dict[str, Address]] = {}
-        """For each tap, maps the addresses in ``LocalServers.shared`` to those of its proxy.
-
-        The key None is for the actions.
-        """
-        self._unattributed = ""
-        """A shared address whose client could not be identified because procfs is missing. ``sample`` reports it."""
-        self._bypasses = BypassDetector(scenario.outside)
-        self._hosts: Mapping[str, str] = {}
-        self._direct: Mapping[str, str]
-        self._fake: AppProcess
+        self._bypasses = None if shared.namespaces else BypassDetector(scenario.outside)
 
     @property
     def can_move_clocks(self) -> bool:
-        return self._clock is not None
+        return bool(self._scenario.later and (self.clocks or self._clock))
+
+    @property
+    def is_self_contained(self) -> bool:
+        return not self._scenario.outside and not self.servers.has_upstream
+
+    @property
+    def relays_login(self) -> bool:
+        return any(not login.waits_for_client for gateway in self.servers.gateways.values() for login in gateway.logins)
+
+    @property
+    def waits_for_outsider(self) -> bool:
+        is_outsider_active = bool(self.wiring.recorders) or any(command.status is None for command in self._commands)
+        return is_outsider_active and not any(entrance.proxy.awaits_response for entrance in self.wiring.entrances)
+
+    def save_scratch(self) -> None:
+        for scratch in self.wiring.scratches:
+            scratch.save()
+
+    @property
+    def has_scratch_changed(self) -> bool:
+        return any(scratch.has_changed for scratch in self.wiring.scratches)
+
+    def restore_scratch(self) -> None:
+        for scratch in self.wiring.scratches:
+            scratch.restore()
+
+    def real_time(self) -> float:
+        return time.time()
+
+    def has_live_clock(self, copy: Copy) -> bool:
+        process = self.wiring.processes[copy.tap]
+        return self.clocks is not None and process.follows_clock() and self.clocks.is_loaded_by(process.pids())
 
     @property
     def signals_response(self) -> bool:
@@ -128,180 +201,88 @@ class LocalApplication:
 
     async def start_helpers(self) -> None:
         if self._scenario.fake:
-            await self._fake.start({})
+            await self.wiring.fake.start({})
 
     def are_helpers_ready(self) -> bool:
-        return not self._scenario.fake or self._fake.is_listening()
+        return not self._scenario.fake or self.wiring.fake.is_listening()
 
     def act(self, action: str | WebRequest, entrance: int, ports: Mapping[str, int]) -> Client:
-        proxy, environment, _ = self.entrances[entrance]
+        proxy, network, environment, *_ = self.wiring.entrances[entrance]
         proxy.exchanges.clear()
         if isinstance(action, WebRequest):
             return _Replay(self, action, entrance, ports)
-        return _LocalCommand(action, environment, self._scenario.folder, self._commands, proxy.exchanges)
+        self.wiring.share_open_ports(at_once=True)
+        return _LocalCommand(action, environment, self._scenario.folder, network, self._commands, proxy)
 
-    def execute(self, command: str) -> Client:
-        return _LocalCommand(command, self._direct, self._scenario.folder, self._commands, None)
+    def execute(self, command: str, *, on_machine: bool = False) -> Client:
+        self.wiring.share_open_ports(at_once=True)
+        network, environment = self.wiring.direct
+        network = self.wiring.machine if on_machine else network
+        return _LocalCommand(command, environment, self._scenario.folder, network, self._commands, None)
+
+    def locators(self) -> dict[Tap, Callable[[Operation], CallSite | None]]:
+        locators: dict[Tap, Callable[[Operation], CallSite | None]] = {}
+        for copy in (*self.first_copies.values(), *self.second_copies.values()):
+            locator = Locator(self.wiring.processes[copy.tap].pids, self._shared.stack_sockets, self._shared.sources)
+            if copy.is_running:
+                locator.note_waiting_threads()
+            locators[copy.tap] = locator.locate
+        return locators
 
     def sample(self, interval: float, *, checks_bypasses: bool) -> None:
-        if self._unattributed:
-            raise UsageError(
-                f"a process has connected to {self._unattributed}, but without procfs the search cannot tell which;"
-                " give the application the search's variables under [env]"
-            )
-        status = self._fake.exit_status()
+        status = self.wiring.fake.exit_status()
         if status is not None:
-            raise UsageError(with_output(f"http.fake exited with status {status}", self._fake.output()))
-        roots = [process.tree.root for process in (self._fake, *self._processes.values()) if process.tree]
+            raise UsageError(with_output(f"http.fake exited with status {status}", self.wiring.fake.output()))
+        roots = [process.tree.root for process in (self.wiring.fake, *self.wiring.processes.values()) if process.tree]
         roots += [command.pid for command in self._commands]
         self.traffic.clock.sample(
             roots + self.servers.pids, is_idle, interval, slowdown=slowdown(), has_polled=self.traffic.has_polled
         )
         if checks_bypasses:
-            self._bypasses.check({tap.name: process.pids() for tap, process in self._processes.items() if process.tree})
+            self._shared.sqlite.require_unchanged()
+        if checks_bypasses and self._bypasses:
+            self._bypasses.check({tap.name: each.pids() for tap, each in self.wiring.processes.items() if each.tree})
+        elif checks_bypasses and now() > self._ports_shared_at + LONG_TICK:
+            self._ports_shared_at = now()
+            self.wiring.share_open_ports(at_once=False)
 
-    # ---- Wiring
-
-    async def wire(self, ports: Iterator[int]) -> None:
-        """Open the proxies, and prepare the environment of each process."""
-        scenario, servers = self._scenario, self.servers
-        self._hosts = self._cleanup.enter_context(host_names.provided(servers.host_names))
-        # A command may store one of these addresses, for example as a webhook, and then any app may use it.
-        stored = Tap(self.traffic, ANY_APP, ANY_APP, is_web_app=True)
-        for_commands = await self._outside_variables(stored, self._proxy(stored))
-        through_proxy = self._server_variables(None, self._proxy(Tap(self.traffic)))
-        between_apps = self._cleanup.enter_context(closing(ReverseProxy(self._network)))
-        web_apps = [app for app in scenario.apps if app.is_web_app]
-        for entrance, (copies, prefix) in enumerate(((self.first_copies, ""), (self.second_copies, "second "))):
-            proxy = self._cleanup.enter_context(closing(ReverseProxy(self._network)))
-            urls = {
-                app.variable: _url(proxy.listen(partial(self._public_port, app.name, entrance))) for app in web_apps
-            }
-            known = {**urls, "HTTP_URL": for_commands["HTTP_URL"]}
-            known_ports = {variable: int(url.rpartition(":")[2]) for variable, url in known.items()}
-            self.entrances.append(Entrance(proxy, self._environment(through_proxy | for_commands | urls), known_ports))
-            if copies is self.first_copies:
-                self._direct = self._environment(servers.variables | for_commands | urls)
-                servers.ports = known_ports
-            internal = {app: between_apps.listen(partial(self.port_of, app.name, entrance)) for app in web_apps}
-            for app in scenario.apps:
-                tap = Tap(self.traffic, app.name, prefix + app.name, is_web_app=app.is_web_app)
-                environment = self._environment(urls | await self._app_variables(tap, internal))
-                process = AppProcess(
-                    app, next(ports) if app.is_web_app else 0, environment, scenario.folder, self._clock
-                )
-                self._cleanup.push_async_callback(process.stop)
-                copies[app.name] = Copy(process, tap)
-                self._processes[tap] = process
-        self._fake = AppProcess(App("http.fake", scenario.fake, True), servers.fake_port, self._direct, scenario.folder)
-        self._cleanup.push_async_callback(self._fake.stop)
-        for shared in servers.shared:
-            self._listen_on(shared)
-
-    def _server_variables(self, tap: Tap | None, proxy: Proxy) -> dict[str, str]:
-        """Open the ports of a process's proxy, and return the variables that lead to them."""
-        self._routes[tap] = {
-            shared: proxy.listen(server.protocol, [split_host_port(server.address)])
-            for shared, server in self.servers.shared.items()
-        }
-        return self.servers.variables_through(proxy)
-
-    def _listen_on(self, shared: str) -> None:
-        host, port = address = split_host_port(shared)
-        if reason := unavailable_reason(port, host):
-            raise UsageError(f"{self._scenario.compose}: port {port}: {reason}; free the port, or change it")
-        accept = partial(SharedPortForwarder, self._network, address, partial(self._route, shared))
-        self._cleanup.enter_context(closing(self._network.listen(host, port, accept)))
-
-    def _route(self, shared: str, pid: int) -> Address:
-        """Return the address to which a process's connection to a shared address should be forwarded."""
-        if not pid and not read_procfs("self/stat"):
-            self._unattributed = shared
-        if pid in self._fake.pids() or any(
-            pid in process_tree(command.pid) for command in self._commands if command.is_direct
-        ):
-            return split_host_port(self.servers.shared[shared].address)
-        return self._routes[next((tap for tap, process in self._processes.items() if pid in process.pids()), None)][
-            shared
-        ]
-
-    def port_of(self, app: str, entrance: int) -> int:
-        """Return the port of the process that serves an entrance now."""
-        has_second_copy = entrance and self.second_copies[app].is_running
-        return self._processes[(self.second_copies if has_second_copy else self.first_copies)[app].tap].port
-
-    def _public_port(self, app: str, entrance: int) -> int:
-        if self.recorder_ports and not entrance:
-            return self.recorder_ports[app]
-        return self.port_of(app, entrance)
+    def require_no_sqlite(self) -> None:
+        """Raise ApplicationError if the application has created or changed a SQLite file."""
+        files, namespaces = self._shared.sqlite, self._shared.namespaces
+        files.require_unchanged()
+        files.require_no_others(namespaces.view_of(files.root) if namespaces else files.root)
 
     def _has_open_request(self) -> bool:
-        if self.open_requests or self.recorder_ports:
+        if self.open_requests or self.wiring.recorders:
             return bool(self.open_requests)
-        return any(entrance.proxy.has_open_request for entrance in self.entrances)
-
-    def _proxy(self, tap: Tap) -> Proxy:
-        return self._cleanup.enter_context(closing(Proxy(self._network, tap)))
-
-    async def _app_variables(self, tap: Tap, internal: Mapping[App, tuple[str, int]]) -> dict[str, str]:
-        proxy = self._proxy(tap)
-        variables = self._server_variables(tap, proxy) | await self._outside_variables(tap, proxy)
-        for server, address in internal.items():
-            if server.name != tap.app:
-                variables[server.variable] = _url(proxy.listen("http", [address]))
-        return variables
-
-    async def _outside_variables(self, tap: Tap, proxy: Proxy) -> dict[str, str]:
-        """Return the variables for outgoing HTTP calls, for mail, and for a new scratch folder."""
-        mail_server = self._cleanup.enter_context(closing(await start_mail_server(tap)))
-        mail_port = str(mail_server.sockets[0].getsockname()[1])
-        scratch = tempfile.TemporaryDirectory(prefix="quorate-explore-", ignore_cleanup_errors=True)
-        return {
-            "HTTP_URL": _url(proxy.listen("http", [self.servers.http])),
-            "SMTP_HOST": HOST,
-            "SMTP_PORT": mail_port,
-            "SPRING_MAIL_HOST": HOST,
-            "SPRING_MAIL_PORT": mail_port,
-            "SCRATCH": self._cleanup.enter_context(scratch),
-        }
-
-    def _environment(self, variables: Mapping[str, str]) -> dict[str, str]:
-        """Return the environment for a process.
-
-        Inherited variables that point to the user's own servers are removed, unless ``[env]`` passes them on.
-        """
-        environment = {name: value for name, value in os.environ.items() if not _is_address(name, value)}
-        environment |= {**variables, **framework_variables(variables), **self._hosts}
-        for name, value in self._scenario.env.items():
-            template, known = Template(value), os.environ | environment
-            unknown = [identifier for identifier in template.get_identifiers() if identifier not in known]
-            if unknown:
-                raise UsageError(
-                    f"{self._scenario.path}: env.{name}: ${unknown[0]} is not set, expected $$ for a dollar sign, "
-                    f"or a variable such as {', '.join(sorted(variables))}"
-                )
-            environment[name] = template.safe_substitute(known)
-        return environment
+        return any(entrance.proxy.has_open_request for entrance in self.wiring.entrances)
 
 
 class _LocalCommand(Command):
-    """A command that is listed in ``running`` until it is closed. Without ``exchanges``, it bypasses the proxies."""
+    """A command that is listed in ``running`` until it is closed. Without ``proxy``, it bypasses all proxies."""
 
     def __init__(
         self,
         text: str,
         environment: Mapping[str, str],
         folder: Path,
+        network: Network,
         running: list["_LocalCommand"],
-        exchanges: list[WebExchange] | None,
+        proxy: ReverseProxy | None,
     ) -> None:
-        super().__init__(text, environment, folder)
-        self.is_direct = exchanges is None
-        self.exchanges = [] if exchanges is None else exchanges
+        super().__init__(text, environment, folder, network)
+        self.exchanges = proxy.exchanges if proxy else []
+        self._proxy = proxy
         self._running = running
         running.append(self)
 
+    def disconnect(self) -> None:
+        if self._proxy:
+            self._proxy.disconnect_clients()
+
     def close(self) -> None:
+        if self._proxy:
+            self._proxy.finish()
         self._running.remove(self)
         super().close()
 
@@ -315,32 +296,28 @@ class _Replay:
         self, application: LocalApplication, request: WebRequest, entrance: int, recorded_ports: Mapping[str, int]
     ) -> None:
         self.status: int | None = None
-        self.exchanges: list[WebExchange] = []
+        self.exchanges = [WebExchange(request.method, request.target)]
         self._application = application
         # Rewrite the ports in the request. An app that checks the origin accepts only the $WEB of its own entrance.
-        own_ports = application.entrances[entrance if application.second_copies[request.app].is_running else 0].ports
+        own_ports = application.wiring.entrances[
+            entrance if application.second_copies[request.app].is_running else 0
+        ].ports
         ports = {port: own_ports.get(variable, port) for variable, port in recorded_ports.items()}
         application.open_requests.add(id(self))
         self._task = asyncio.create_task(
-            self._send(request.for_replay(ports), application.port_of(request.app, entrance))
+            self._send(request.for_replay(ports), application.wiring.endpoint_of(request.app, entrance))
         )
 
-    async def _send(self, request: WebRequest, port: int) -> None:
-        exchange = await send(request, port)
-        self.exchanges.append(exchange)
-        self.status = int(exchange.status >= 400)
+    async def _send(self, request: WebRequest, app: Endpoint) -> None:
+        exchange = await send(request, app)
+        if self.status is None:
+            self.exchanges, self.status = [exchange], int(exchange.status >= 400)
         self._application.open_requests.discard(id(self))
         self._application.traffic.changed.set()
+
+    def disconnect(self) -> None:
+        self.status = 1
 
     def close(self) -> None:
         self._task.cancel()
         self._application.open_requests.discard(id(self))
-
-
-def _is_address(name: str, value: str) -> bool:
-    """Return whether an inherited variable leads to a server, where writes would be neither judged nor undone."""
-    return bool(_SERVER_VARIABLE.fullmatch(name) or _SERVER_URL.match(value))
-
-
-def _url(address: tuple[str, int]) -> str:
-    return f"http://{join_host_port(*address)}"

@@ -1,11 +1,11 @@
 """The SMTP server behind ``$SMTP_PORT``. It records each mail, and treats its delivery like any other write."""
 
 import asyncio
+import socket
 import warnings
 
-from quorate.explore.application.apps import HOST
 from quorate.explore.application.traffic import PAUSE, Injection, Tap
-from quorate.explore.stores import messages
+from quorate.explore.services import messages
 from quorate.faults.request import Request, RequestOutcome
 
 with warnings.catch_warnings():
@@ -14,8 +14,8 @@ with warnings.catch_warnings():
     from aiosmtpd.smtp import SMTP, AuthResult, Envelope, Session
 
 
-async def start_mail_server(tap: Tap) -> asyncio.Server:
-    """Start a server on a free port of loopback. It accepts any login, and delivers nothing."""
+async def start_mail_server(tap: Tap, listener: socket.socket) -> asyncio.Server:
+    """Start a server on a listening socket. It accepts any login, and delivers nothing."""
 
     def connection() -> SMTP:
         return SMTP(
@@ -26,7 +26,7 @@ async def start_mail_server(tap: Tap) -> asyncio.Server:
             auth_require_tls=False,
         )
 
-    return await asyncio.get_running_loop().create_server(connection, HOST, 0)
+    return await asyncio.get_running_loop().create_server(connection, sock=listener)
 
 
 class _Handler:

@@ -6,12 +6,12 @@ import select
 import socket
 import subprocess
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
 from quorate.errors import QuorateError
-from quorate.runtime.process import host_names, interpreter
+from quorate.runtime.process import interpreter
 
 _OUTPUT_MAX: Final = 1 << 20
 _COLOR: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z]|\r")
@@ -23,7 +23,9 @@ class ReapedProcess:
     Any thread may create one. Raises QuorateError if the reaper does not start.
     """
 
-    def __init__(self, argv: Sequence[str], environment: Mapping[str, str], cwd: str) -> None:
+    def __init__(
+        self, argv: Sequence[str], environment: Mapping[str, str], cwd: str, preexec: Callable[[], None] | None
+    ) -> None:
         self._output = tempfile.TemporaryFile()  # noqa: SIM115
         self._socket, theirs = socket.socketpair()
         with theirs:
@@ -36,7 +38,7 @@ class ReapedProcess:
                 stderr=subprocess.STDOUT,
                 env=environment,
                 cwd=cwd,
-                preexec_fn=host_names.preexec(environment),
+                preexec_fn=preexec,
                 # The reaper must survive Ctrl-C, and a SIGKILL of the search's process group, in order to clean up.
                 start_new_session=True,
             )

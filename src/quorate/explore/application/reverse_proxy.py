@@ -7,22 +7,17 @@ protocol counts as one open request without a response.
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Final
 
 import h11
 
 from quorate.common.environment import Handler, Listener
-from quorate.common.time_units import SECOND
 from quorate.explore import payloads
-from quorate.explore.application.apps import HOST
 from quorate.explore.data import DataEntry, EntryKind
-from quorate.faults.forwarder import Forwarder, Rewriter
+from quorate.explore.network.networks import HOST, Endpoint, Network
+from quorate.faults.forwarder import Address, Forwarder, Rewriter
 from quorate.faults.protocols.http import SAFE_METHODS
-from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
-_CONNECT_TIMEOUT: Final = 30 * SECOND
-"""The time limit for connecting to an app. On loopback, connecting waits only if the app's listen backlog is full."""
 _BODY_MAX: Final = 4 << 20
 """The number of bytes of a body that are compared."""
 
@@ -71,9 +66,8 @@ def decisive_response(action: str, exchanges: list[WebExchange]) -> DataEntry | 
 class ReverseProxy:
     """The ports through which one caller reaches the web apps."""
 
-    def __init__(self, network: AsyncioEnvironment) -> None:
+    def __init__(self) -> None:
         self.exchanges: list[WebExchange] = []
-        self._network = network
         self._listeners: list[Listener] = []
         self._relays: set[_Relay] = set()
 
@@ -81,17 +75,30 @@ class ReverseProxy:
     def has_open_request(self) -> bool:
         return any(relay.reader.has_open_request for relay in self._relays)
 
-    def listen(self, app_port: Callable[[], int]) -> tuple[str, int]:
-        """Return a new address, whose connections lead to the port that ``app_port`` returns at that time."""
+    @property
+    def awaits_response(self) -> bool:
+        """Like ``has_open_request``, but an unused connection or another protocol than HTTP/1 does not count."""
+        return any(relay.reader.awaits_response for relay in self._relays)
+
+    def listen(self, network: Network, app: Callable[[], Endpoint], address: Address = (HOST, 0)) -> Address:
+        """Listen in a network, and relay each connection to the endpoint that ``app`` returns at that time."""
 
         def accept() -> Handler:
-            connect = partial(self._network.connect, HOST, app_port(), timeout=_CONNECT_TIMEOUT)
-            relay = _Relay(connect, _Reader(self.exchanges), self._relays.discard)
+            relay = _Relay(app().attach, _Reader(self.exchanges), self._relays.discard)
             self._relays.add(relay)
             return relay
 
-        self._listeners.append(self._network.listen(HOST, 0, accept))
+        self._listeners.append(network.listen(*address, accept))
         return self._listeners[-1].address
+
+    def disconnect_clients(self) -> None:
+        """Close the clients' connections. Those with an open request stay open towards the app until ``finish``."""
+        for relay in list(self._relays):
+            relay.disconnect_client()
+
+    def finish(self) -> None:
+        for relay in list(self._relays):
+            relay.finish()
 
     def close(self) -> None:
         for listener in self._listeners:
@@ -113,6 +120,10 @@ class _Reader(Rewriter):
     @property
     def has_open_request(self) -> bool:
         return not self._is_http or bool(self._awaited)
+
+    @property
+    def awaits_response(self) -> bool:
+        return bool(self._is_http and self._awaited)
 
     def request(self, data: bytes) -> bytes:
         return self._follow(self._read_requests, data)
@@ -167,7 +178,20 @@ class _Relay(Forwarder):
         super().__init__([connect], reader)
         self.reader = reader
         self._on_closed = on_closed
+        self._awaits_last_response = False
+
+    def disconnect_client(self) -> None:
+        self._awaits_last_response = self.reader.has_open_request
+        if self._client is not None:
+            self._client.close()
 
     def closed(self, reason: str) -> None:
-        self._on_closed(self)
-        super().closed(reason)
+        if not self._awaits_last_response:
+            self._on_closed(self)
+            super().closed(reason)
+
+    def finish(self) -> None:
+        """Close the connection to the app, if it was kept after ``disconnect_client``."""
+        if self._awaits_last_response:
+            self._awaits_last_response = False
+            self.closed("the action has ended")

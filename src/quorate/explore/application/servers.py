@@ -2,38 +2,37 @@
 
 import asyncio
 import logging
-from collections.abc import Collection, Mapping
-from contextlib import closing, suppress
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from quorate.clients.zookeeper.session import UnsentError
 from quorate.cluster.description import ClusterDescription
 from quorate.cluster.inspection.errors import AlreadyExistsError
-from quorate.cluster.inspection.mysql import admin_login
 from quorate.cluster.messages import MemberStatus
 from quorate.cluster.services.database import CLOCK_SHIFT
 from quorate.common.address import join_host_port, split_host_port
 from quorate.errors import UsageError
-from quorate.explore.application.apps import HOST
 from quorate.explore.application.interface import Snapshot
+from quorate.explore.application.live_clock import LocalClocks
 from quorate.explore.application.sessions import ClientSessions
 from quorate.explore.application.web_client import relocate
 from quorate.explore.data import DataEntry
 from quorate.explore.footprints import Catalog
-from quorate.explore.scenario import SERVICES, SQL_SERVICES, Scenario
-from quorate.explore.stores import messages
-from quorate.explore.stores.consul import ConsulStore
-from quorate.explore.stores.kafka import KafkaStore
-from quorate.explore.stores.messages import MessageStore
-from quorate.explore.stores.redis import RedisStore
-from quorate.explore.stores.store import Store
-from quorate.explore.stores.store_set import PlacedStore, StoreSet
-from quorate.explore.stores.zookeeper import ZooKeeperStore
+from quorate.explore.network.gateway import Gateway
+from quorate.explore.network.names import Names
+from quorate.explore.network.networks import ANY_HOST, HOST
+from quorate.explore.scenario import Scenario
+from quorate.explore.services import SERVICES, SQL_SERVICES, messages
+from quorate.explore.services.consul import ConsulStore
+from quorate.explore.services.kafka import KafkaStore
+from quorate.explore.services.messages import MessageStore
+from quorate.explore.services.store_set import PlacedStore, StoreSet
+from quorate.explore.services.traits import Server
+from quorate.faults.forwarder import Address
 from quorate.faults.http_recorder import HttpRecorder, HttpResponse
 from quorate.faults.proxy import Proxy
-from quorate.runtime.net.container import allocate_addresses
-from quorate.runtime.process import host_names
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
 from quorate.testing.service_set import ServiceSet
@@ -46,24 +45,24 @@ log = logging.getLogger(__name__)
 
 _LOCK_DELAY: Final = 15.0
 """Consul's default lock delay. After a session expires, its locks cannot be acquired for this many seconds."""
-_NO_SOCKET: Final = "/dev/null/use-127.0.0.1-in-place-of-localhost"
-"""An invalid socket path, whose name tells the user what to change when it appears in an error message.
-
-Without it, MySQL's C library would connect to the socket of the user's own server for the host ``localhost``.
-"""
 
 
 class Destination(NamedTuple):
     """A server's port. ``protocol`` names the service, or is empty for a port without data, such as an admin page."""
 
     protocol: str
-    address: str
+    address: Address
 
 
 class LocalServers:
-    """The servers of one runner, which the constructor starts. Call ``connect`` first, and always call ``close``."""
+    """The servers of one runner, which the constructor starts. Call ``connect`` first, and always call ``close``.
 
-    def __init__(self, description: ClusterDescription, fake_port: int) -> None:
+    ``names`` is None unless the application has private networks.
+    """
+
+    def __init__(
+        self, description: ClusterDescription, fake_port: int, clocks: LocalClocks | None, names: Names | None
+    ) -> None:
         self.fake_port = fake_port
         """The port of the user's own HTTP service, or 0."""
         self.http = HOST, 0
@@ -79,11 +78,12 @@ class LocalServers:
         """The ports of ``$WEB``, ``$HTTP_URL`` and similar variables, by the variable's name."""
         self.clock_shift = 0
         """The seconds by which the clocks of the apps and of the SQL servers are ahead."""
-        self._supervisor = SupervisorProcess(description)
-        self.shared: dict[str, Destination] = {}
-        """Maps each address in the application's own settings to its server. The search listens on these addresses."""
-        self.host_names: dict[str, str] = {}
-        """The IP address in ``shared`` for each name of a container."""
+        self._clocks = clocks
+        self._supervisor = SupervisorProcess(description, clocks.for_servers() if clocks else {})
+        self._names = names
+        self.private_addresses: dict[Address, Destination] = {}
+        """The addresses that lead to the servers in a private network."""
+        self.gateways: dict[Address, Gateway] = {}
         self._stores = StoreSet()
         self._stores.servers.append(PlacedStore("messages", self.messages))
 
@@ -92,11 +92,11 @@ class LocalServers:
         for route in scenario.routes:
             self._recorder.respond(route.method, route.path, HttpResponse(route.status, route.body.encode()))
         self.http = await self._recorder.start()
-        await asyncio.to_thread(self._prepare, scenario.topics)
+        await asyncio.to_thread(self._prepare, scenario)
 
-    def _prepare(self, topics: Mapping[str, int]) -> None:
+    def _prepare(self, scenario: Scenario) -> None:
         with closing(self._supervisor.connect()) as services:
-            for name, partitions in topics.items():
+            for name, partitions in scenario.topics.items():
                 with suppress(AlreadyExistsError):
                     services.get(KafkaService).create_topic(name, partitions)
             for service in services.all():
@@ -104,41 +104,55 @@ class LocalServers:
                     self.addresses[service.name] = list(service.addresses)
                     self.pids += [member.pid for member in service if member.pid]
             self.variables = cluster_variables(services, SERVICES)
-            if "mysql" in self.addresses:
-                self.variables["MYSQL_UNIX_PORT"] = _NO_SOCKET
+            for name in self.addresses:
+                self.variables |= SERVICES[name].extra_variables
             for service in services.all():
                 if service.name in SERVICES:
                     self._add_stores(services, service)
             members = services.control.members()
-        for member in members:
-            self._share(member, member.published)
-        self._add_names([member for member in members if member.named])
-        for line in unresolved_names([member for member in members if member.service in SERVICES], self.host_names):
-            log.warning(line)
+        if self._names:
+            self._add_private_addresses(members, self._names, scenario.service_ports)
+        else:
+            for line in unresolved_names([member for member in members if member.service in SERVICES], ()):
+                log.warning(line)
 
-    def _share(self, member: MemberStatus, routes: Mapping[str, str]) -> None:
-        for shared, address in routes.items():
-            has_data = address == member.address or member.service == "kafka"
-            self.shared[shared] = Destination(member.service if has_data else "", address)
+    def _add_private_addresses(self, members: Sequence[MemberStatus], names: Names, ports: Mapping[int, str]) -> None:
+        """Add the servers' real addresses, those of the compose file, and the usual ports, in this order of rank."""
 
-    def _add_names(self, members: Collection[MemberStatus]) -> None:
-        """Make each container's host names resolve to a new address on which the search listens."""
-        if not members or not host_names.is_supported():
-            return
-        hosts = {split_host_port(named)[0] for member in members for named in member.named}
-        aliases = dict(zip(hosts, allocate_addresses(len(hosts), self._supervisor.data_dir), strict=True))
+        def add(private: Address, protocol: str, address: str) -> None:
+            self.private_addresses.setdefault(private, Destination(protocol, split_host_port(address)))
+
+        for service, addresses in self.addresses.items():
+            for address in addresses:
+                host, port = split_host_port(address)
+                # A client may take the host from its settings, but the port from a variable such as PGPORT.
+                add((ANY_HOST if host == HOST else host, port), service, address)
         for member in members:
-            for named, address in member.named.items():
-                host, port = split_host_port(named)
-                self._share(member, {join_host_port(aliases[host], port): address})
-                self.host_names |= dict.fromkeys(member.names, aliases[host])
+            alias = names.add_aliases(member.names) if member.names else ANY_HOST
+            routes = {(ANY_HOST, split_host_port(public)[1]): real for public, real in member.published.items()}
+            for named, real in member.named.items():
+                routes |= dict.fromkeys([split_host_port(named), (alias, split_host_port(named)[1])], real)
+            for private, real in routes.items():
+                add(private, member.service if real == member.address or member.service == "kafka" else "", real)
+            if member.names and member.address and member.service in SERVICES:
+                add((alias, SERVICES[member.service].usual_port), member.service, member.address)
+        for port, service in [*ports.items(), *((SERVICES[name].usual_port, name) for name in self.addresses)]:
+            add((ANY_HOST, port), service, self.addresses[service][0])
+
+    @property
+    def has_own_database(self) -> bool:
+        """Whether clients have logged in to a SQL server, but never to the database of the variables."""
+        default = self.variables.get("PGDATABASE") or self.variables.get("MYSQL_DATABASE")
+        named = {database for gateway in self.gateways.values() for database in gateway.databases}
+        return bool(named) and default not in named
 
     def _add_stores(self, services: ServiceSet, service: Service) -> None:
         """Add a store for each server that has data of its own. Raises UsageError if one cannot be compared."""
-        is_sql, is_upstream = service.name in SQL_SERVICES, service.name in services.upstream
+        traits = SERVICES[service.name]
+        is_sql, is_upstream = traits.is_sql, service.name in services.upstream
         members = services.control.members(service.name)
         leaders = [member for member in members if member.role in service.leader_roles] or members[:1]
-        if len(leaders) > 1 and not (is_sql or service.name == "redis"):
+        if len(leaders) > 1 and not traits.allows_several_clusters:
             raise UsageError(
                 f"{' and '.join(member.container for member in leaders)} are in different clusters of {service.name},"
                 " but the search can compare only one; leave the others out with --compose-skip"
@@ -147,34 +161,14 @@ class LocalServers:
             peers = SQL_SERVICES if is_sql else (service.name,)
             is_first = not any(each.service in peers for each in self._stores.servers)
             prefix = "" if is_first else (member.container or service.name) + ("." if is_sql else "/")
-            login = services.credentials.get(member.address, {})
-            if service.name == "mysql":
-                if is_upstream and not login["database"]:
-                    raise UsageError("--upstream mysql: MYSQL_DATABASE is not set, expected the database to compare")
-                login = admin_login(login) | {"database": login["database"]}
+            login = traits.store_login(services.credentials.get(member.address, {}), is_upstream=is_upstream)
             url = server_url(service.name, member.address, login) if service.name in SCHEMES else ""
-            store = self._store(service.name, url, is_upstream=is_upstream)
+            store = traits.create_store(Server(url, self.variables, is_upstream))
+            if not is_upstream and (gateway := traits.create_gateway(url)):
+                self.gateways[split_host_port(member.address)] = gateway
+            if isinstance(store, KafkaStore):
+                self.kafka = store
             self._stores.servers.append(PlacedStore(service.name, store, prefix, is_upstream))
-
-    def _store(self, service: str, url: str, *, is_upstream: bool) -> Store:
-        match service:
-            case "postgres":
-                from quorate.explore.stores.postgres import PostgresStore  # Its driver is an optional dependency.
-
-                return PostgresStore(url)
-            case "mysql":
-                from quorate.explore.stores.mysql import MySqlStore  # Its driver is an optional dependency.
-
-                return MySqlStore(url, only_named=is_upstream)
-            case "redis":
-                return RedisStore(url)
-            case "kafka":
-                self.kafka = KafkaStore(self.variables)
-                return self.kafka
-            case "zookeeper":
-                return ZooKeeperStore(self.variables)
-            case _:
-                return ConsulStore(self.variables)
 
     def variables_through(self, proxy: Proxy) -> dict[str, str]:
         """Open a port of ``proxy`` for each server, and return the variables that lead to these ports."""
@@ -185,7 +179,7 @@ class LocalServers:
         return rerouted(self.variables, routes)
 
     async def save(self) -> Snapshot:
-        return Snapshot(await self._stores.save(), self.ports)
+        return Snapshot(await self._stores.save(), self.ports, self._clocks.unix_time() if self._clocks else 0.0)
 
     def relocated(self, snapshot: Snapshot) -> Snapshot:
         """Return the snapshot with this runner's ports in its SQL rows. Redis dumps cannot be edited in this way."""
@@ -195,16 +189,45 @@ class LocalServers:
             for store, tables in snapshot.stores.items()
             if store.startswith(SQL_SERVICES)
         }
-        return Snapshot({**snapshot.stores, **databases}, self.ports)
+        return snapshot._replace(stores={**snapshot.stores, **databases}, ports=self.ports)
 
     async def catalog(self) -> Catalog:
         return await self._stores.catalog()
 
     async def restore(self, snapshot: Snapshot, spared_tables: Collection[str]) -> None:
         """Restore a snapshot, and forget earlier messages. Raises StoreBusyError if the application holds a lock."""
-        await self._shift_clock(0)
+        if self._clocks:
+            self.clock_shift = 0
+            self._clocks.unshift()
+            self._clocks.catch_up(snapshot.unix_time)
+        else:
+            await self._restart_databases(shift=0)
         await self._stores.restore(snapshot.stores, spared_tables)
         await self.mark()
+
+    async def put_back(self, snapshot: Snapshot) -> None:
+        """Restore a snapshot during the recording, when the sequences and the clocks must stay as they are."""
+        await self._stores.restore(snapshot.stores, (), advances_sequences=False)
+
+    async def clear_decision_logs(self) -> None:
+        """Empty the logs of Quorate's two-phase commit. Once they have seen a later clock, they refuse transactions."""
+        await self._stores.clear_decision_logs()
+
+    @property
+    def can_rewind(self) -> bool:
+        """Whether ``rewinding`` can undo every write. Kafka's records and the writes of ``http.fake`` stay."""
+        return not self.fake_port and all(SERVICES[name].can_rewind for name in self.addresses)
+
+    @asynccontextmanager
+    async def rewinding(self, spared_tables: Collection[str]) -> AsyncIterator[None]:
+        """Undo the writes and the messages of the block. Raises StoreBusyError if the application holds a lock."""
+        self._collect_calls()
+        saved, sent = await self._stores.save(), await self.messages.read()
+        yield
+        await self._stores.restore(saved, spared_tables)
+        await self.forget_messages()
+        for message in sent:
+            self.messages.add(message)
 
     async def mark(self) -> None:
         """Make ``read`` ignore all messages that have been sent so far."""
@@ -217,6 +240,10 @@ class LocalServers:
         return [each for each in self._stores.servers if not each.is_upstream]
 
     @property
+    def has_upstream(self) -> bool:
+        return any(each.is_upstream for each in self._stores.servers)
+
+    @property
     def upstream_databases(self) -> list[PlacedStore]:
         """The user's own SQL servers. Only one database of each is compared."""
         return [each for each in self._stores.servers if each.is_upstream and each.service in SQL_SERVICES]
@@ -227,11 +254,15 @@ class LocalServers:
         await self.messages.mark()
 
     async def pass_time(self, seconds: int) -> None:
-        """Let time pass while the apps are stopped: keys and sessions expire, and SQL's ``now()`` advances."""
+        """Let time pass: sessions expire, and without ``Clocks``, keys expire and the SQL servers restart later."""
+        if {"zookeeper", "consul"} & self.addresses.keys():
+            await asyncio.to_thread(self._advance, seconds, "zookeeper", "consul")
+        if self._clocks:
+            self.clock_shift += seconds
+            return
         for each in self._own:
             await each.store.age(seconds)
-        await asyncio.to_thread(self._advance, seconds, "zookeeper", "consul")
-        await self._shift_clock(self.clock_shift + seconds)
+        await self._restart_databases(self.clock_shift + seconds)
 
     def _advance(self, seconds: float, *names: str) -> None:
         with closing(ServiceSet(self._supervisor.data_dir)) as services:
@@ -239,10 +270,10 @@ class LocalServers:
                 if service.name in names and service.name not in services.upstream:
                     service.advance(seconds)
 
-    async def _shift_clock(self, seconds: int) -> None:
-        previous, self.clock_shift = self.clock_shift, seconds
+    async def _restart_databases(self, shift: int) -> None:
+        previous, self.clock_shift = self.clock_shift, shift
         databases = [each for each in self._own if each.service in SQL_SERVICES]
-        if seconds != previous and databases:
+        if shift != previous and databases:
             for each in databases:
                 await each.store.close()
             await asyncio.to_thread(self._restart, {each.service for each in databases})
@@ -282,11 +313,14 @@ class LocalServers:
 
     async def read(self) -> list[DataEntry]:
         """Return all data."""
+        self._collect_calls()
+        return await self._stores.read()
+
+    def _collect_calls(self) -> None:
         for call in self._recorder.calls:
             if call.write:
                 self.messages.add(messages.call(call.method, call.path, call.idempotency_key, call.body))
         self._recorder.calls.clear()
-        return await self._stores.read()
 
     async def close(self) -> None:
         self._recorder.close()

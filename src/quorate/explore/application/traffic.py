@@ -6,33 +6,33 @@ request counts as polling if the idle application has sent it too, and received 
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from typing import Final, NamedTuple
 
-from quorate.explore import lua_scripts
 from quorate.explore.application.idle import IdleClock
 from quorate.explore.application.request_labels import RequestLabels
 from quorate.explore.application.sessions import ClientSessions
 from quorate.explore.data import ActionResult
-from quorate.explore.footprints import Catalog, Footprint, footprint_of, has_written_without_commit
-from quorate.explore.stores.messages import MessageStore, publication
+from quorate.explore.footprints import Catalog, Footprint, has_written_without_commit
+from quorate.explore.language import tr
+from quorate.explore.services import footprint_of
+from quorate.explore.services.messages import MessageStore, publication
+from quorate.explore.stacks.frames import CallSite
+from quorate.explore.verdict.causes import Operation
 from quorate.explore.verdict.findings import Event
 from quorate.explore.workload import OCCURRENCES, Point, Step
 from quorate.faults import kinds
 from quorate.faults.clients import Sender
 from quorate.faults.hold_commit import HoldCommit
 from quorate.faults.policy import Exchange, Fault, FaultPolicy
-from quorate.faults.protocols.redis import RedisRequest
 from quorate.faults.protocols.sql_request import SqlRequest
 from quorate.faults.request import Request, RequestOutcome
 
 _READS_MAX: Final = OCCURRENCES + 1
 """A read that repeats more often than this with no effect in between counts as a poll, even if it was not learned."""
-_JOINS: Final = ("JoinGroup", "ConsumerGroupHeartbeat")
-_SUBSCRIPTIONS: Final = ("LISTEN", "SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "addWatch", *_JOINS)
-_UPKEEP: Final = ("Heartbeat", "ConsumerGroupHeartbeat", "ping", "PING")
 
 
 class Injection(NamedTuple):
@@ -82,14 +82,21 @@ class Call:
     footprint: Footprint
     in_request: bool
     can_fault: bool = True
+    is_handlers_read: bool = False
+    """Whether this read belongs to the open request, even if the app also polls its table."""
     is_empty_poll: bool = False
     connection: Sender | None = None
     label: str = ""
     """See ``Event.request``."""
 
+    @cached_property
+    def operation(self) -> Operation:
+        return Operation(self.point, self.request)
+
     def event(self, *, fault: str = "", error: str = "") -> Event:
-        request = self.request
-        return Event(self.tap.name, self.point.service, request.text, fault, self.label, error, request.capture)
+        request, service = self.request, self.point.service
+        text, capture = request.text, request.capture
+        return Event(self.tap.name, service, text, fault, self.label, error, capture, operation=self.operation)
 
 
 @dataclass
@@ -102,6 +109,10 @@ class Trace:
     steps: list[Step] = field(default_factory=list)
     """The steps of the present task."""
     occurrences: Counter[Point] = field(default_factory=Counter)
+    signatures: Counter[Signature] = field(default_factory=Counter)
+    """The signatures of all steps of the run."""
+    heartbeats: frozenset[Signature] = frozenset()
+    """The requests that do not count as work in this run. See ``Profile.heartbeats``."""
     direct: list[Footprint] = field(default_factory=list)
     """The footprints of the current task's requests that are not steps. See ``Workload.direct``."""
     sleeps: list[tuple[Sleep, Point]] = field(default_factory=list)
@@ -116,8 +127,14 @@ class Trace:
     """For each paused request, the function that releases it."""
     defers_background: bool = False
     """Whether all background work is paused, so that jobs pile up."""
+    written: set[Footprint] = field(default_factory=set)
+    """The footprints of all writes, including those of the actions' own commands."""
+    has_background_work: bool = False
+    """Whether any task has had a step outside a request."""
     deaths: Counter[str] = field(default_factory=Counter)
     labels: RequestLabels = field(default_factory=RequestLabels)
+    locators: Mapping["Tap", Callable[[Operation], CallSite | None]] = field(default_factory=dict)
+    """For the copies whose statements get source lines in this run, the function that finds them."""
 
 
 class Traffic:
@@ -135,6 +152,8 @@ class Traffic:
         """The arrival time of each request that awaits its response, except for long polls."""
         self.step_count = 0
         """The total number of steps so far, including the steps between runs."""
+        self.write_count = 0
+        """The number of those steps that have written."""
         self.active_at = 0.0
         self.has_polled = False
         self.background: dict[Signature, list[float]] = {}
@@ -148,6 +167,18 @@ class Traffic:
         self.ambient: frozenset[Point] = frozenset()
         """The statements that most requests send. Their first occurrences in a task do not count as effects."""
         self._reads: Counter[Signature] = Counter()
+        self._idle_reads: Counter[Point] = Counter()
+        self._watch: Callable[[Call], None] | None = None
+
+    @contextmanager
+    def watching(self, time: Callable[[], float]) -> Iterator[list[tuple[Call, float]]]:
+        """Yield a list that receives every request with its time until the end of the block, including the polls."""
+        calls: list[tuple[Call, float]] = []
+        self._watch = lambda call: calls.append((call, time()))
+        try:
+            yield calls
+        finally:
+            self._watch = None
 
     def begin_run(self) -> Trace:
         self.release()
@@ -182,19 +213,26 @@ class Traffic:
         self.run.events.append(Event(sender, "", text))
         self.touch()
 
-    def action_started(self, name: str, entrance: int) -> None:
-        """Record the start of an action, whose requests come through the entrance with this index."""
-        self.run.events.append(Event(name, "", "starts", request=self.run.labels.start(entrance)))
+    def action_started(self, name: str, entrance: int) -> str:
+        """Record the start of an action, whose requests come through the entrance with this index. Return its label."""
+        label = self.run.labels.start(entrance)
+        self.run.events.append(Event(name, "", tr("starts"), request=label))
         self.touch()
+        return label
+
+    def effects_of(self, label: str) -> set[Point]:
+        """Return the effects that the action with this label has had."""
+        operations = [event.operation for event in self.run.events if event.request == label]
+        return {operation.point for operation in operations if operation and operation.is_effect}
 
     def action_ended(self, result: ActionResult, entrance: int, *, timed_out: bool = False) -> None:
         """Record the end of an action, with its response."""
         if timed_out:
-            text = "times out"
+            text = tr("times out")
         elif result.response:
-            text = f"gets status {result.status}"
+            text = tr("gets status {status}", status=result.status)
         else:
-            text = "succeeds" if result.succeeded else "fails"
+            text = tr("succeeds") if result.succeeded else tr("fails")
         label = self.run.labels.end(entrance)
         self.run.events.append(Event(result.name, "", text, request=label, response=result.response))
         self.touch()
@@ -202,11 +240,25 @@ class Traffic:
     def is_polled(self, point: Point) -> bool:
         return any(known.point == point for known in self.background)
 
+    def classify_read(self, call: Call) -> None:
+        """Give a read the point of a poll if it may be one.
+
+        A poller may change its query once it has a cursor, so all reads of a polled table count as one point. But a
+        query that the idle app has not repeated belongs to the open request, if there is one.
+        """
+        query, any_read = call.point, call.point._replace(variant="")
+        if self.is_learning:
+            self._idle_reads[query] += not call.in_request
+        elif call.in_request and query.variant:
+            call.is_handlers_read = self._idle_reads[query] < 2
+        if self.is_learning or self.is_polled(any_read):
+            call.point = any_read
+
     def polls(self, app: str) -> dict[Point, list[float]]:
         """Return the times of the requests with which an idle app looks for work."""
         found: dict[Point, list[float]] = {}
         for (point, outcome), times in self.background.items():
-            if point.app == app and not outcome.effect and point.operation not in _UPKEEP:
+            if point.app == app and not outcome.effect and point.operation not in point.traits.upkeep:
                 found.setdefault(point, []).extend(times)
         return found
 
@@ -216,6 +268,10 @@ class Traffic:
         """Record a request before the server sees it. Return the fault to inject, or None."""
         run, point = self.run, call.point
         call.label = self._label(call)
+        if self._watch:
+            self._watch(call)
+        if not call.tap.app:
+            run.written.add(Footprint(writes=call.footprint.writes))
         in_flight = sum(other.point == point for other in self.pending)
         if not call.request.blocking:
             self.pending[call] = self.clock.now
@@ -228,6 +284,8 @@ class Traffic:
         if not call.tap.app:
             run.direct.append(call.footprint)
             return None
+        if call.footprint and call.tap in run.locators:
+            call.operation.site = run.locators[call.tap](call.operation)
         if run.defers_background and call.footprint and (not call.in_request or self._is_poll(call)):
             return PAUSE
         return self._injection(call, run.occurrences[point] + in_flight + 1, at_response=False)
@@ -236,6 +294,7 @@ class Traffic:
         """Record a response before the client sees it. Return the fault to inject, or None."""
         self.abandon(call)
         request, run, point = call.request, self.run, call.point
+        call.operation.outcome = outcome
         if not call.tap.app:
             return None
         if not self._is_work(Signature(point, outcome)):
@@ -243,9 +302,11 @@ class Traffic:
             if call.in_request:  # An HTTP handler may send the same read as a polling thread does.
                 run.direct.append(call.footprint)
             return None
+        run.written.add(Footprint(writes=call.footprint.writes))
         is_effect = request.write and outcome.effect and (bool(call.footprint) or point.commits_offsets)
         is_effect |= has_written_without_commit(request, self.catalog)
         is_effect &= point not in self.ambient or run.occurrences[point] > 0
+        call.operation.is_effect, call.operation.is_poll = is_effect, self._is_poll(call)
         run.silences.append(Sleep(point.app, self.clock.now - self.active_at, self._is_poll(call)))
         self.active_at = self.clock.now
         if is_effect:
@@ -257,11 +318,13 @@ class Traffic:
             for channel, message in request.publications:
                 self.messages.add(publication(channel, message))
 
-        is_repeated_by_client = outcome.error == "NOSCRIPT" or point.service == "kafka"
-        if is_effect or (call.footprint and not is_repeated_by_client):
+        if is_effect or (call.footprint and not point.traits.is_repeated_by_client(outcome)):
             run.occurrences[point] += 1
+            run.signatures[Signature(point, outcome)] += 1
             self.step_count += 1
+            self.write_count += call.request.write
             run.steps.append(self._step(call, is_effect=is_effect))
+            run.has_background_work |= not run.steps[-1].in_request
             if injection := self._injection(call, run.occurrences[point], at_response=True):
                 return injection
         if (request.write or call.footprint) and (call is not run.hit or outcome.error):
@@ -271,6 +334,7 @@ class Traffic:
     def abandon(self, call: Call) -> None:
         """Stop waiting for the response to a request."""
         self.pending.pop(call, None)
+        call.operation.has_ended = True
 
     def executed(self, call: Call, *, has_rows: bool) -> bool:
         """Return whether to hold the commit of a transaction whose statements have just been executed.
@@ -304,17 +368,16 @@ class Traffic:
         return run.labels.sender(tap.app, call.connection, is_second_copy=tap.name != tap.app, paused=paused)
 
     def _is_poll(self, call: Call) -> bool:
-        return call.request.blocking or self.is_polled(call.point)
+        return call.request.blocking or (self.is_polled(call.point) and not call.is_handlers_read)
 
     def _is_work(self, signature: Signature) -> bool:
-        is_known = signature in self.background
+        is_known = signature in self.background or signature in self.run.heartbeats
         if self.is_learning:
             self.background.setdefault(signature, []).append(self.clock.now)
-        if is_known or signature.point.operation in _UPKEEP:
+        operation, traits = signature.point.operation, signature.point.traits
+        if is_known or operation in traits.upkeep:
             return False
-        if signature.point.operation == "Metadata" and not (signature.outcome.error or self.run.hit):
-            # Kafka's clients refresh their metadata on a timer, so this request is not work. After an error or a fault,
-            # it does count, because it shows that the client is retrying.
+        if operation in traits.refreshes and not (signature.outcome.error or self.run.hit):
             return False
         self._reads[signature] += 1
         return signature.outcome.effect or self._reads[signature] <= _READS_MAX
@@ -363,7 +426,7 @@ class Tap(FaultPolicy):
     def __init__(self, traffic: Traffic, app: str = "", name: str = "", *, is_web_app: bool = False) -> None:
         self.traffic = traffic
         self.app = app
-        self.name = name
+        self.name = self.only_client = name
         self.services: set[str] = set()
         """The services that the process has ever used."""
         self.is_consumer = False
@@ -378,6 +441,8 @@ class Tap(FaultPolicy):
         self.sent_at = 0.0
         """The time of its latest request."""
         self.sessions = ClientSessions()
+        self.may_hold_lock = False
+        """Whether the process has asked for a named lock of a SQL session since it last released one."""
         self.is_stopped = False
         self._is_web_app = is_web_app
         self._calls: dict[Exchange, Call] = {}
@@ -386,30 +451,32 @@ class Tap(FaultPolicy):
     @property
     def has_joined(self) -> bool:
         """Whether a Kafka consumer has got partitions since ``sent`` was cleared."""
-        return any(point.operation == "OffsetFetch" for point in self.sent)
+        return any(point.operation in point.traits.offset_fetches for point in self.sent)
 
     def call(self, service: str, request: Request) -> Call:
         """Describe a request that the process sends now."""
         point, footprint = Point.of(self.app, service, request), footprint_of(service, request, self.traffic.catalog)
-        # A poller may change its query once it has a cursor, so all reads of a polled table count as one point.
-        any_read = point._replace(variant="")
-        if not footprint.writes and (self.traffic.is_learning or self.traffic.is_polled(any_read)):
-            point = any_read
         in_request = self._is_web_app and self.traffic.has_open_request()
+        call = Call(self, request, point, footprint, in_request)
+        if not footprint.writes:
+            self.traffic.classify_read(call)
+        point = call.point
         self.services.add(service)
         self.sent.add(point)
         self.sent_at = self.traffic.clock.now
         if request.blocking:
             self.long_polls.add(point)
-        self.is_consumer |= point.operation in _JOINS
-        self.is_subscriber |= not in_request and (request.blocking or point.operation in _SUBSCRIPTIONS)
-        return Call(self, request, point, footprint, in_request)
+        functions = {function.lower() for function in request.names.get("function", ())}
+        self.may_hold_lock &= functions.isdisjoint(point.traits.session_unlocks)
+        self.may_hold_lock |= not functions.isdisjoint(point.traits.session_locks)
+        self.is_consumer |= point.operation in point.traits.group_joins
+        self.is_subscriber |= not in_request and (request.blocking or point.operation in point.traits.subscriptions)
+        return call
 
     def arrived(self, exchange: Exchange) -> Fault | None:
         call = self._calls[exchange] = self.call(exchange.service, exchange.request)
         call.can_fault, call.connection = exchange.can_fault, exchange.sender
-        if isinstance(call.request, RedisRequest) and call.request.script:
-            lua_scripts.learn(call.request.script)
+        call.point.traits.observe(call.request)
         return self._fault(self.traffic.before(call), exchange)
 
     def responded(self, exchange: Exchange, outcome: RequestOutcome) -> Fault | None:

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 import h11
 
-from quorate.explore.application.apps import HOST
 from quorate.explore.application.reverse_proxy import WebExchange
+from quorate.explore.network.networks import HOST, Endpoint
 
 Headers = Sequence[tuple[bytes, bytes]]
 
@@ -52,7 +52,7 @@ def relocate(data: bytes, ports: Mapping[int, int]) -> bytes:
     return _LOCAL_PORT.sub(lambda found: b"%s%d" % (found[1], ports.get(int(found[2]), int(found[2]))), data)
 
 
-async def response_to(request: WebRequest, port: int) -> AsyncIterator[h11.Response | h11.Data]:
+async def response_to(request: WebRequest, app: Endpoint) -> AsyncIterator[h11.Response | h11.Data]:
     """Send a request on a new connection, and yield its response in pieces. Raises OSError or h11.ProtocolError."""
     headers = [(name, value) for name, value in request.headers if name.lower() not in _FRAMING]
     if request.body or request.header(b"content-length"):
@@ -60,7 +60,7 @@ async def response_to(request: WebRequest, port: int) -> AsyncIterator[h11.Respo
     if not request.header(b"host"):  # A request in HTTP/1.0 may have no Host header.
         headers.append((b"Host", HOST.encode()))
     parser = h11.Connection(h11.CLIENT, HEAD_MAX)
-    reader, writer = await asyncio.open_connection(HOST, port)
+    reader, writer = await asyncio.open_connection(sock=await app.connect())
     with closing(writer):
         head = h11.Request(method=request.method, target=request.target, headers=headers)
         writer.write(parser.send(head) + parser.send(h11.Data(request.body)))
@@ -71,10 +71,10 @@ async def response_to(request: WebRequest, port: int) -> AsyncIterator[h11.Respo
                 yield event
 
 
-async def send(request: WebRequest, port: int) -> WebExchange:
+async def send(request: WebRequest, app: Endpoint) -> WebExchange:
     """Return a request with its response. If the app does not respond, the status is 502."""
     exchange = WebExchange(request.method, request.target)
     with suppress(OSError, h11.ProtocolError):
-        async for event in response_to(request, port):
+        async for event in response_to(request, app):
             exchange.add(event)
     return exchange

@@ -6,6 +6,7 @@ from typing import Final
 from quorate.explore import waits
 from quorate.explore.experiment import Experiment, ExperimentKind, Surroundings
 from quorate.explore.experiments.race import compete
+from quorate.explore.language import tr
 from quorate.explore.run import Run
 from quorate.explore.workload import Workload
 
@@ -28,7 +29,7 @@ class Expiry(ExperimentKind):
         for copy in senders:
             copy.process.freeze()
             await deployment.expire_sessions(copy)
-            run.traffic.note(copy.tap.name, "freezes, and its sessions expire")
+            run.traffic.note(copy.tap.name, tr("freezes, and its sessions expire"))
         untested_reason = await compete(experiment, run) if experiment.second_copies else None
         for copy in senders:
             copy.tap.sent.clear()

@@ -1,12 +1,21 @@
-"""A kill ends a process with SIGKILL just before or after one of its effects, and restarts it."""
+"""A kill ends a process with SIGKILL just before or after one of its effects, and restarts it.
+
+A start is slow, so the crash of a request is imitated where that gives the same result. While the request is paused,
+the committed data is what a crash would leave. The search saves it, lets the request finish, and puts it back.
+"""
 
 from collections.abc import Iterator
 from typing import Final
 
 from quorate.explore import waits
 from quorate.explore.application.idle import TICK
+from quorate.explore.application.interface import Copy
 from quorate.explore.experiment import Experiment, ExperimentKind, Surroundings
-from quorate.explore.run import Run
+from quorate.explore.footprints import union
+from quorate.explore.language import tr
+from quorate.explore.run import ImitationError, Run
+from quorate.explore.services.store import StoreError
+from quorate.explore.verdict.findings import route_of
 from quorate.explore.workload import Workload
 
 
@@ -27,11 +36,58 @@ class Kill(ExperimentKind):
             if not experiment.step.point.commits_offsets:
                 await run.wait_for_offsets(victims, since=deployment.clock.now + TICK)
             await deployment.wait_until_idle(waits.QUIET_MIN)
+        if _can_imitate(experiment, run):
+            await _imitate(run, victims[0])
+            return
+        run.has_killed = True
         await deployment.stop(*victims)
         run.trace.pauses.clear()
         for victim in victims:
-            run.traffic.note(victim.tap.name, "is killed, and restarted")
+            run.traffic.note(victim.tap.name, tr("is killed, and restarted"))
         await deployment.start(*victims)
+
+
+def _can_imitate(experiment: Experiment, run: Run) -> bool:
+    """Return whether only the data can matter after the crash, and not the loss of memory or the new start."""
+    deployment, app = run.deployment, experiment.step.point.app
+    is_called_directly = [other.name for other in deployment.scenario.apps if other.is_web_app] == [app]
+    is_retried = deployment.scenario.retries(route_of(str(experiment.schedule[-1])))
+    is_alone = not run.trace.has_background_work and run.traffic.pending.keys() <= {run.trace.hit}
+    # A check may look at files, which the rest of the request would still write.
+    can_rewind = (
+        deployment.servers.can_rewind and deployment.application.is_self_contained and not deployment.scenario.check
+    )
+    is_only_request = experiment.step.in_request and is_called_directly and is_alone and not is_retried
+    return run.may_imitate and is_only_request and can_rewind and not run.needs_startup(app)
+
+
+async def _imitate(run: Run, victim: Copy) -> None:
+    """Leave the data and the caller as a crash would. Raises ImitationError if that turns out to be impossible."""
+    deployment, trace, (caller,) = run.deployment, run.trace, run.callers
+    run.has_imitated_crash = True
+    run.traffic.note(victim.tap.name, tr("is killed, and restarted"))
+    requests = caller.request_count
+    caller.disconnect()
+    await deployment.wait_until(lambda: caller.request_count > requests or caller.has_ended())
+    has_gone_on = caller.request_count > requests
+    events, calls = len(trace.events), len(trace.after_hit)
+    try:
+        async with deployment.servers.rewinding(run.profile.spared_tables):
+            run.traffic.release()
+            await deployment.wait_until(caller.has_ended)
+            await deployment.wait_until(lambda: not run.traffic.has_open_request() or deployment.is_idle(waits.STALL))
+            await deployment.wait_until_idle(run.settle_time)
+    except StoreError as error:
+        deployment.needs_new_processes = True
+        raise ImitationError from error
+    if run.traffic.has_open_request():
+        deployment.needs_new_processes = True
+        raise ImitationError
+    if has_gone_on:
+        raise ImitationError
+    del trace.events[events:], trace.after_hit[calls:]
+    if union(trace.written).conflicts_with(run.profile.polled):
+        deployment.expect_polls(*(deployment.first_copies[app] for app in run.profile.background_apps))
 
 
 KILL_BEFORE: Final = Kill("KILL_BEFORE", "kill before the request", rank=40)

@@ -13,6 +13,7 @@ from quorate.explore.application.deployment import SecondCopyError
 from quorate.explore.experiment import Experiment, ExperimentKind, Surroundings
 from quorate.explore.footprints import Footprint, union
 from quorate.explore.run import Run
+from quorate.explore.services import SQL_SERVICES
 from quorate.explore.workload import OCCURRENCES, AppTraits, Later, Step, Workload
 
 
@@ -25,7 +26,7 @@ class Race(ExperimentKind):
     def plan(cls, workload: Workload, surroundings: Surroundings) -> Iterator[Experiment]:
         if surroundings.allows_races:
             yield from _races_with_own_work(workload, surroundings.apps)
-            for competitor in surroundings.competitors:
+            for competitor in () if workload.is_punctual else surroundings.competitors:
                 yield from _races_with_action(workload, competitor, surroundings.apps)
 
     async def perform(self, experiment: Experiment, run: Run) -> str | None:
@@ -42,15 +43,19 @@ PAUSE_RESPONSE: Final = Race("PAUSE_RESPONSE", "paused response", rank=0, at_res
 PAUSE_COMMIT: Final = Race("PAUSE_COMMIT", "pause before the commit", rank=0, injection=traffic.PAUSE_COMMIT)
 
 
-def races_between(first: Workload, second: Workload, apps: Mapping[str, AppTraits]) -> list[Experiment]:
-    """Return the races in which one of two actions is paused, and the other runs meanwhile."""
-    races = dict.fromkeys([*_races_with_action(first, second, apps), *_races_with_action(second, first, apps)])
-    return [race for race in races if race.step.occurrence <= OCCURRENCES]
+def races_between(first: Workload, second: Workload, apps: Mapping[str, AppTraits]) -> Iterator[Experiment]:
+    """Yield the races in which one of two actions is paused, and the other runs meanwhile. Some may be equal."""
+    for paused, competitor in (first, second), (second, first):
+        races = _races_with_action(paused, competitor, apps)
+        yield from (race for race in races if race.step.occurrence <= OCCURRENCES)
 
 
 def _races_with_action(workload: Workload, competitor: Workload, apps: Mapping[str, AppTraits]) -> Iterator[Experiment]:
     used = list(dict.fromkeys(step.point.app for step in competitor.steps))
+    senders, contested = {step.point.app for step in workload.steps}, workload.footprint
     for name, app in apps.items():
+        if name not in senders:
+            continue
         # A worker with only one copy handles the competitor's background jobs after the paused one, so they cannot
         # race.
         is_only_worker = not app.is_web_app and not app.has_second_copy
@@ -59,7 +64,7 @@ def _races_with_action(workload: Workload, competitor: Workload, apps: Mapping[s
         for kind, step in _pauses(workload, name, footprint, shares_process=app.is_web_app and not app.has_second_copy):
             occupied = [other for other in used if other == name or (step.in_request and apps[other].is_web_app)]
             copies = tuple(other for other in occupied if apps[other].has_second_copy)
-            yield Experiment(workload.schedule, kind, step, str(competitor.schedule[-1]), copies, workload.footprint)
+            yield Experiment(workload.schedule, kind, step, str(competitor.schedule[-1]), copies, contested)
 
 
 def _races_with_own_work(workload: Workload, apps: Mapping[str, AppTraits]) -> Iterator[Experiment]:
@@ -93,13 +98,15 @@ def _pauses(
     has_conflicted = workload.direct.conflicts_with(competitor)
     previous: Step | None = None
     for step in workload.steps:
+        if step.point.app == app and step.footprint.conflicts_with(competitor) and _is_then_cached(step, workload):
+            yield PAUSE_RESPONSE, step
         conflicts = step.footprint.conflicts_with(competitor)
         if step.point.app == app:
             # Also pause after a conflicting write. A competitor that sees the write may run code that no recording
             # covers.
             follows_write = bool(previous and previous.is_effect and previous.footprint.conflicts_with(competitor))
             # Requests of one process may share a connection, on which the competitor would wait behind the paused one.
-            may_block = shares_process and step.point.service not in ("postgres", "mysql", "http", "smtp")
+            may_block = shares_process and step.point.traits.shares_connections
             if has_conflicted and (conflicts or follows_write):
                 if previous and (step.is_poll or may_block):
                     yield PAUSE_RESPONSE, previous
@@ -111,13 +118,25 @@ def _pauses(
         has_conflicted |= conflicts
 
 
+def _is_then_cached(step: Step, workload: Workload) -> bool:
+    """Return whether a step is a query of a task that writes only to Redis, and does so afterwards.
+
+    Some caches stamp an entry with the time at which they get the result, so a pause at the store comes too late.
+    """
+    if step.point.service not in SQL_SERVICES or step.is_poll:
+        return False
+    effects = workload.effects
+    only_stores = {effect.point.service for effect in effects} == {"redis"}
+    return only_stores and workload.steps.index(effects[-1]) > workload.steps.index(step)
+
+
 async def compete(experiment: Experiment, run: Run) -> str | None:
     """Let the competitor run until it ends or is blocked.
 
     Return None if it really raced with the paused request, and otherwise the reason why it did not.
     """
     try:
-        await run.deployment.start_second_copies(list(experiment.second_copies))
+        await run.deployment.start_second_copies(experiment.second_copies, run.thawable(experiment.second_copies))
     except SecondCopyError as error:
         if run.deployment.is_starting:
             await run.deployment.stop(*run.deployment.second_copies.values())
@@ -145,7 +164,10 @@ async def _let_workers_run(experiment: Experiment, run: Run) -> str | None:
     await deployment.wait_until_idle(run.profile.longest_sleep)
     for app in experiment.second_copies:
         copy = deployment.second_copies[app]
-        if not any(call.tap is copy.tap and call.footprint for call in run.trace.after_hit):
+        has_looked = any(call.tap is copy.tap and call.footprint for call in run.trace.after_hit)
+        # At a stored time, the copy was ready in advance. It may be the paused one, or a standby that rightly sleeps.
+        had_its_chance = isinstance(task, Later) and task.is_punctual and copy.is_running
+        if not has_looked and not had_its_chance:
             return str(SecondCopyError(app, "did not look for work" if copy.is_running else copy.last_exit))
     return None
 

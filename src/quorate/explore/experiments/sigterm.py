@@ -1,6 +1,6 @@
 """SIGTERM asks a process to stop in the middle of its work, as a deployment of a new version does."""
 
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from typing import Final
 
 from quorate.explore.experiment import Experiment, ExperimentKind, Surroundings
@@ -20,6 +20,11 @@ class Sigterm(ExperimentKind):
             is_needed = not step.in_request or step is last_effects[step.point.app]
             if is_needed and surroundings.apps[step.point.app].handles_sigterm:
                 yield Experiment(workload.schedule, SIGTERM, step)
+
+    def shared_property(self, experiment: Experiment) -> Hashable | None:
+        # An app that finishes one open request finishes the others too, unless it closes their clients too early.
+        point = experiment.step.point
+        return (self, point.app, point.service) if experiment.step.in_request else None
 
     async def perform(self, experiment: Experiment, run: Run) -> None:
         await run.terminate(run.senders())

@@ -17,6 +17,7 @@ async def start(deployment: Deployment, reset: str) -> None:
     deployment.traffic.catalog = await deployment.servers.catalog()
     await deployment.start(*deployment.first_copies.values())
     await deployment.wait_until_idle(waits.QUIET_MIN)
+    deployment.moves_running_clocks = all(map(deployment.application.has_live_clock, deployment.running))
 
 
 async def learn(deployment: Deployment, assumed: Profile) -> Profile:

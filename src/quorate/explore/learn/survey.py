@@ -1,30 +1,24 @@
 """The first fault-free runs. They show which requests each action sends, and how long the apps sleep."""
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.deployment import SecondCopyError
 from quorate.explore.case import LateWorkError
+from quorate.explore.learn import caches, heartbeats
 from quorate.explore.oracle import Oracle
 from quorate.explore.runner import Recording, Runner
+from quorate.explore.services import SERVICES
 from quorate.explore.tasks import together
 from quorate.explore.verdict.findings import ANY_APP
 from quorate.explore.verdict.noise import Writes
 from quorate.explore.workload import AppTraits, Later, Workload, effects_of
-
-_VARIABLES: Final = {
-    "postgres": "DATABASE_URL",
-    "mysql": "DATABASE_URL",
-    "kafka": "KAFKA_BOOTSTRAP_SERVERS",
-    "redis": "REDIS_URL",
-    "zookeeper": "ZOOKEEPER_HOSTS",
-    "consul": "CONSUL_HTTP_ADDR",
-}
 
 
 class Survey(NamedTuple):
@@ -101,7 +95,7 @@ async def record_twice(
     scenario, case = runner.scenario, oracle.case
 
     async def record(silence: float) -> Recording:
-        (recording,) = await runner.record((action,), silence=silence)
+        (recording,) = await runner.record((action,), silence=silence, learns_sleeps=False)
         require_success(recording)
         failure = await runner.check()
         if failure:
@@ -109,14 +103,8 @@ async def record_twice(
         return recording
 
     first_silence = (scenario.quiet or waits.TIMER_WAIT) if waits_long else 0.0
-    first = await record(first_silence)
-    case.profile = case.profile.with_effects(action, effects_of(first.workload.steps))
-    silence = 0.0 if case.profile.is_synchronous else case.profile.longest_sleep
-    second = await record(silence)
-    if len(first.observation.data) != len(second.observation.data):
-        first = await record(first_silence)  # A process's first job is often slower or different.
-    effects = effects_of(first.workload.steps) & effects_of(second.workload.steps)
-    case.profile = case.profile.with_effects(action, effects)
+    first, second, silence = await _record_without_heartbeats(runner, action, oracle, record, first_silence)
+    effects = case.profile.effects[action]
     oracle.add(runner, first)
     oracle.add(runner, second)
 
@@ -128,7 +116,42 @@ async def record_twice(
             problem = other.failure or f"{action} does not cause the same writes there"
             raise SecondCopyError(runner.standing_copies[0], f"does not work like the first: {problem}")
         oracle.add(runner, other)
+    await caches.learn(runner, oracle, second)
     return Repetition(runner, first, second)
+
+
+async def _record_without_heartbeats(
+    runner: Runner, action: str, oracle: Oracle, record: Callable[[float], Awaitable[Recording]], first_silence: float
+) -> tuple[Recording, Recording, float]:
+    """Return two recordings, and the silence that has ended the second. Add their sleeps to the case's profile."""
+    case, clock = runner.case, runner.deployment.clock
+    while True:
+        started_at = clock.now
+        first, first_trace = await record(first_silence), runner.latest_run.trace
+        case.profile = case.profile.with_effects(action, effects_of(first.workload.steps))
+        longest_sleep = runner.with_sleeps(action, first_trace, is_first_use=True).longest_sleep
+        # A longer silence than the first might never come, because a heartbeat could interrupt it every time.
+        silence = 0.0 if case.profile.is_synchronous else min(longest_sleep, first_silence or longest_sleep)
+        second, second_trace = await record(silence), runner.latest_run.trace
+        traces = [first_trace, second_trace]
+        if oracle.noise.apply(first.observation.data).total() != oracle.noise.apply(second.observation.data).total():
+            # A process's first job is often slower or different.
+            first, first_trace = await record(first_silence), runner.latest_run.trace
+            traces.append(first_trace)
+        found = await heartbeats.find(runner, first_trace, second_trace, clock.now - started_at)
+        if not found:
+            break
+        # A heartbeat may register its process in the restored seed. Whether a run has that entry depends on chance.
+        control = (await runner.observe(())).data
+        writes = [Writes(control, recording.observation.data) for recording in (first, second)]
+        oracle.noise.learn_restart(runner.seed, control, writes)
+        case.profile = replace(case.profile, heartbeats=case.profile.heartbeats | found).with_effects(action, Counter())
+    # Learn the sleeps only now, so that no runner takes the interval of a heartbeat for a sleep.
+    effects = effects_of(first.workload.steps) & effects_of(second.workload.steps)
+    case.profile = case.profile.with_effects(action, effects)
+    for trace in traces:
+        case.profile = runner.with_sleeps(action, trace, is_first_use=trace is traces[0])
+    return first, second, silence
 
 
 def _require_success(runner: Runner, recording: Recording) -> None:
@@ -201,15 +224,18 @@ def require_traffic(runners: Sequence[Runner]) -> None:
     for runner in runners:
         for name, copy in runner.deployment.first_copies.items():
             used[name] |= copy.tap.services
+    reached = {service for services in used.values() for service in services} & set(scenario.services)
+    # In a private network, an app cannot use another server instead. But it may use SQLite in place of a SQL server.
+    may_be_unused = bool(reached) and runners[0].deployment.application.has_private_networks
     for service in scenario.services:
-        if not any(service in services for services in used.values()):
+        if service not in reached and (SERVICES[service].is_sql or not may_be_unused):
             problem = (
-                f"no app sent a request to {service} through the search's proxy. Make the apps read "
-                f"${_VARIABLES[service]}, pass it on under [env], or remove {service} from services"
+                f"no app sent a request to {service} through the search's proxy. Under [env], set the variable that "
+                f"selects it or pass on ${SERVICES[service].variable}, or else remove {service} from services"
             )
             raise ApplicationError(runners[0].deployment.with_outputs(problem))
     for app in scenario.apps:
         if not app.is_web_app and not used[app.name]:
-            variables = " or ".join(f"${_VARIABLES[service]}" for service in scenario.services or _VARIABLES)
+            variables = " or ".join(f"${SERVICES[service].variable}" for service in scenario.services or SERVICES)
             problem = f"apps.{app.name} sent no request through the search's proxy, expected it to use {variables}"
             raise ApplicationError(runners[0].deployment.with_outputs(problem))

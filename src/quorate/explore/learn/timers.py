@@ -1,26 +1,35 @@
 """Finds work that a timer starts, such as a scheduled job, so that faults can be injected into it too.
 
-The search runs an action, and restarts the apps with their clocks set forward. Most schedulers look for due work at
-startup, or poll for it. Some sleep for a minute first, so the search restarts the apps once more with a clock that runs
-faster. The fast clock is used only to discover the work. The experiments wait for it in real time, because under a fast
-clock every lease would expire during a pause.
+The search runs an action, and sets the clocks forward. Most schedulers look for due work at startup, or poll for it.
+Some sleep for a minute first, so the search then lets the next few minutes pass quickly. That is used only to discover
+the work. The experiments wait for it at the usual speed, because otherwise every lease would expire during a pause.
+
+Some schedulers drop a job that is overdue: APScheduler allows one second. So if the action has stored a future time,
+the search also lets the clocks run up to that time.
 """
 
 import asyncio
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import Final
 
 from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.data import Change, ChangeKind, DataEntry
+from quorate.explore.experiment import Experiment
 from quorate.explore.learn.survey import Survey, common_steps
 from quorate.explore.oracle import Oracle
+from quorate.explore.plan import Subject
 from quorate.explore.runner import Recording, Runner
+from quorate.explore.scheduler import Batch, Source
 from quorate.explore.tasks import together
 from quorate.explore.verdict.comparison import changes_between
-from quorate.explore.verdict.noise import Noise, without_ids_and_times
+from quorate.explore.verdict.noise import Noise, stored_times, without_ids_and_times
 from quorate.explore.workload import Later, Point, Schedule, Workload, effects_of
+
+_STORED_TIMES_MAX: Final = 3
+"""The number of an action's future times that are tried. Most are only expiry times."""
 
 
 class TimerProbe:
@@ -51,10 +60,13 @@ class TimerProbe:
 
     async def _probe(self, runner: Runner, actions: Schedule) -> Workload | None:
         await self._oracle.load(runner)
-        polling = max(map(runner.deployment.poll_interval, runner.profile.recovering_apps))
-        later = Later(runner.scenario.later, wait=waits.SLEEP_MARGIN * polling)
+        later = Later(runner.scenario.later, wait=runner.polling_wait)
         fast = (Later(speed=waits.FAST_CLOCK),) if runner.uses_fast_clock else ()
         recordings = await runner.record((*actions, later, *fast))
+        if recordings[0].failure and runner.replace_disturbed_processes():
+            recordings = await runner.record((*actions, later, *fast))
+        if recordings[0].failure:
+            raise ApplicationError(recordings[0].failure)
         if actions:
             await self._has_probed_seed.wait()
         before = recordings[len(actions) - 1].observation.data if actions else runner.seed
@@ -79,6 +91,42 @@ class TimerProbe:
         # needs it to detect conflicts.
         own = [step for step in workload.steps if (step.point, step.occurrence, True) not in at_each_start]
         return workload._replace(steps=own)
+
+    def stored_time_sources(
+        self, actions: Schedule, overdue: Workload | None, plan: Callable[[Sequence[Workload]], Sequence[Experiment]]
+    ) -> list[Source]:
+        """Return the source of the races at the future times that the actions store, given ``probe``'s result."""
+
+        async def prepare(runner: Runner) -> Batch:
+            workloads = await self._probe_stored_times(runner, actions, overdue)
+            return Batch(self._oracle, plan(workloads), workloads)
+
+        subjects = {Subject("timers", app) for app in self._oracle.case.profile.recovering_apps}
+        name = f"The work at the future times that {', '.join(map(str, actions))} stores"
+        return [Source(name, prepare, subjects)] if actions else []
+
+    async def _probe_stored_times(self, runner: Runner, actions: Schedule, overdue: Workload | None) -> list[Workload]:
+        """Return the work at the future times that the actions store, unless ``overdue`` has the same effects."""
+        clocks = runner.deployment.application.clocks
+        if clocks is None or not runner.profile.recovering_apps - runner.fixed_clocks:
+            return []
+        await self._oracle.load(runner)
+        data = (await runner.record(actions))[-1].observation.data
+        times = stored_times(entry for entry in data if entry.ttl is None) - stored_times(runner.seed)
+        future = [time for time in times if time > clocks.unix_time() + waits.TIMER_WAIT]
+        # The run has lasted for some seconds, which must not change the delays.
+        began_at = clocks.unix_time() - (runner.deployment.clock.elapsed - runner.latest_run.began_at)
+        delays = {_rounded(time - began_at) for time in future}
+        known = set(effects_of(overdue.steps if overdue else ())) | set(self._seed_effects)
+        workloads = []
+        for delay in sorted(delay for delay in delays if delay <= runner.scenario.later)[:_STORED_TIMES_MAX]:
+            schedule = (*actions, Later(delay, wait=runner.polling_wait, is_punctual=True))
+            *_, before, first = await runner.record(schedule)
+            is_known = set(effects_of(first.workload.steps)) <= known
+            if not is_known and self._has_new_work(runner, before.observation.data, first, is_slow=False):
+                self._oracle.add(runner, first)
+                workloads.append(common_steps(first.workload, (await self._oracle.record(runner, schedule)).workload))
+        return workloads
 
     async def _measure_sleep(
         self, runner: Runner, actions: Schedule, fast: Recording, before: Sequence[DataEntry]
@@ -119,10 +167,11 @@ async def learn_housekeeping(runners: Sequence[Runner], noise: Noise, survey: Su
     3. An action runs without a restart afterwards. Anything beyond the second run was flushed from memory, as metrics
        are, and is housekeeping too.
     """
-    if not runners[0].uses_fast_clock or not runners[0].profile.background_apps:
+    profile = runners[0].profile
+    if not (runners[0].uses_fast_clock and profile.background_apps and profile.restarts.may_write_later):
         return
     action, fast = next(iter(runners[0].case.actions)), Later(speed=waits.FAST_CLOCK)
-    idle, from_data, from_memory = (fast,), (action, fast), (fast, action)
+    idle, from_data, from_memory = (fast,), (action, Later(), fast), (fast, action)
     waiting: list[Schedule] = [idle, from_data, from_memory]
     changed: dict[Schedule, set[str]] = {}
 
@@ -139,13 +188,19 @@ async def learn_housekeeping(runners: Sequence[Runner], noise: Noise, survey: Su
                 if schedule is from_memory and _has_other_result(noise, survey, observation.data):
                     entries = []  # The fast clock has changed the action's result, so this run cannot be trusted.
                 changed[schedule] = {entry.resource for entry in entries if not entry.kind.is_message}
-            await runner.deployment.stop(*runner.deployment.running)
-            runner.replace_processes()
+            if runner.deployment.needs_new_processes:  # They may have a fast clock, which keeps a processor busy.
+                await runner.deployment.stop(*runner.deployment.running)
 
     await together(map(serve, runners))
     if changed.keys() == {idle, from_data, from_memory}:
         unprompted = changed[idle] | (changed[from_memory] - changed[from_data])
         noise.housekeeping |= unprompted - _written_by_actions(noise, survey)
+
+
+def _rounded(delay: float) -> int:
+    """Return a delay in round seconds or minutes, so that the ids of its experiments are the same in every search."""
+    unit = 10 if delay < 100 else 60
+    return round(delay / unit) * unit
 
 
 def _has_other_result(noise: Noise, survey: Survey, data: Sequence[DataEntry]) -> bool:

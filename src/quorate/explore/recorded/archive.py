@@ -20,7 +20,7 @@ from quorate.explore.recorded.kinds import Contender, RecordedTraffic, RequestKi
 from quorate.explore.recorded.references import Column, Reference, Slot
 from quorate.explore.workload import Point
 
-_FORMAT: Final = "quorate recording 1"
+_FORMAT: Final = "quorate recording 3"
 
 
 def default_path(scenario: Path) -> Path:
@@ -36,7 +36,8 @@ def write(path: Path, traffic: RecordedTraffic) -> None:
             service: {name: contents.setdefault(content, len(contents)) for name, content in store.items()}
             for service, store in sample.snapshot.stores.items()
         }
-        return sample._asdict() | {"snapshot": (stores, sample.snapshot.ports), "targets": [*sample.targets.items()]}
+        snapshot = stores, sample.snapshot.ports, sample.snapshot.unix_time
+        return sample._asdict() | {"snapshot": snapshot, "targets": [*sample.targets.items()]}
 
     def plain_kind(kind: RequestKind) -> object:
         return kind._asdict() | {
@@ -80,17 +81,18 @@ def _kind(fields: dict[str, Any], contents: tuple[bytes, ...]) -> RequestKind:
             Contender(_sample(sample, contents), route, rule, WebRequest(*request))
             for sample, route, rule, request in fields["contenders"]
         ],
+        fields["deletes_named_row"],
     )
 
 
 def _sample(fields: dict[str, Any], contents: tuple[bytes, ...]) -> Sample:
-    indexes, ports = fields["snapshot"]
+    indexes, ports, unix_time = fields["snapshot"]
     stores = {service: {name: contents[index] for name, index in store.items()} for service, store in indexes.items()}
     return Sample(
         fields["number"],
         WebRequest(*fields["request"]),
         fields["status"],
-        Snapshot(stores, ports),
+        Snapshot(stores, ports, unix_time),
         [Reference(Slot(*slot), Column(*column)) for slot, column in fields["references"]],
         {Column(*column): values for column, values in fields["targets"]},
     )

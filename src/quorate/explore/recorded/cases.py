@@ -11,22 +11,25 @@ import base64
 import json
 import re
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from itertools import combinations, cycle
+from http import HTTPStatus
+from itertools import combinations, cycle, permutations
 from typing import Final, NamedTuple
 
 from quorate.explore import plan
 from quorate.explore.application.apps import ApplicationError
+from quorate.explore.application.idle import now
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.case import Case, Profile
 from quorate.explore.examination import RUN_ERRORS
 from quorate.explore.experiment import Experiment
 from quorate.explore.experiments.race import races_between
-from quorate.explore.learn import idle_work, survey, timers
+from quorate.explore.language import tr
+from quorate.explore.learn import idle_work, restarts, survey, timers
 from quorate.explore.learn.survey import Survey
 from quorate.explore.oracle import Oracle
 from quorate.explore.recorded import pairs, reduction
@@ -121,21 +124,22 @@ class TrafficCases:
 
     def limits(self) -> Iterator[str]:
         yield from self._traffic.limits
-        yield "Races after the first round of a loop of three or more rounds."
+        yield tr("Races after the first round of a loop of three or more rounds.")
         if self._scenario.skip:
-            yield f"The requests that the scenario skips: {', '.join(self._scenario.skip)}."
+            yield tr("The requests that the scenario skips: {routes}.", routes=", ".join(self._scenario.skip))
         if self._idle_routes:
-            yield f"Routes that wrote nothing, as after a refused login: {', '.join(sorted(self._idle_routes))}."
+            routes = ", ".join(sorted(self._idle_routes))
+            yield tr("Routes that wrote nothing, as after a refused login: {routes}.", routes=routes)
         if self._uncombined:
             names = ", ".join(sorted(self._uncombined))
-            yield f"Pairs for which no saved data let both requests succeed alone: {names}"
+            yield tr("Pairs for which no saved data let both requests succeed alone: {names}", names=names)
 
     # ---- Each kind alone
 
-    async def replay(self) -> None:
-        """Replay each kind. Raises ApplicationError if none works."""
+    async def replay(self, deadline: float) -> None:
+        """Replay the kinds until the event loop's time reaches ``deadline``. Raises ApplicationError if none works."""
         kinds = [kind for kind in self._traffic.kinds if not self._scenario.skips(route_of(kind.name))]
-        waiting = [kind for kind in reversed(kinds) if self._selection.may_need(kind.name)]
+        waiting = [kind for kind in reversed(_most_promising_first(kinds)) if self._selection.may_need(kind.name)]
         if self._selection.replay and not waiting:
             return
         for route, status in self._traffic.unreached.items():
@@ -144,7 +148,11 @@ class TrafficCases:
                     f"no recorded request succeeded (status {status}). Check that the tests can log in, and that "
                     "their token has not expired."
                 )
-        await together(self._replay_share(runner, waiting) for runner in self._runners)
+        await together(self._replay_share(runner, waiting, deadline) for runner in self._runners)
+        if waiting:
+            names = ", ".join(sorted(kind.name for kind in waiting))
+            gap = tr("These requests, because the budget has left no time to replay them: {names}.", names=names)
+            self._result.gaps.append(gap)
         for name, problem in sorted(self._problems.items()):
             self._result.gaps.append(f'{name}, because {problem}\nTo do without it, set skip = ["{route_of(name)}"].')
         self._idle_routes = set(map(route_of, self._replayed))
@@ -158,6 +166,8 @@ class TrafficCases:
             )
             raise ApplicationError(f"none of the {self._traffic.request_count} recorded requests {reason}")
         self.apps = survey.traits(self._runners[0])
+        for first, second in permutations(self._replayed.values(), 2):
+            first.oracle.noise.adopt_caches(second.oracle.noise)
         await self._learn_idle_noise()
 
     async def learn_polls(self, runner: Runner) -> None:
@@ -168,23 +178,27 @@ class TrafficCases:
             await runner.load(Case({}, self._profile, fullest))
             await idle_work.learn_polls(runner.deployment)
 
-    async def _replay_share(self, runner: Runner, waiting: list[RequestKind]) -> None:
-        """Replay kinds from the shared ``waiting`` list until it is empty.
+    async def _replay_share(self, runner: Runner, waiting: list[RequestKind], deadline: float) -> None:
+        """Replay kinds from the shared ``waiting`` list until it is empty, or the time is up.
 
         If the application has no workers, the runner saves time by waiting for background work only once, at the end.
         If it then sees any, it replays its kinds again with a wait after each.
         """
-        runner.replace_processes()
+        if runner is self._runners[0] or self._scenario.setup:  # The other processes have seen no request yet.
+            runner.replace_processes()
         has_workers = bool(self._profile.background_apps)
         if waiting:
             await self.learn_polls(runner)
         share = []
-        while waiting:
+        while waiting and (now() < deadline or not self._replayed):
             share.append(waiting.pop())
             await self._replay_kind(runner, share[-1], waits_long=has_workers)
         if share and not has_workers and await self._has_late_work(runner, share):
             for kind in share:
-                await self._replay_kind(runner, kind, waits_long=True)
+                if now() < deadline or kind is share[0]:
+                    await self._replay_kind(runner, kind, waits_long=True)
+                elif self._replayed.pop(kind.name, None):
+                    waiting.append(kind)
 
     async def _has_late_work(self, runner: Runner, kinds: Sequence[RequestKind]) -> bool:
         """Run each kind again and wait. Return whether the number of steps differs from that of the earlier replays."""
@@ -208,7 +222,8 @@ class TrafficCases:
                 return
 
     async def _replay_sample(self, runner: Runner, kind: RequestKind, sample: Sample, *, waits_long: bool) -> _Replayed:
-        profile = replace(self._profile, effects={}, ambient=kind.ambient)
+        deletions = frozenset([kind.name] if kind.deletes_named_row else ())
+        profile = replace(self._profile, effects={}, ambient=kind.ambient, deletions=deletions)
         case = Case({kind.name: sample.request}, profile, sample.snapshot, case_id([kind.name]))
         oracle = Oracle(case, Noise(self._ignore))
         await oracle.load(runner)
@@ -231,15 +246,19 @@ class TrafficCases:
         replays = sorted(self._replayed.values(), key=lambda replayed: replayed.oracle.case.profile.is_synchronous)
         writes = [replayed.writes for replayed in replays]
         await together(map(replays[0].oracle.load, self._runners))
-        restarts: list[Writes] = []
-        self._start = await survey.record_restarts(self._runners[0], restarts)
-        for restart in restarts:
+        at_restart: list[Writes] = []
+        self._start = await survey.record_restarts(self._runners[0], at_restart)
+        for restart in at_restart:
             self._idle_noise.learn_restart(*restart, writes)
+        first = replays[0].oracle.case
+        first.profile = replace(first.profile, spared_tables=frozenset(self._idle_noise.process_resources))
+        learned = await restarts.learn(self._runners[0])
+        first.profile = replace(first.profile, restarts=learned)
         await timers.learn_housekeeping(self._runners, self._idle_noise, Survey((), self.apps, writes, self._start))
         for replayed in self._replayed.values():
             replayed.oracle.noise.adopt(self._idle_noise)
             case = replayed.oracle.case
-            case.profile = replace(case.profile, spared_tables=frozenset(self._idle_noise.process_resources))
+            case.profile = replace(case.profile, spared_tables=first.profile.spared_tables, restarts=learned)
             if case.profile.is_synchronous and not replayed.workload.footprint.conflicts_with(self._start.footprint):
                 case.profile = replace(case.profile, recovering_apps=frozenset())
 
@@ -257,12 +276,12 @@ class TrafficCases:
                 largest.append(replayed)
         for first, second in combinations(sorted(largest, key=lambda replayed: replayed.kind.name), 2):
             names = [first.kind.name, second.kind.name]
-            if self._selection.has_case(names) and self._races(first.workload, second.workload):
+            if self._selection.has_case(names) and any(self._races(first.workload, second.workload)):
                 source = self._pairs(pairs.of_two_kinds(first.kind, second.kind), names)
                 ranked.append((0 if first.kind.updated & second.kind.updated else 3, source))
         for replayed in replays:
             name = replayed.kind.name
-            has_races = bool(self._races(replayed.workload, replayed.workload))
+            has_races = any(self._races(replayed.workload, replayed.workload))
             if self._selection.has_case([name]):
                 if has_races:
                     ranked.append(
@@ -279,7 +298,7 @@ class TrafficCases:
         return [source for _, source in sorted(ranked, key=lambda entry: entry[0])]
 
     def _pairs(self, candidates: Iterable[Pair], names: Sequence[str]) -> Source:
-        return Source(" and ".join(names), partial(self._combine, candidates, names), plan.routes(names))
+        return Source(" and ".join(names), partial(self._combine, candidates, names), plan.routes(names), is_pair=True)
 
     def _contests(self, host: _Replayed) -> Iterator[Source]:
         """Yield the races of a write with the requests that were rejected after it."""
@@ -288,7 +307,7 @@ class TrafficCases:
             groups[contender.route, contender.rule].append(contender)
         for letter, ((route, _), contenders) in zip(cycle(_CONTEST_LETTERS), sorted(groups.items())):
             guests = [other for other in [host, *self._replayed.values()] if route_of(other.kind.name) == route]
-            guest = next((other.kind for other in guests if self._races(host.workload, other.workload)), None)
+            guest = next((other.kind for other in guests if any(self._races(host.workload, other.workload))), None)
             if guest is None:
                 continue
             names, status = [host.kind.name, _variant(guest.name, letter)], guest.samples[0].status
@@ -296,31 +315,32 @@ class TrafficCases:
             if self._selection.has_case(names):
                 yield self._pairs(candidates[:_CONTENDERS_TRIED], names)
 
-    def _races(self, first: Workload, second: Workload) -> list[Experiment]:
-        if not self._scenario.races:
-            return []
-        races = []
-        for race in races_between(first, second, self.apps):
+    def _races(self, first: Workload, second: Workload) -> Iterator[Experiment]:
+        """Yield the races lazily, because a large application has thousands of pairs with hundreds of steps each."""
+        for race in races_between(first, second, self.apps) if self._scenario.races else ():
             paused, competitor = (first, second) if race.schedule == first.schedule else (second, first)
             is_in_login = all(
                 step.point in self._ambient and step.occurrence == 1 and not step.footprint.writes
                 for step in paused.steps[: paused.steps.index(race.step) + 1]
             )
             if not is_in_login and reduction.is_needed(race, paused.steps, competitor.footprint):
-                races.append(race)
-        return races
+                yield race
 
     async def _repeat(self, replayed: _Replayed, runner: Runner) -> Batch:
         await replayed.oracle.load(runner)
-        return Batch(replayed.oracle, self._races(replayed.workload, replayed.workload))
+        return Batch(replayed.oracle, list(self._races(replayed.workload, replayed.workload)))
 
     async def _faults(self, replayed: _Replayed, runner: Runner) -> Batch:
         oracle, workloads = replayed.oracle, [replayed.workload]
         await oracle.load(runner)
+        experiments_of = partial(plan.experiments, apps=self.apps, races=self._scenario.races)
+        further = []
         if runner.can_pass_time and runner.profile.recovering_apps:
             probe = timers.TimerProbe(oracle, Survey(workloads, self.apps, [replayed.writes], self._start))
-            workloads += filter(None, [await probe.probe_without_seed(runner, replayed.workload.schedule)])
-        experiments = plan.experiments(workloads, self.apps, races=self._scenario.races)
+            overdue = await probe.probe_without_seed(runner, replayed.workload.schedule)
+            workloads += [overdue] if overdue else []
+            further = probe.stored_time_sources(replayed.workload.schedule, overdue, experiments_of)
+        experiments = experiments_of(workloads)
         others = set(races_between(replayed.workload, replayed.workload, self.apps))
         if (
             not runner.profile.recovering_apps
@@ -328,7 +348,9 @@ class TrafficCases:
             and not self._scenario.retries(route_of(replayed.kind.name))
         ):
             others.update(reduction.needless_kills(experiments, replayed.workload))
-        return Batch(oracle, [experiment for experiment in experiments if experiment not in others], workloads[1:])
+        return Batch(
+            oracle, [experiment for experiment in experiments if experiment not in others], workloads[1:], further
+        )
 
     async def _combine(self, candidates: Iterable[Pair], names: Sequence[str], runner: Runner) -> Batch | None:
         """Return the races of the first pair whose requests both work alone."""
@@ -360,11 +382,16 @@ class TrafficCases:
         oracle.noise.adopt(guest.oracle.noise)
         await oracle.load(runner)
         guest_first = await runner.record((guest_name, host_name))
+        has_worked = _works(guest_first[0], pair.status, must_write=True)
+        if not has_worked and await _replace_if_broken(runner, guest_first[0], guest):
+            await oracle.load(runner)
+            guest_first = await runner.record((guest_name, host_name))
         alone = guest_first[0].observation
         if not _works(guest_first[0], pair.status, must_write=True):
             # Check that the host still works. If all logins have expired, every pair would otherwise be skipped
             # silently.
             if alone.actions[0].status in _REFUSED_LOGIN:
+                await oracle.load(runner)
                 _require_success(pair.sample, (await runner.record((host_name,)))[0], must_write=True)
             return None
         has_changed = not all(map(is_only_a_time, changes_between(oracle.noise, runner.seed, alone.data)))
@@ -374,6 +401,8 @@ class TrafficCases:
         pair, oracle, guest_first, _ = working
         await oracle.load(runner)
         host_first = await runner.record(tuple(oracle.case.actions))
+        if not _works(host_first[0], pair.sample.status, must_write=True) and runner.replace_disturbed_processes():
+            host_first = await runner.record(tuple(oracle.case.actions))
         _require_success(pair.sample, host_first[0], must_write=True)
         for serial in [*guest_first, *host_first]:
             oracle.add(runner, serial)
@@ -381,7 +410,35 @@ class TrafficCases:
         guest = _serial_runs(guest_first[0], host_first[1], self._replayed[pair.guest.name])
         for name, runs in zip(oracle.case.actions, (host, guest), strict=True):
             oracle.case.profile = oracle.case.profile.with_effects(name, effects_of(runs.alone.steps))
-        return Batch(oracle, self._races(*reduction.dependent_steps(host, guest)))
+        return Batch(oracle, list(self._races(*reduction.dependent_steps(host, guest))))
+
+
+async def _replace_if_broken(runner: Runner, failed: Recording, control: _Replayed) -> bool:
+    """Replace the processes if a later clock may have made a run fail. Return whether the run is worth repeating.
+
+    Most requests fail because they do not fit the data. So this first tries a request that used to work, which loads
+    another case.
+    """
+    if not runner.is_disturbed:
+        return False
+    status = failed.observation.actions[0].status
+    if status == HTTPStatus.TOO_MANY_REQUESTS or status >= 500:  # These may affect only the failed request's user.
+        return runner.replace_disturbed_processes()
+    await control.oracle.load(runner)
+    (recording,) = await runner.record(control.workload.schedule, learns_sleeps=False)
+    if not _works(recording, control.kind.samples[0].status, must_write=True):
+        return runner.replace_disturbed_processes()
+    return not runner.deployment.has_been_ahead  # Restoring the control's seed may have needed new processes.
+
+
+def _most_promising_first(kinds: Sequence[RequestKind]) -> list[RequestKind]:
+    """Return one kind of each route before any second one. Among these, the kinds that update entries come first."""
+    earlier: Counter[str] = Counter()
+    ranks = {}
+    for kind in sorted(kinds, key=lambda kind: not kind.updated):
+        ranks[kind.name] = earlier[route_of(kind.name)], not kind.updated
+        earlier[route_of(kind.name)] += 1
+    return sorted(kinds, key=lambda kind: ranks[kind.name])
 
 
 def _variant(name: str, letter: str) -> str:
@@ -395,10 +452,13 @@ def _joint_profile(profiles: dict[str, Profile]) -> Profile:
         first,
         is_synchronous=first.is_synchronous and second.is_synchronous,
         synchronous_actions=frozenset(name for name, profile in profiles.items() if profile.is_synchronous),
+        cached_readers=tuple(name for name, profile in profiles.items() if profile.cached_readers),
+        deletions=frozenset(name for name, profile in profiles.items() if profile.deletions),
         quiet=max(first.quiet, second.quiet),
         longest_sleep=max(first.longest_sleep, second.longest_sleep),
         recovering_apps=first.recovering_apps | second.recovering_apps,
         ambient=first.ambient & second.ambient,
+        heartbeats=first.heartbeats | second.heartbeats,
         effects={},
     )
 
@@ -436,7 +496,8 @@ def _require_success(sample: Sample, replay: Recording, *, must_write: bool) -> 
         cause = (
             "If its login was refused, set a fixed secret and a long token lifetime under [env]. Perhaps the token has "
             "expired, or the application generates a secret at each start or keeps its sessions in memory. If the "
-            "login worked, the request may depend on a file, or on a cache in the process"
+            "login worked, the request may depend on a file, on a cache in the process, or on tables that "
+            "schema does not create"
         )
     raise ApplicationError(f"the replay of request {sample.number} on its saved data {result}. {cause}.")
 

@@ -18,6 +18,7 @@ from quorate.explore.application.interface import Snapshot
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.data import DataEntry, EntryKind, differing_fields
 from quorate.explore.footprints import KEYS, Footprint, stable_name, union
+from quorate.explore.language import tr
 from quorate.explore.recorded.recorder import RecordedRequest
 from quorate.explore.recorded.references import Column, Reference, columns_of, links_of, references, slots, substitute
 from quorate.explore.verdict.noise import without_times
@@ -69,6 +70,8 @@ class RequestKind(NamedTuple):
     """The tables and keys in which these requests modify existing entries."""
     has_written: bool
     contenders: Sequence[Contender]
+    deletes_named_row: bool = False
+    """Whether these are DELETE requests whose paths end with the id of a row that they change."""
 
 
 class RecordedTraffic(NamedTuple):
@@ -82,6 +85,8 @@ class RecordedTraffic(NamedTuple):
     """The last status of each writing route that only ever got an authentication error or a server error."""
     gaps: Sequence[str]
     limits: Sequence[str]
+    schema: str = ""
+    """The ``Catalog.digest`` of the databases before the traffic began."""
 
 
 class _Analysis:
@@ -99,6 +104,8 @@ class _Analysis:
 
     @cached_property
     def route(self) -> str:
+        if self.recorded.route:
+            return self.recorded.route
         request = self.recorded.request
         # A path can also name the row that the request creates.
         named = {reference.slot for reference in [*self.references, *references(request, list(self.new), ())]}
@@ -108,6 +115,13 @@ class _Analysis:
         # Add the operation's name to the route, because all GraphQL requests have the same path.
         operations = [slot.value for slot in slots(request) if slot.label == "operationName"]
         return " ".join([request.method, path, *operations])
+
+    @property
+    def deletes_named_row(self) -> bool:
+        request = self.recorded.request
+        last_segments = [slot for slot in slots(request) if slot.section == "path"][-1:]
+        named = {column.table for slot, column in self.references if slot in last_segments}
+        return request.method == "DELETE" and any(entry.resource in named for entry in self.old)
 
     @cached_property
     def changes(self) -> dict[Column, bool]:
@@ -141,6 +155,7 @@ def classify(recorded: Sequence[RecordedRequest]) -> RecordedTraffic:
     analyses = [analysis for analysis in analyses if analysis.recorded.status not in (307, 308)]
     successes = [analysis for analysis in analyses if analysis.recorded.status < 400]
     ambient, bookkeeping = _without_real_writes(successes, _ambient_points(successes))
+    bookkeeping |= _request_logs(successes)
     groups: dict[str, dict[tuple[str, ...], list[_Analysis]]] = defaultdict(lambda: defaultdict(list))
     pages: dict[tuple[Point, ...], str] = {}
     for analysis in sorted(successes, key=lambda analysis: analysis.route):
@@ -178,6 +193,7 @@ def classify(recorded: Sequence[RecordedRequest]) -> RecordedTraffic:
                     Contender(_sample(member, (), ages), other.route, other.rule, other.recorded.request)
                     for member, other in contests
                 ],
+                deletes_named_row=members[0].deletes_named_row,
             )
             kinds.append(kind)
     ignored = {table if name in (_ADDED, _REMOVED) else f"{table}.{name}" for table, name in bookkeeping}
@@ -218,12 +234,17 @@ def _may_have_limit(analysis: _Analysis, bookkeeping: set[Column]) -> bool:
 
 
 def _limits(rejected_routes: Collection[str], ambient: Collection[Point]) -> list[str]:
-    limits = [f"Requests that only read, and a GET that writes over {waits.QUIET_MIN} s after its response."]
+    limits = [
+        tr("Requests that only read, and a GET that writes over {late} s after its response.", late=waits.QUIET_MIN)
+    ]
     if rejected_routes:
-        limits.append(f"Routes that never succeeded in the traffic: {', '.join(sorted(rejected_routes))}.")
+        routes = ", ".join(sorted(rejected_routes))
+        limits.append(tr("Routes that never succeeded in the traffic: {routes}.", routes=routes))
     if ambient:
         points = "; ".join(sorted({str(point) for point in ambient}))
-        limits.append(f"Races and faults at the statements that most requests send, as for a login: {points}.")
+        limits.append(
+            tr("Races and faults at the statements that most requests send, as for a login: {points}.", points=points)
+        )
     return limits
 
 
@@ -268,6 +289,31 @@ def _without_real_writes(analyses: Sequence[_Analysis], ambient: set[Point]) -> 
     real = {_table_name(column.table) for column in usual - bookkeeping}
     steps = [step for reader in readers for step in reader.recorded.steps]
     return ambient - {step.point for step in steps if not real.isdisjoint(_names(step.footprint))}, bookkeeping
+
+
+def _request_logs(analyses: Sequence[_Analysis]) -> set[Column]:
+    """Return the tables to which several routes add a row with their own path, and on which nothing depends.
+
+    An outbox and a table of idempotency keys may hold the path too. But a worker reads the first, and the request
+    either reads the second or handles a conflict in it.
+    """
+    routes = defaultdict(set)
+    used: set[str] = set()
+    for analysis in analyses:
+        path = analysis.recorded.request.target.decode().partition("?")[0]
+        others = [step for step in analysis.recorded.steps if not _is_plain_insert(step)]
+        used |= _names(union(step.footprint for step in others if not step.in_request))
+        own = _names(union(step.footprint for step in others))
+        for entry in analysis.new:
+            if entry.kind is EntryKind.ROW and path in entry.fields.values() and _footprint_name(entry) not in own:
+                routes[entry.resource].add(analysis.route)
+    tables = {table for table, some in routes.items() if len(some) >= _ROUTES_MIN and _table_name(table) not in used}
+    return {Column(table, _ADDED) for table in tables}
+
+
+def _is_plain_insert(step: Step) -> bool:
+    has_conflict_clause = not {"conflict", "duplicate", "ignore"}.isdisjoint(step.point.variant.split())
+    return step.point.operation in ("INSERT", "COMMIT") and not has_conflict_clause
 
 
 def _ambient_for(analysis: _Analysis, ambient: Collection[Point], bookkeeping: set[Column]) -> frozenset[Point]:

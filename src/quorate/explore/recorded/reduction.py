@@ -18,7 +18,7 @@ from quorate.explore.experiments.kill import KILL_AFTER, KILL_BEFORE
 from quorate.explore.experiments.race import PAUSE_COMMIT
 from quorate.explore.experiments.sigterm import SIGTERM
 from quorate.explore.footprints import Footprint, union
-from quorate.explore.scenario import SQL_SERVICES
+from quorate.explore.services import SQL_SERVICES
 from quorate.explore.workload import Step, Workload
 
 _LOOP_MIN: Final = 3

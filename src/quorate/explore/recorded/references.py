@@ -19,7 +19,7 @@ _JSON_FIELD: Final = re.compile(rb'"([\w-]+)"\s*:\s*("[^"\\]*"|\d+|\[[^\[\]{}]*\
 _JSON_ITEM: Final = re.compile(rb'"([^"\\]*)"|(\d+)')
 _MULTIPART_FIELD: Final = re.compile(rb'name="([^"]+)"\r\n\r\n([^\r\n]+)(?=\r\n--)')
 _API_VERSION: Final = re.compile(r"api|v\d")
-_ID_NAME: Final = re.compile(r"(^|[_-])(id|pk|uuid)s?\W*$|I[dD]s?$|^(from|to)$")
+ID_NAME: Final = re.compile(r"(^|[_-])(id|pk|uuid)s?\W*$|I[dD]s?$|^(from|to)$")
 _UNMISTAKABLE_LENGTH: Final = 16
 _KEY_SEPARATOR: Final = re.compile(r"([:/])")
 
@@ -129,7 +129,7 @@ def _is_key(column: Column, entry: DataEntry) -> bool:
 def _may_name(slot: Slot, column: Column, entry: DataEntry) -> bool:
     is_named = _resembles(slot.label, column.table)
     if _is_key(column, entry):
-        is_id = bool(_ID_NAME.search(slot.label)) or len(slot.value) >= _UNMISTAKABLE_LENGTH
+        is_id = bool(ID_NAME.search(slot.label)) or len(slot.value) >= _UNMISTAKABLE_LENGTH
         return slot.section == "path" or is_named or is_id or slot.label == column.name
     if slot.value.isdigit():
         return slot.section == "path" and column.name in (*entry.identity, "number", "index")
@@ -149,7 +149,7 @@ def _repeats_column(slot: Slot, column: Column) -> bool:
 
 def _resembles(label: str, table: str) -> bool:
     """Return whether a label such as ``categoryId`` or ``categories`` fits a table such as ``shop_category``."""
-    stem = _singular(_ID_NAME.sub("", label))
+    stem = _singular(ID_NAME.sub("", label))
     return len(stem) > 2 and _singular(table).endswith(stem)
 
 
@@ -163,6 +163,6 @@ def links_of(entry: DataEntry) -> set[tuple[str, str]]:
     for name, value in entry.fields.items():
         if entry.identity == (name,):
             links.add((_singular(entry.resource.rpartition("_")[2]), value))
-        elif _ID_NAME.search(name) and value != "null":
-            links.add((_singular(_ID_NAME.sub("", name)), value))
+        elif ID_NAME.search(name) and value != "null":
+            links.add((_singular(ID_NAME.sub("", name)), value))
     return links

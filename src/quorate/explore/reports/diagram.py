@@ -11,7 +11,6 @@ from quorate.explore.data import ChangeKind, DataEntry, EntryKind
 from quorate.explore.reports import text
 from quorate.explore.verdict.findings import Event, ExperimentOutcome
 
-_STEPS_AROUND_FAULT: Final = 12
 _MISSING_MAX: Final = 5
 _TONES: Final = ("accent", "good", "info")
 _SERVICES: Final = {
@@ -52,7 +51,7 @@ class Diagram(NamedTuple):
 
 
 def diagram_of(outcome: ExperimentOutcome) -> Diagram:
-    events = text.excerpt(outcome.events, _STEPS_AROUND_FAULT)
+    events = text.excerpt(outcome.events)
     changes = outcome.difference.changes if outcome.difference else ()
     missing = [
         (_service(change.entry, outcome.events), text.describe(change))

@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from quorate.console import assets
+from quorate.explore.language import LANGUAGE, tr
 from quorate.explore.reports import text
 from quorate.explore.reports.diagram import diagram_of
-from quorate.explore.verdict.advice import diagnose
+from quorate.explore.verdict.advice import fix_for
 from quorate.explore.verdict.findings import Result
 
 
@@ -22,6 +23,13 @@ def render(results: Sequence[Result]) -> str:
     )
     template = environment.get_template("report.html")
     page = template.render(
-        results=results, text=text, diagnose=diagnose, diagram_of=diagram_of, counted=Counter, assets=assets
+        results=results,
+        text=text,
+        fix_for=fix_for,
+        diagram_of=diagram_of,
+        counted=Counter,
+        assets=assets,
+        tr=tr,
+        language=LANGUAGE.get(),
     )
     return page.encode(errors="backslashreplace").decode()  # The name of a binary key may have surrogates.

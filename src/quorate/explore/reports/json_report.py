@@ -5,7 +5,8 @@ from typing import Final
 
 from quorate.explore.data import Change, ChangeKind
 from quorate.explore.reports import text
-from quorate.explore.verdict.advice import diagnose
+from quorate.explore.stacks.frames import Frame
+from quorate.explore.verdict.advice import fix_for
 from quorate.explore.verdict.findings import Event, ExperimentOutcome, Finding, Result, Verdict
 
 _VERSION: Final = 1
@@ -32,15 +33,17 @@ def render(result: Result) -> str:
 
 
 def _finding(finding: Finding) -> dict[str, object]:
-    outcome = finding.outcome
+    outcome, blamed = finding.outcome, text.blamed_frame(finding.outcome)
     return {
         "number": finding.number,
         "rank": outcome.severity.value,
         "severity": outcome.severity.name.lower(),
+        "anomaly": outcome.cause.anomaly.name.lower(),
+        "location": _frame(blamed) if blamed else None,
         "title": text.title(finding),
-        "fix": diagnose(outcome).fix,
+        "fix": fix_for(outcome),
         "recovery": outcome.recovery,
-        "accept": text.accept_patterns(finding),
+        "accept": text.accept_lines(finding),
         "routes": text.damage_by_route(finding),
         "changes": [_change(change) for change in outcome.difference.changes] if outcome.difference else [],
         "steps": [_step(event) for event in outcome.events],
@@ -87,4 +90,10 @@ def _step(event: Event) -> dict[str, object]:
         "text": event.detail or event.text,
         "result": event.result or None,
         "fault": event.fault or None,
+        "role": event.role.name.lower() if event.role else None,
+        "stack": [_frame(frame) for frame in event.site.frames] if event.site else [],
     }
+
+
+def _frame(frame: Frame) -> dict[str, object]:
+    return {"path": frame.path, "line": frame.line, "function": frame.function, "code": frame.code}

@@ -6,34 +6,19 @@ safely shorten any text.
 """
 
 import re
-from dataclasses import dataclass, fields, is_dataclass, replace
+from dataclasses import fields, is_dataclass, replace
 from typing import Any, Final, TypeVar, cast
 
-from quorate.explore import lua_scripts
-from quorate.explore.data import ActionResult, Change, DataEntry, Difference
+from quorate.explore.data import ActionResult, Change, DataEntry
 from quorate.explore.events import Suspected
 from quorate.explore.reports import steps
 from quorate.explore.secrets import Secrets, mask_credentials
+from quorate.explore.services import lua_scripts
 from quorate.explore.verdict.findings import ExperimentOutcome, Finding, Result
 
 T = TypeVar("T")
 _LONG_OUTPUT_LINE: Final = re.compile(r"(\n    .{1000}).+")
 """A line of a process's output, as ``apps.with_output`` indents it."""
-
-
-@dataclass(frozen=True)
-class _MaskedDifference(Difference):
-    """A difference with a stored signature.
-
-    If the signature were computed from the masked names, its parts could be in a different order. The suggested
-    ``accept`` line would then not match.
-    """
-
-    masked_signature: str = ""
-
-    @property
-    def signature(self) -> str:
-        return self.masked_signature
 
 
 def masked(value: T, secrets: Secrets) -> T:
@@ -56,9 +41,6 @@ class _Masker:
                 return self._entry(value)
             case Change():
                 return self._change(value)
-            case Difference():
-                attributes = (value.changes, value.serial, value.impossible, value.signature)
-                return _MaskedDifference(*map(self.copy, attributes))
             case ActionResult(response=DataEntry() as response):
                 # Keep only the status. Masking every body would be slow, and a finding's steps already show them.
                 status = replace(response, fields={"status": str(value.status)})

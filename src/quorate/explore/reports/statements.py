@@ -5,18 +5,18 @@ column of each value, which decides whether it is masked, and to shorten the lis
 """
 
 import re
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from collections.abc import Sequence
 from typing import Final
 
 from quorate.explore import payloads
-from quorate.explore.reports import mysql_values, postgres_values
 from quorate.explore.reports.values import Formatter
 from quorate.explore.secrets import is_secret_name
-from quorate.faults.capture import CAPTURE_MAX, Execution
-from quorate.faults.protocols.sql import COMMENT_OR_VALUE, analyze
+from quorate.explore.services.mysql import values as mysql_values
+from quorate.explore.services.postgres import values as postgres_values
+from quorate.explore.services.sql_text import PLACEHOLDER, split_values
+from quorate.faults.capture import Execution
+from quorate.faults.protocols.sql import analyze
 
-_PLACEHOLDER: Final = re.compile(r"(?<![\w$])\$(\d+)")
 _COLUMN_OR_PLACEHOLDER: Final = re.compile(
     r"\b(?P<column>[a-z_]\w*)(?:::\w+)?\)? ?(?:[=<>!]+| (?:NOT )?(?:IN|I?LIKE|IS)\b)"
     r"|\$(?P<index>\d+)|\b(?:WHERE|AND|OR|LIMIT|CASE|END)\b",
@@ -29,19 +29,14 @@ _UNQUOTED: Final = re.compile(r"-?\d+(\.\d+)?|true|false|NULL|''|\?")
 
 def describe(service: str, execution: Execution, formatter: Formatter) -> tuple[str, str]:
     """Return the statement and its result. Raises ValueError if its text was not captured completely."""
-    if not 0 < len(execution.statement.sql) < CAPTURE_MAX:
-        raise ValueError("the statement is unknown or too long")
+    text, values = split_values(service, execution)
     sql = execution.statement.sql.decode(errors="replace")
     if service == "mysql":
         from quorate.faults.protocols import mysql_sql  # Imported late, because it needs sqlglot.
 
         script, rows = mysql_sql.analyze(sql), mysql_values.rows(execution)
-        value_of = partial(_mysql_value, iter(mysql_values.parameters(execution)))
-        text, values = _without_values(sql, mysql_sql.COMMENT_OR_VALUE, value_of)
     else:
         script, rows = analyze(sql), postgres_values.rows(execution)
-        value_of = partial(_postgres_value, postgres_values.parameters(execution))
-        text, values = _without_values(sql, COMMENT_OR_VALUE, value_of)
     tables = [table for statement in script.statements for table in statement.tables]
     table = tables[0] if tables else ""
     if len(tables) == 1 and "excluded." not in text.lower():
@@ -49,40 +44,8 @@ def describe(service: str, execution: Execution, formatter: Formatter) -> tuple[
     columns = _compared_columns(text) | _inserted_columns(text)
     shown = [formatter.value(f"{table}.{columns.get(index, '')}", value) for index, value in enumerate(values)]
     literals = [value if _UNQUOTED.fullmatch(value) else f"'{value}'" for value in shown]
-    statement = _PLACEHOLDER.sub(lambda found: literals[int(found[1])], _abridged(text, formatter))
+    statement = PLACEHOLDER.sub(lambda found: literals[int(found[1])], _abridged(text, formatter))
     return statement, _result(rows, execution.tag, table, formatter)
-
-
-def _without_values(
-    sql: str, comment_or_value: re.Pattern[str], value_of: Callable[[re.Match[str]], str | bytes]
-) -> tuple[str, list[str | bytes]]:
-    values: list[str | bytes] = []
-
-    def replace(found: re.Match[str]) -> str:
-        if found["name"] or found["comment"]:
-            return found[0].strip('"`') if found["name"] else " "
-        values.append(value_of(found))
-        return f"${len(values) - 1}"
-
-    return " ".join(comment_or_value.sub(replace, sql).split()), values
-
-
-def _postgres_value(parameters: Sequence[str | bytes], found: re.Match[str]) -> str | bytes:
-    token = found[0]
-    if _PLACEHOLDER.fullmatch(token):
-        index = int(token[1:]) - 1
-        return parameters[index] if index < len(parameters) else "?"
-    if found["tag"]:
-        return token.replace(found["tag"], "")
-    if "'" in token:
-        return token.lstrip("Ee")[1:-1].replace("''", "'") if token.endswith("'") else "?"
-    return token
-
-
-def _mysql_value(parameters: Iterator[str | bytes], found: re.Match[str]) -> str | bytes:
-    if found["string"]:
-        return mysql_values.unquoted(found["string"])
-    return next(parameters, "?") if found[0] == "?" else found[0]
 
 
 def _compared_columns(text: str) -> dict[int, str]:
@@ -105,12 +68,12 @@ def _inserted_columns(text: str) -> dict[int, str]:
         if not insert[3]:
             # If INSERT … SELECT names a secret column, treat all values as secret, because any of them may go there.
             for name in filter(is_secret_name, names):
-                columns |= {int(index): name for index in _PLACEHOLDER.findall(rest)}
+                columns |= {int(index): name for index in PLACEHOLDER.findall(rest)}
             continue
         while rest:
             items, rest = _split(rest)
             for name, item in zip(names, items, strict=False):
-                columns |= {int(index): name for index in _PLACEHOLDER.findall(item)}
+                columns |= {int(index): name for index in PLACEHOLDER.findall(item)}
             rest = rest.partition("(")[2] if re.match(r"\) ?, ?\(", rest) else ""
     return columns
 

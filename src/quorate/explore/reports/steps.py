@@ -6,11 +6,12 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from quorate.explore import lua_scripts, payloads
+from quorate.explore import payloads
 from quorate.explore.reports import statements
 from quorate.explore.reports.values import Formatter, shortened
 from quorate.explore.secrets import Secrets
-from quorate.explore.stores import messages
+from quorate.explore.services import lua_scripts, messages
+from quorate.explore.stacks.frames import CallSite
 from quorate.explore.verdict.findings import Event, ExperimentOutcome
 from quorate.faults.adapter import MALFORMED
 from quorate.faults.capture import CAPTURE_MAX, Capture
@@ -27,7 +28,6 @@ def explained(outcome: ExperimentOutcome, secrets: Secrets) -> list[Event]:
     """Return an outcome's events with their masked values, and without the captured bytes."""
     changes = outcome.difference.changes if outcome.difference else ()
     columns = {part for change in changes for column in change.columns for part in column.split(".")}
-    resources = {change.entry.resource.partition("<")[0] for change in changes}
     formatter = Formatter(secrets, columns)
     events = []
     for event in outcome.events:
@@ -44,12 +44,24 @@ def explained(outcome: ExperimentOutcome, secrets: Secrets) -> list[Event]:
                 text=text,
                 detail=detail and shortened(detail, _LENGTH_MAX),
                 result=result and shortened(result, _LENGTH_MAX),
-                touches_damage=any(resource in event.text for resource in resources),
+                site=_masked_site(event, secrets),
+                operation=None,
                 capture=None,
                 response=None,
             )
         )
     return events
+
+
+def _masked_site(event: Event, secrets: Secrets) -> CallSite | None:
+    site = event.operation.site if event.operation and event.role else None
+    if site is None:
+        return None
+    frames = [
+        frame._replace(excerpt=tuple((number, secrets.mask_code(line)[:_LENGTH_MAX]) for number, line in frame.excerpt))
+        for frame in site.frames
+    ]
+    return site._replace(frames=tuple(frames))
 
 
 def _values(event: Event, formatter: Formatter) -> tuple[str, str]:

@@ -20,13 +20,13 @@ _FULL_FINDINGS_MAX: Final = 5
 """If there are more findings than this, those of the two lowest severities are printed in a short form."""
 _RED, _GREEN, _YELLOW = "1;31", "1;32", "1;33"
 _STYLES: Final = (
-    (r"^FINDING \d+:.*", _RED),
-    (r"^[A-Z].*:$", "1"),  # A heading is bold.
-    (r"(?<=^  Steps     ..)A .*|(?<=^ {12}[> ] )A .*", "36"),  # Request A is cyan.
-    (r"(?<=^ {12}[> ] )B .*", "35"),  # Request B is magenta.
-    (r"(?<=^ {12})>|(?<=  )\[(?:paused|resumed|refused|response)[a-z ]*\]", _YELLOW),
+    (r"^(?:FINDING|发现) \d+.*", _RED),
+    (r"^[A-Z\u4e00-\u9fff].*:$", "1"),  # A heading is bold.
+    (r"(?<=^  Steps     ..)A .*|(?<=^  步骤      ..)A .*|(?<=^ {12}[>\d ] )A .*", "36"),  # Request A is cyan.
+    (r"(?<=^ {12}[>\d ] )B .*", "35"),  # Request B is magenta.
+    (r"(?<=^ {12})[>\d](?= )|(?<=  )\[(?:paused|resumed|refused|response)[a-z ]*\]", _YELLOW),
     (r"(?<=^ {12})(?:missing|extra|doubled|stale|changed)\b", _RED),
-    (r"(?<=^  )(?:Rank|Routes|Fault|Actions|Data|Check|Steps|Recovery|Fix|Replay|Harmless\?)(?= )", "1"),
+    (r"(?<=^  )(?:[A-Z][a-z]+|[\u4e00-\u9fff]+)(?=  )|(?<=^  )Harmless\?", "1"),  # A label is bold.
 )
 """Patterns and their ANSI styles. They are applied last, after the application's control characters are escaped."""
 

@@ -3,51 +3,101 @@
 import json
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
-from textwrap import fill, indent
-from typing import Final
+from itertools import count, groupby
+from textwrap import indent
+from typing import Final, NamedTuple
 
-from quorate.common.text_table import printable
-from quorate.explore.data import Change, Difference
+from quorate.common.text_table import display_width, pad, printable
+from quorate.explore.data import Change, Difference, EntryKind
+from quorate.explore.language import tr
+from quorate.explore.reports.layout import wrapped
 from quorate.explore.reports.values import VALUE_LENGTH, job_name, shortened
 from quorate.explore.secrets import MASK
-from quorate.explore.verdict.advice import diagnose
+from quorate.explore.stacks.frames import Frame
+from quorate.explore.verdict.advice import fix_for
 from quorate.explore.verdict.findings import Event, ExperimentOutcome, Finding, Result, Severity, Verdict
 
 _LISTED: Final = 8
+_IGNORED_MAX: Final = 3
 _CLOSING_LINES: Final = 20
 _LABEL_WIDTH: Final = 12
 _PROSE_WIDTH: Final = 100
 _STEPS_AROUND_FAULT: Final = 8
-_SHORT_FORM: Final = ("Rank", "Routes", "Fault", "Data", "Replay")
+
+
+class Mark(NamedTuple):
+    """One of the statements that cause a bug."""
+
+    number: int
+    sentence: str
+    statement: str
+    frames: Sequence[Frame]
+    is_blamed: bool
 
 
 def finding(found: Finding, *, is_short: bool = False) -> str:
     """Return a finding, as it is printed when it is confirmed."""
     outcome = found.outcome
     routes = [f"{route}: {', '.join(resources)}" for route, resources in damage_by_route(found).items()]
+    blamed = blamed_frame(outcome)
     sections = {
-        "Rank": rank(found),
-        "Routes": "\n".join(routes) if is_summary(found) else "",
-        "Fault": str(outcome),
-        "Actions": action_results(outcome),
-        "Data": "\n".join(difference_lines(outcome.difference)) if outcome.difference else "",
-        "Check": outcome.failure.strip(),
-        "Steps": _steps(excerpt(outcome.events, _STEPS_AROUND_FAULT)),
-        "Recovery": _wrapped(outcome.recovery),
-        "Fix": fill(diagnose(outcome).fix, _PROSE_WIDTH),
-        "Replay": outcome.replay,
-        "Harmless?": "\n".join(acceptance(found)),
+        tr("Rank"): rank(found),
+        tr("Code"): place(blamed) if blamed else "",
+        tr("Routes"): "\n".join(routes) if len(routes) > 1 else "",
+        tr("Fault"): str(outcome),
+        tr("Actions"): action_results(outcome),
+        tr("Data"): "\n".join(difference_lines(outcome.difference)) if outcome.difference else "",
+        tr("Check"): outcome.failure.strip(),
+        tr("Steps"): "" if is_short else step_lines(excerpt(outcome.events)),
+        tr("Cause"): "\n".join(line for mark in marks(outcome) for line in _mark_lines(mark, is_short=is_short)),
+        tr("Recovery"): "" if is_short else _wrapped(outcome.recovery),
+        tr("Fix"): "" if is_short else _wrapped(fix_for(outcome)),
+        tr("Replay"): outcome.replay,
+        tr("Harmless?"): "\n".join(acceptance(found)[: 1 if is_short else None]),
     }
-    lines = [f"FINDING {found.number}: {title(found)}"]
+    lines = [tr("FINDING {number}: {title}", number=found.number, title=title(found))]
     for label, content in sections.items():
-        if content and (label in _SHORT_FORM or not is_short):
-            lines.append(f"  {label}".ljust(_LABEL_WIDTH) + indent(content, " " * _LABEL_WIDTH)[_LABEL_WIDTH:])
+        if content:
+            lines.append(pad(f"  {label}", _LABEL_WIDTH) + indent(content, " " * _LABEL_WIDTH)[_LABEL_WIDTH:])
     return _for_terminal("\n".join(lines))
 
 
+def marks(outcome: ExperimentOutcome) -> list[Mark]:
+    """Return the statements that cause a wrong outcome, in the order of its steps."""
+    found: list[Mark] = []
+    for event in outcome.events:
+        if event.role:
+            sentence = tr(event.role.value, actor=event.request or event.sender)
+            frames = event.site.frames if event.site else ()
+            found.append(Mark(len(found) + 1, sentence, _statement(event), frames, event.is_blamed))
+    return found
+
+
+def blamed_frame(outcome: ExperimentOutcome) -> Frame | None:
+    """Return the line to look at first. It is that of the blamed statement, if that one has a line."""
+    located = [mark for mark in marks(outcome) if mark.frames]
+    return max(located, key=lambda mark: mark.is_blamed).frames[0] if located else None
+
+
+def place(frame: Frame) -> str:
+    return tr("{path}:{line} in {function}", path=frame.path, line=frame.line, function=frame.function)
+
+
+def _mark_lines(mark: Mark, *, is_short: bool) -> list[str]:
+    details = [shortened(mark.statement, _PROSE_WIDTH)] if is_short else []
+    if mark.frames:
+        innermost, *callers = mark.frames
+        details += [place(innermost), f"  {shortened(innermost.code, _PROSE_WIDTH)}"]
+        details += [tr("called from {place}", place=place(caller)) for caller in callers]
+    return [f"{mark.number} {mark.sentence}", *(f"    {line}" for line in details)]
+
+
+def _statement(event: Event) -> str:
+    return " ".join((event.detail or event.text).split())
+
+
 def _wrapped(text: str, indentation: str = "") -> str:
-    lines = text.splitlines()
-    return "\n".join(fill(line, _PROSE_WIDTH, subsequent_indent=indentation, break_on_hyphens=False) for line in lines)
+    return "\n".join(wrapped(line, _PROSE_WIDTH, indentation) for line in text.splitlines())
 
 
 def _for_terminal(text: str) -> str:
@@ -56,7 +106,8 @@ def _for_terminal(text: str) -> str:
 
 
 def rank(found: Finding) -> str:
-    return f"{found.outcome.severity.value} of {len(Severity)}: {found.outcome.severity.label}"
+    severity = found.outcome.severity
+    return tr("{rank} of {count}: {label}", rank=severity.value, count=len(Severity), label=tr(severity.label))
 
 
 def is_summary(found: Finding) -> bool:
@@ -80,15 +131,15 @@ def damage_by_route(found: Finding) -> dict[str, list[str]]:
 def title(found: Finding) -> str:
     routes = damage_by_route(found)
     if is_summary(found) and len(routes) > 1:
-        return f"{found.outcome.severity.label} ({len(routes)} routes)"
+        return tr("{label} ({count} routes)", label=tr(found.outcome.severity.label), count=len(routes))
     changes = found.outcome.difference.changes if found.outcome.difference else ()
     resources = _abridged(sorted({change.entry.resource for change in changes}), 3)
-    return diagnose(found.outcome).title + (f" ({', '.join(resources)})" if resources else "")
+    return tr(found.outcome.cause.anomaly.value) + (f" ({', '.join(resources)})" if resources else "")
 
 
 def action_results(outcome: ExperimentOutcome) -> str:
     return ", ".join(
-        f"{action.name} {'reported success' if action.succeeded else 'failed'}" for action in outcome.actions
+        f"{action.name} {tr('reported success') if action.succeeded else tr('failed')}" for action in outcome.actions
     )
 
 
@@ -96,28 +147,33 @@ def comparison(difference: Difference) -> list[str]:
     """Return the sentences that introduce the changes."""
     lines = []
     if difference.impossible:
-        lines.append(f"{' and '.join(difference.impossible)} reported success, which no serial run allows.")
+        actions = tr(" and ").join(difference.impossible)
+        lines.append(tr("{actions} reported success, which no serial run allows.", actions=actions))
     if difference.changes:
-        lines.append(f"Compared with the nearest fault-free run ({', then '.join(difference.serial) or 'idle'}):")
+        actions = tr(", then ").join(difference.serial) or tr("idle")
+        lines.append(tr("Compared with the nearest fault-free run ({actions}):", actions=actions))
     return lines
 
 
 def difference_lines(difference: Difference) -> list[str]:
     counts = Counter(map(describe, difference.changes))
-    changes = [line if times == 1 else f"{line} ({times} times)" for line, times in counts.items()]
+    changes = [line if times == 1 else f"{line} {tr('({count} times)', count=times)}" for line, times in counts.items()]
     return comparison(difference) + _abridged(changes)
 
 
 def describe(change: Change) -> str:
     """Return one line, such as ``stale row orders (id=1): paid is false, expected true``."""
-    details = [f"{name} is {actual}, expected {expected}" for name, actual, expected in contrasts(change)]
+    details = [
+        tr("{name} is {actual}, expected {expected}", name=name, actual=actual, expected=expected)
+        for name, actual, expected in contrasts(change)
+    ]
     shown = "; ".join(_abridged(details)) or contents(change)
     return f"{subject(change)}: {shown}" if shown else subject(change)
 
 
 def subject(change: Change) -> str:
     entry = change.entry
-    name = f"{change.kind.value} {entry.kind.value} {entry.resource}"
+    name = f"{tr(change.kind.value)} {tr(entry.kind.value)} {entry.resource}"
     identity = [f"{key}={shortened(entry.fields[key])}" for key in entry.identity if key in entry.fields]
     return f"{name} ({', '.join(identity)})" if identity and change.expected else name
 
@@ -143,24 +199,24 @@ def _contrast(value: str | None, expected: str | None) -> tuple[str, str]:
 
 
 def acceptance(found: Finding) -> list[str]:
-    """Return the scenario settings that would accept a finding's differences. A failed check cannot be accepted."""
-    differences = _acceptable(found)
-    if not differences:
+    """Return the scenario settings that would accept a finding. A failed check cannot be accepted."""
+    accepted = accept_lines(found)
+    if not accepted:
         return []
-    lines = [f"accept = {_toml(accept_patterns(found))}"]
-    changes = [change for difference in differences for change in difference.changes]
-    locations = [_pattern(location) for change in changes for location in change.locations]
-    if locations:
-        lines.append(f"# or, for bookkeeping that never matters: ignore = {_toml(locations)}")
+    lines = [f"accept = {_toml(accepted)}"]
+    changes = found.outcome.difference.changes if found.outcome.difference else ()
+    stored = [change for change in changes if change.entry.kind is not EntryKind.RESPONSE]
+    locations = [_pattern(location) for change in stored for location in change.locations]
+    if 0 < len(locations) <= _IGNORED_MAX:
+        lines.append(tr("# or, for bookkeeping that never matters: ignore = {names}", names=_toml(locations)))
     return lines
 
 
-def accept_patterns(found: Finding) -> list[str]:
-    return sorted({_pattern(difference.signature) for difference in _acceptable(found)})
-
-
-def _acceptable(found: Finding) -> list[Difference]:
-    return [outcome.difference for outcome in found.outcomes if outcome.difference and not outcome.failure]
+def accept_lines(found: Finding) -> list[str]:
+    """Return the items for ``accept``. There is one for each route that has the bug."""
+    causes = {outcome.cause.id: outcome.cause for outcome in reversed(found.outcomes) if not outcome.failure}
+    rank = found.outcome.severity.value
+    return sorted(f"rank {rank} at {shortened(cause.place)} #{cause.id}" for cause in causes.values())
 
 
 def _pattern(name: str) -> str:
@@ -172,35 +228,40 @@ def _toml(values: Iterable[str]) -> str:
     return json.dumps(sorted(set(values)), ensure_ascii=False)
 
 
-def excerpt(events: Sequence[Event], around: int) -> list[Event]:
-    """Return the events that are worth showing in a report.
+def excerpt(events: Sequence[Event]) -> list[Event]:
+    """Return the marked statements, the faults and errors, and events such as starts and kills.
 
-    These are the requests near the fault, the requests that touch damaged data, and events such as starts and kills.
-    Each sequence of omitted events is replaced by one event without a sender.
+    Each sequence of omitted events is replaced by one event without a sender. If the search has found no cause, the
+    statements near the fault are shown too.
     """
     faults = [index for index, event in enumerate(events) if event.fault] or [0]
-    distances = [min(abs(index - fault) for fault in faults) for index in range(len(events))]
-    on_damage = [index for index, event in enumerate(events) if event.touches_damage]
-    nearest_on_damage = sorted(on_damage, key=distances.__getitem__)[: 2 * around]
+    around = 0 if sum(event.role is not None for event in events) > 1 else _STEPS_AROUND_FAULT
+
+    def is_shown(numbered: tuple[int, Event]) -> bool:
+        index, event = numbered
+        is_near = any(abs(index - fault) <= around for fault in faults if event.fault or around)
+        return bool(not event.receiver or event.role or event.error or is_near)
+
     shown: list[Event] = []
-    for index, event in enumerate(events):
-        if not event.receiver or distances[index] <= around or index in nearest_on_damage:
-            shown.append(event)
-        elif not shown or shown[-1].sender:
-            shown.append(Event("", "", "…"))
+    for is_kept, group in groupby(enumerate(events), is_shown):
+        some = [event for _, event in group]
+        is_folded = not is_kept and len(some) > 1
+        shown += [Event("", "", tr("… {count} more steps", count=len(some)))] if is_folded else some
     return shown
 
 
-def _steps(events: Sequence[Event]) -> str:
+def step_lines(events: Sequence[Event]) -> str:
     routes = [f"{event.sender} -> {event.receiver}" if event.receiver else event.sender for event in events]
-    width = max(map(len, routes), default=0)
+    route_width = max(map(display_width, routes), default=0)
+    numbers = count(1)
     lines = []
     for route, event in zip(routes, events, strict=True):
-        start = f"{'>' if event.fault else ' '} {event.request:1} {route:{width}}  "
-        step = " ".join((event.detail or event.text).split()) + (f"  [{event.fault}]" if event.fault else "")
+        sign = next(numbers) if event.role else ">" if event.fault else " "
+        start = f"{sign} {event.request:1} {pad(route, route_width)}  "
+        step = _statement(event) + (f"  [{tr(event.fault)}]" if event.fault else "")
         if event.result:
-            fits = len(start + step + event.result) <= _PROSE_WIDTH
-            step += ("" if fits else "\n" + " " * len(start)) + f"  => {event.result}"
+            fits = display_width(start + step + event.result) <= _PROSE_WIDTH
+            step += ("" if fits else "\n" + " " * display_width(start)) + f"  => {event.result}"
         lines.append(start + step)
     return "\n".join(lines)
 
@@ -211,37 +272,43 @@ def closing(result: Result) -> str:
     for heading, lines in (_other_faults(result) | remarks(result, _LISTED)).items():
         shown = lines
         if len(lines) > _CLOSING_LINES:
-            shown = [*lines[:_LISTED], f"and {len(lines) - _LISTED} more, which --html and --json list"]
+            shown = [*lines[:_LISTED], tr("and {count} more, which --html and --json list", count=len(lines) - _LISTED)]
         blocks.append(f"{heading}:\n" + indent("\n".join(shown), "  "))
-    ranks = Counter(found.outcome.severity.label for found in result.findings)
+    ranks = Counter(tr(found.outcome.severity.label) for found in result.findings)
     if len(ranks) > 1:
-        blocks.append("Findings by rank:" + "".join(f"\n{count:4}  {label}" for label, count in ranks.items()))
+        blocks.append(tr("Findings by rank:") + "".join(f"\n{total:4}  {label}" for label, total in ranks.items()))
     return _for_terminal("\n\n".join([*blocks, summary(result)]))
 
 
 def _other_faults(result: Result) -> dict[str, list[str]]:
     findings = [found for found in result.findings if found.others]
     if sum(min(len(found.others), _LISTED) for found in findings) > _CLOSING_LINES:
-        count = sum(len(found.others) for found in findings)
-        return {"Not confirmed one by one": [f"{count} more faults with the same causes, which --html and --json list"]}
+        total = sum(len(found.others) for found in findings)
+        line = tr("{count} more faults with the same causes, which --html and --json list", count=total)
+        return {tr("Not confirmed one by one"): [line]}
     sections = {}
     for found in findings:
         lines = _abridged([str(outcome) for outcome in found.others])
-        if acceptance(found) != acceptance(Finding(found.number, found.outcome)):
-            lines.append(f"If all of these are harmless: {acceptance(found)[0]}")
-        sections[f"Finding {found.number} also follows from these faults, which were not confirmed one by one"] = lines
+        if accept_lines(found) != accept_lines(Finding(found.number, found.outcome)):
+            lines.append(tr("If all of these are harmless: {setting}", setting=acceptance(found)[0]))
+        heading = tr(
+            "Finding {number} also follows from these faults, which were not confirmed one by one", number=found.number
+        )
+        sections[heading] = lines
     return sections
 
 
 def remarks(result: Result, limit: int | None = None) -> dict[str, list[str]]:
     """Return the lines about everything but the findings, by heading. ``limit`` abridges the lists of outcomes."""
     sections = {
-        "Tried": _coverage(result.outcomes),
-        "Wrong once, but not confirmed by a replay": _abridged(_explained(result.having(Verdict.UNCONFIRMED)), limit),
-        "Undecided": _abridged(_explained(result.having(Verdict.UNDECIDED)), limit),
-        "Not tested, so the search is incomplete": _untested(result, limit),
-        "Not tested, by design": [_short_list(line, limit) for line in result.limits],
-        "Not compared": [_short_list(line, limit) for line in result.not_compared],
+        tr("Tried"): _coverage(result.outcomes),
+        tr("Wrong once, but not confirmed by a replay"): _abridged(
+            _explained(result.having(Verdict.UNCONFIRMED)), limit
+        ),
+        tr("Undecided"): _abridged(_explained(result.having(Verdict.UNDECIDED)), limit),
+        tr("Not tested, so the search is incomplete"): _untested(result, limit),
+        tr("Not tested, by design"): [_short_list(line, limit) for line in result.limits],
+        tr("Not compared"): [_short_list(line, limit) for line in result.not_compared],
     }
     return {heading: lines for heading, lines in sections.items() if lines}
 
@@ -256,10 +323,12 @@ def _untested(result: Result, limit: int | None) -> list[str]:
         by_reason[outcome.failure.partition("\n")[0]].append(outcome)
     lines = [_wrapped(gap, "  ") for gap in dict.fromkeys(result.gaps)]
     for outcomes in by_reason.values():
-        reason = indent(_wrapped(f"Reason: {outcomes[0].failure}"), "  ")
+        reason = indent(_wrapped(tr("Reason: {reason}", reason=outcomes[0].failure)), "  ")
         lines.append("\n".join([*_abridged([str(outcome) for outcome in outcomes], limit), reason]))
     if result.untried:
-        lines.append(f"The search ended before {_count(result.untried, 'experiment')} had run.")
+        lines.append(
+            tr("The search ended before {experiments} had run.", experiments=_count(result.untried, "experiment"))
+        )
     return lines
 
 
@@ -267,9 +336,10 @@ def _coverage(outcomes: Sequence[ExperimentOutcome]) -> list[str]:
     verdicts: defaultdict[str, Counter[Verdict]] = defaultdict(Counter)
     for outcome in outcomes:
         verdicts[outcome.point][outcome.verdict] += 1
-    width = min(max(map(len, verdicts), default=0), VALUE_LENGTH)
+    longest = min(max(map(len, verdicts), default=0), VALUE_LENGTH)
     return [
-        f"{point:{width}}  " + ", ".join(f"{counts[verdict]} {verdict.value}" for verdict in Verdict if counts[verdict])
+        f"{point:{longest}}  "
+        + ", ".join(f"{counts[verdict]} {tr(verdict.value)}" for verdict in Verdict if counts[verdict])
         for point, counts in sorted(verdicts.items())
     ]
 
@@ -287,24 +357,31 @@ def summary(result: Result) -> str:
     untested = (Verdict.NOT_TESTED, Verdict.UNDECIDED, Verdict.IRREGULAR, Verdict.EQUIVALENT)
     tested = [outcome for outcome in result.outcomes if outcome.verdict not in untested]
     races = sum(outcome.race for outcome in tested)
-    experiments = f"{_count(races, 'race')} and {_count(len(tested) - races, 'fault')}"
-    totals = f"{_count(len(result.findings), 'finding')} from {experiments} in {result.duration:.0f} s"
+    totals = tr(
+        "{findings} from {races} and {faults} in {seconds:.0f} s",
+        findings=_count(len(result.findings), "finding"),
+        races=_count(races, "race"),
+        faults=_count(len(tested) - races, "fault"),
+        seconds=result.duration,
+    )
     for verdict in (Verdict.KNOWN, Verdict.UNDECIDED, Verdict.UNCONFIRMED, Verdict.NOT_TESTED):
         if outcomes := result.having(verdict):
-            totals += f", {len(outcomes)} {verdict.value}"
+            totals += f", {len(outcomes)} {tr(verdict.value)}"
     if result.untried:
-        totals += f", {result.untried} not tried"
+        totals += f", {result.untried} {tr('not tried')}"
     if result.is_complete:
         return f"{result.name}: {totals}"
     if not result.error:
-        return f"{result.name}: incomplete: {totals}"
-    progress = f"the search stopped after {totals}" if result.outcomes else "not searched"
+        return f"{result.name}: {tr('incomplete')}: {totals}"
+    progress = tr("the search stopped after {totals}", totals=totals) if result.outcomes else tr("not searched")
     return f"{result.name}: {progress}: {result.error}"
 
 
 def _count(number: int, noun: str) -> str:
-    return f"{number} {noun}{'' if number == 1 else 's'}"
+    return f"{number} {tr(noun if number == 1 else f'{noun}s')}"
 
 
 def _abridged(items: list[str], limit: int | None = _LISTED) -> list[str]:
-    return items if limit is None or len(items) <= limit + 1 else [*items[:limit], f"and {len(items) - limit} more"]
+    if limit is None or len(items) <= limit + 1:
+        return items
+    return [*items[:limit], tr("and {count} more", count=len(items) - limit)]

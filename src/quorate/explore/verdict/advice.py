@@ -1,142 +1,200 @@
-"""Suggests a fix for a wrong outcome.
+"""Suggests a fix for each anomaly, in the terms of the framework that has sent its statements.
 
-The advice depends mainly on how the data differs, because the same fault can expose many different mistakes.
+Each fix for a framework is part of a program in examples/recipes, in which the search finds nothing.
 """
 
-from enum import Enum
+from collections.abc import Mapping
+from typing import Final, NamedTuple
 
-from quorate.explore.data import NEW_ID, TIME, ChangeKind, Difference
-from quorate.explore.scenario import SQL_SERVICES
+from quorate.explore.language import tr
+from quorate.explore.services import SQL_SERVICES
+from quorate.explore.stacks.frames import Framework
+from quorate.explore.verdict.causes import Anomaly
 from quorate.explore.verdict.findings import ExperimentOutcome
-from quorate.explore.verdict.noise import NAME
 
 
-class Diagnosis(Enum):
-    """A kind of mistake, with its title and its fix."""
+class Advice(NamedTuple):
+    """The fix for one anomaly."""
 
-    LOST_UPDATE = (
-        "a concurrent update is lost or applied twice",
-        "The write is based on a read that is out of date. Write only the fields that change, and make the write "
-        "conditional on what was read (quorate.optimistic, WHERE version = ..., WATCH), or lock before reading "
-        "(SELECT ... FOR UPDATE). If the lock can expire, the write must check it. "
-        "See Quorate's docs/testing/recipes.md#a-lost-update",
-    )
-    CHECK_THEN_ACT = (
-        "two concurrent runs pass the same check",
-        "Make the check and the write one atomic step: a unique constraint, a conditional UPDATE whose row count is "
-        "checked, SET NX, or a lock that is taken before the check. If the lock can expire, the write must check it. "
-        "See Quorate's docs/testing/recipes.md#check-then-act",
-    )
-    LOST_RACE = (
-        "the loser of a race fails, but changes data",
-        "Put the loser's writes into one transaction. Treat the conflict as a normal outcome: repeat the transaction, "
-        "or take the winner's result (ON CONFLICT DO NOTHING).",
-    )
-    SERVER_ERROR = (
-        "a request fails only because another one runs at the same time",
-        "Treat the conflict as a normal outcome. After a unique violation, take the winner's row (ON CONFLICT DO "
-        "NOTHING, get_or_create). Prevent a deadlock by locking rows in one order. Repeat the transaction after a "
-        "serialization failure, or respond with status 409.",
-    )
-    WRONG_RESPONSE = (
-        "a caller gets a response that no serial order gives",
-        "Take the result from the write itself (RETURNING, the reply of INCR, the row count) instead of reading it "
-        "in another step. Let a reader use one statement or one snapshot, and let a writer commit once.",
-    )
-    EARLY_JOB = (
-        "background work overtakes the request that has started it",
-        "Start the job only after the request's last write is committed (transaction.on_commit), or store the job in "
-        "the same transaction (an outbox). See Quorate's docs/testing/recipes.md#a-dual-write",
-    )
-    STALE_CACHE = (
-        "a cache keeps a value that is out of date",
-        "A reader has filled the cache with the old value after the writer had cleared it. Clear the cache after the "
-        "commit (transaction.on_commit). A slow reader can still lose that race, so also put the row's version into "
-        "the key, or fill the cache under a lock that the writer waits for.",
-    )
-    DUPLICATE = (
-        "an effect happens twice",
+    general: str
+    recipe: str = ""
+    """The anchor in docs/testing/recipes.md."""
+    idioms: Mapping[Framework, str] = {}
+    """The form of the fix in some frameworks. The first one that the code uses is shown."""
+
+
+_LOCK_ROWS: Final = {
+    Framework.DJANGO: "In Django, read with select_for_update() inside transaction.atomic().",
+    Framework.SQLALCHEMY: "In SQLAlchemy, read with select(…).with_for_update() in the transaction that writes.",
+    Framework.JPA: "With JPA, read through a repository method that has @Lock(LockModeType.PESSIMISTIC_WRITE), inside "
+    "a @Transactional method.",
+    Framework.MYBATIS_PLUS: 'With MyBatis-Plus, add .last("FOR UPDATE") to the query, inside a @Transactional method.',
+    Framework.SPRING: "In Spring, the read and the write must be in the same @Transactional method.",
+}
+_UNIQUE: Final = {
+    Framework.DJANGO: "In Django, add a UniqueConstraint to the model, and use get_or_create().",
+    Framework.SQLALCHEMY: "In SQLAlchemy, add the row inside session.begin_nested(), and catch IntegrityError.",
+    Framework.JPA: "With JPA, call saveAndFlush(), and catch DataIntegrityViolationException outside the transaction.",
+    Framework.SPRING: "In Spring, catch DuplicateKeyException around the insert.",
+}
+_SKIP_LOCKED: Final = {
+    Framework.DJANGO: "In Django, read the jobs with select_for_update(skip_locked=True) inside transaction.atomic().",
+    Framework.SQLALCHEMY: "In SQLAlchemy, read the jobs with select(…).with_for_update(skip_locked=True).",
+    Framework.SPRING: "Every instance runs a @Scheduled method. Make it @Transactional, and lock the rows in it.",
+}
+_ATOMIC: Final = {
+    Framework.DJANGO: "In Django, put them inside transaction.atomic().",
+    Framework.SQLALCHEMY: "In SQLAlchemy, commit the session only once, after the last write.",
+    Framework.SPRING: "In Spring, make them in one @Transactional method.",
+}
+_GUARD_CACHE: Final = {
+    Framework.CACHEOPS: "With django-cacheops, you can pass keep_fresh=True to @cached_as instead.",
+    Framework.SPRING: "In Spring, make the @Cacheable and @CacheEvict methods @Transactional, and put the cache inside "
+    "the transaction with @EnableTransactionManagement(order = Ordered.LOWEST_PRECEDENCE - 1).",
+}
+_CONNECTION_ERRORS: Final = {
+    Framework.SPRING: "Spring MVC can mistake a closed database connection for a client that has gone, and then sends "
+    "an empty status 200. Add an @ExceptionHandler for DataAccessException and TransactionException."
+}
+
+ADVICE: Final = {
+    Anomaly.LOST_UPDATE: Advice(
+        "Lock the row before you read it (SELECT ... FOR UPDATE), or make the write conditional on what was read "
+        "(WHERE version = ..., WATCH, quorate.optimistic). Write only the fields that change, and let the server do "
+        "the arithmetic.",
+        "a-lost-update",
+        _LOCK_ROWS,
+    ),
+    Anomaly.CHECK_THEN_ACT: Advice(
+        "Repeat the check in the write, and test how many rows it has changed (UPDATE ... WHERE, SET NX). Or lock the "
+        "row before the check (SELECT ... FOR UPDATE).",
+        "check-then-act",
+        _LOCK_ROWS,
+    ),
+    Anomaly.EARLY_UNLOCK: Advice(
+        "The next holder of the lock reads before the previous one has committed. Release the lock after the commit.",
+        "a-lock-released-before-the-commit",
+        {
+            Framework.SPRING: "A @Transactional method commits after its finally block. Take the lock outside it, for "
+            "example around a TransactionTemplate."
+        },
+    ),
+    Anomaly.EXPIRED_LOCK: Advice(
+        "A process cannot know that it still holds a lock. Let the write itself check the lock, or a fencing token.",
+        "a-lock-used-after-its-session-ended",
+    ),
+    Anomaly.WRITE_SKEW: Advice(
+        "Lock all rows on which the decision depends (SELECT ... FOR UPDATE), and not only the one that you change.",
+        "write-skew",
+        _LOCK_ROWS,
+    ),
+    Anomaly.PHANTOM: Advice(
+        "A query cannot lock a row that does not exist yet. If the row must be unique, add a unique constraint, and "
+        "handle its violation. For a count, a sum or a maximum, lock the parent row before the query.",
+        "a-phantom",
+        _UNIQUE,
+    ),
+    Anomaly.PHANTOM_ERROR: Advice(
+        "The constraint has protected the data, but its violation is not handled. Respond as if the check had found "
+        "the row, or use the existing row (ON CONFLICT DO NOTHING).",
+        "a-phantom",
+        _UNIQUE,
+    ),
+    Anomaly.DELETED_ROW: Advice(
+        "Lock the row when you check it (SELECT ... FOR UPDATE), so that the deletion has to wait. Or test how many "
+        "rows your write has changed, and respond as if the check had found none.",
+        "check-then-act",
+        _LOCK_ROWS,
+    ),
+    Anomaly.READ_SKEW: Advice(
+        "Take the result from the write itself (RETURNING, the reply of INCR) instead of reading it in another step. "
+        "Let a reader use one statement or one snapshot, and let a writer commit only once."
+    ),
+    Anomaly.WRITE_CYCLE: Advice("Put the writes into one transaction.", idioms=_ATOMIC),
+    Anomaly.WRITE_CONFLICT: Advice(
+        "Treat the conflict as a normal outcome: repeat the whole transaction, or respond with status 409. Or avoid it "
+        "by locking the row before you read it (SELECT ... FOR UPDATE).",
+        "a-lost-update",
+        _LOCK_ROWS,
+    ),
+    Anomaly.DEADLOCK: Advice("Let all transactions lock their rows in the same order, such as by id.", "a-deadlock"),
+    Anomaly.SLOW_READER: Advice(
+        "Invalidating after the commit does not prevent this. Let the reader lock the row (SELECT ... FOR SHARE) until "
+        "it has stored the value, so that the writer has to wait.",
+        "a-stale-cache",
+        _GUARD_CACHE,
+    ),
+    Anomaly.EARLY_INVALIDATION: Advice(
+        "Invalidate the cache after the commit. A slow reader can then still store an old value. To prevent both, "
+        "invalidate after the write, and let the reader lock the row (SELECT ... FOR SHARE) until it has stored it.",
+        "a-stale-cache",
+        _GUARD_CACHE,
+    ),
+    Anomaly.DUPLICATE_JOB: Advice(
+        "Claim a job in the step that finds it: lock its row until the work is committed (FOR UPDATE SKIP LOCKED), or "
+        "change its state with a conditional UPDATE and test the row count.",
+        "two-schedulers",
+        _SKIP_LOCKED,
+    ),
+    Anomaly.EARLY_JOB: Advice(
+        "Start the job only after the request's last write is committed, or store the job in the same transaction (an "
+        "outbox).",
+        "a-dual-write",
+    ),
+    Anomaly.RACE: Advice(
+        "The search has not recognized a pattern. Look at what the delayed request had read before its pause, and make "
+        "that read and the following write one atomic step."
+    ),
+    Anomaly.DUAL_WRITE: Advice(
+        "No order of two writes to different systems is safe. Keep both in one database, or store the second one in "
+        "the first one's transaction and deliver it afterwards (an outbox). Its receiver must tolerate duplicates.",
+        "a-dual-write",
+    ),
+    Anomaly.DUPLICATE_WRITE: Advice(
         "The first attempt had taken effect when it was repeated. Choose an id before the first attempt, send it with "
         "every attempt, and let the receiver reject an id that it has seen (a unique constraint, an idempotency key). "
-        "Store the id atomically with the effect, and keep it until the last retry. "
-        "See Quorate's docs/testing/recipes.md#a-record-processed-twice",
-    )
-    LOST_MESSAGE = (
-        "a message is never sent",
-        "Keep a durable note of the message until its receiver has confirmed it. After a database write, store it in "
-        "the same transaction (an outbox). In a worker, take the job under a lease in one step, check the result of "
-        "the send, and only then acknowledge the job or commit its offset. The receiver must then tolerate "
-        "duplicates. See Quorate's docs/testing/recipes.md#a-dual-write",
-    )
-    LOST_WORK = (
-        "accepted work is not done",
-        "Report success, acknowledge the job or commit the offset only after the write is confirmed. After an error, "
-        "retry or let the work be delivered again; do not swallow the error. The work must then be idempotent. If it "
-        "was skipped for a lock, repeat that lock's release until it succeeds. "
-        "See Quorate's docs/testing/recipes.md#an-offset-committed-before-the-work",
-    )
-    PARTIAL = (
-        "a failed action is left half done",
-        "Put the writes into one transaction, and send messages through an outbox. If callers repeat this action "
-        "until it succeeds, set `retry` in the scenario.",
-    )
-    WRONG_VALUE = (
-        "the data ends with a wrong value",
-        "A request that ends with an error may have taken effect. Compensate only for a definite refusal. To repeat "
-        "it safely, store the operation's id under a unique key in the same transaction; a read beforehand is not "
-        "enough. See Quorate's docs/testing/recipes.md#an-update-applied-twice",
-    )
-    LEFTOVER = (
-        "data is left that no fault-free run has",
-        "If an error handler wrote it, check that the request had really failed. If it marks work in progress, give "
-        "it a lease, so that another process finishes or removes it.",
-    )
-    FAILED_CHECK = ("a check fails", "")
-
-    def __init__(self, title: str, fix: str) -> None:
-        self.title = title
-        self.fix = fix
+        "Store the id atomically with the effect, and keep it until the last retry.",
+        "a-record-processed-twice",
+    ),
+    Anomaly.IGNORED_ERROR: Advice(
+        "Report success only after the write is confirmed. Check its result, and do not swallow its error.",
+        "an-ignored-error",
+        _CONNECTION_ERRORS,
+    ),
+    Anomaly.EMPTY_SUCCESS: Advice(
+        "The code that handles errors for all routes sends a success status. Let it send status 500.",
+        "an-ignored-error",
+        _CONNECTION_ERRORS,
+    ),
+    Anomaly.LOST_WORK: Advice(
+        "Keep a durable note of the work until it is done, and let something retry it. In a worker, take the job under "
+        "a lease in one step, and acknowledge it or commit its offset only afterwards. The work must then be "
+        "idempotent. If it was skipped because of a lock, repeat that lock's release until it succeeds.",
+        "a-lost-job",
+    ),
+    Anomaly.PARTIAL_WRITE: Advice(
+        "If callers repeat this action until it succeeds, set `retry` in the scenario. Otherwise, put its writes into "
+        "one transaction.",
+        idioms=_ATOMIC,
+    ),
+    Anomaly.WRONG_RECOVERY: Advice(
+        "A request that ends with an error may have taken effect, so compensate only for a definite refusal. If the "
+        "data marks work in progress, give it a lease, so that another process finishes or removes it.",
+        "a-commit-taken-for-a-failure",
+    ),
+    Anomaly.FAILED_CHECK: Advice(""),
+}
 
 
-def diagnose(outcome: ExperimentOutcome) -> Diagnosis:
-    """Return the mistake that best explains a wrong outcome."""
-    difference = outcome.difference
-    if difference is None:
-        return Diagnosis.FAILED_CHECK
-    has_failed = not all(action.succeeded for action in outcome.actions)
-    if outcome.race:
-        return _diagnose_race(outcome, difference)
-
-    kinds = {change.kind for change in difference.changes}
-    # Different rows look equal after masking if they contain only ids and times. So such a row counts as a duplicate
-    # only if the run has left no other extra data.
-    copies = [change.entry for change in difference.changes if change.kind is ChangeKind.DOUBLED]
-    has_content = any(set(entry.fields.values()) - {NEW_ID, TIME} for entry in copies)
-    if has_content or (copies and ChangeKind.EXTRA not in kinds):
-        return Diagnosis.DUPLICATE
-    if all(change.kind is ChangeKind.MISSING and change.entry.kind.is_message for change in difference.changes):
-        return Diagnosis.LOST_MESSAGE
-    is_incomplete = bool(kinds & {ChangeKind.MISSING, ChangeKind.STALE})
-    if has_failed and (is_incomplete or len(difference.serial) < len(outcome.actions)):
-        return Diagnosis.PARTIAL
-    if is_incomplete:
-        return Diagnosis.LOST_WORK
-    return Diagnosis.WRONG_VALUE if ChangeKind.CHANGED in kinds else Diagnosis.LEFTOVER
-
-
-def _diagnose_race(outcome: ExperimentOutcome, difference: Difference) -> Diagnosis:
-    has_failed = not all(action.succeeded for action in outcome.actions)
-    if not difference.has_wrong_data and not difference.impossible:
-        has_server_error = any(action.status >= 500 for action in outcome.actions)
-        return Diagnosis.SERVER_ERROR if has_server_error else Diagnosis.WRONG_RESPONSE
-    if outcome.with_own_job:
-        return Diagnosis.EARLY_JOB
-    deletions = " ".join(event.text for event in outcome.events if event.text.startswith(("DEL ", "UNLINK ")))
-    names = [change.entry.fields.get(NAME, change.entry.resource).rpartition("/")[2] for change in difference.changes]
-    are_cleared_keys = names and all(name in deletions for name in names)
-    if are_cleared_keys and any(event.receiver in SQL_SERVICES for event in outcome.events):
-        return Diagnosis.STALE_CACHE
-    kinds = {change.kind for change in difference.changes}
-    if kinds & {ChangeKind.DOUBLED, ChangeKind.EXTRA} or difference.impossible:
-        return Diagnosis.CHECK_THEN_ACT
-    return Diagnosis.LOST_RACE if has_failed and ChangeKind.STALE not in kinds else Diagnosis.LOST_UPDATE
+def fix_for(outcome: ExperimentOutcome) -> str:
+    """Return the advice for a wrong outcome whose events have their call sites."""
+    advice = ADVICE[outcome.cause.anomaly]
+    marked = [event for event in outcome.events if event.role]
+    used = {framework for event in marked if event.site for framework in event.site.frameworks}
+    # The idioms are for SQL, so they do not help if the race is for a Redis key.
+    is_about_sql = any(event.receiver in SQL_SERVICES for event in marked)
+    idioms = [tr(idiom) for framework, idiom in advice.idioms.items() if framework in used and is_about_sql]
+    sentences = [tr(advice.general), *idioms[:1]]
+    if advice.recipe:
+        sentences.append(tr("See Quorate's {page}", page=f"docs/testing/recipes.md#{advice.recipe}"))
+    return " ".join(sentences)

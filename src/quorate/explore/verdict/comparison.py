@@ -9,11 +9,13 @@ response.
 In a **race**, nothing was refused or lost, so the responses must match the serial run too. The exception is an action
 that reports a conflict and changes nothing. An outgoing HTTP call may be repeated only if it has an idempotency key or
 an idempotent method, and a mail may not be repeated.
+
+A **cache** may hold anything, as long as the next reader gets a response that it also gets after some serial run.
 """
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from itertools import permutations
@@ -31,8 +33,17 @@ from quorate.explore.data import (
     Observation,
     differing_fields,
 )
+from quorate.explore.language import tr
 from quorate.explore.verdict.hidden_values import wrong_references, wrong_times
-from quorate.explore.verdict.noise import Groups, Noise, by_resource, without_ids_and_times, without_times
+from quorate.explore.verdict.noise import (
+    Groups,
+    Noise,
+    by_resource,
+    key_family,
+    stored_times,
+    without_ids_and_times,
+    without_times,
+)
 
 _CORRELATION: Final = re.compile(r"headers\..*correlation[-_]?id", re.IGNORECASE)
 """Matches correlation id headers, which may differ between copies of a message because they identify a conversation.
@@ -40,10 +51,12 @@ _CORRELATION: Final = re.compile(r"headers\..*correlation[-_]?id", re.IGNORECASE
 Ids in other headers must be equal, because receivers may use them to drop duplicates.
 """
 _RETRY_RECORD: Final = re.compile(r"attempt|retry|retries|(^|_)tries|(^|_)try$|last_?error|^errors\b", re.IGNORECASE)
-_STATUS_FIELDS: Final = ("body.ok", "body.success", "body.code", "body.errcode")
+STATUS_FIELDS: Final = ("body.ok", "body.success", "body.code", "body.errcode")
 _IDEMPOTENT_METHODS: Final = ("PUT ", "DELETE ")
 """The methods that are safe to repeat (RFC 9110, section 9.2.2)."""
 _TRY_AGAIN: Final = (409, 412, 423, 429)
+_TOKEN: Final = re.compile(r"[A-Za-z0-9+/=_.-]{20,}")
+_UUID: Final = re.compile(r"\w{8}(-\w{4}){3}-\w{12}")
 
 
 class Tolerated(NamedTuple):
@@ -76,32 +89,48 @@ class Checker:
     """The seconds by which the clocks have advanced during the run."""
     true_dates: Mapping[str, str] = field(default_factory=dict)
     """Maps each date that the advanced clock may have shown to the date that the fault-free runs saw."""
+    also_allowed: Sequence[Observation] = ()
+    """Further correct results. They are unusual, so a wrong run is not explained by its difference from them."""
+    deletions: Collection[str] = ()
+    """The DELETE requests whose paths name the row to delete. They are idempotent, so both of two may succeed."""
+    unix_time: float = 0.0
+    """The time on the apps' clocks."""
 
     def compare(self, observation: Observation) -> Comparison:
         """Return how a run differs from the nearest serial run that is allowed for its actions."""
         actions = [action._replace(succeeded=not self.has_failed(action)) for action in observation.actions]
+        has_failure = not self.is_race and not all(action.succeeded for action in actions)
         found, copies = self._data(observation.data)
+        unknown_tokens = self._new_tokens(observation) if has_failure else set()
         redeliveries = self._redeliveries(observation.data)
         candidates = []
-        for serial in self.serial_runs:
+        for serial in (*self.serial_runs, *self.also_allowed):
             pairings = list(_pairings(actions, serial.actions))
             if not pairings:
                 continue
             expected, expected_copies = self._data(serial.data)
             surplus = (found - expected) & redeliveries
-            changes, tolerated = self._without_tolerated(self._changes(expected, found - surplus), actions, found)
+            changes, tolerated = self._without_cached(self._changes(expected, found - surplus), observation, serial)
+            changes, allowed = self._without_tolerated(changes, found, unknown_tokens, has_failure=has_failure)
+            tolerated |= allowed
             for entry in copies - expected_copies + surplus:
-                tolerated.add(Tolerated("Copies of a message, which the receiver must ignore, in", entry.resource))
-            for pairs in pairings:
+                tolerated.add(Tolerated(tr("Copies of a message, which the receiver must ignore, in"), entry.resource))
+            for pairing in pairings:
+                pairs = [pair for pair in pairing if not self._is_second_deletion(*pair)]
                 is_possible = all(not self.has_failed(twin) for action, twin in pairs if twin and action.succeeded)
                 impossible = () if is_possible else tuple(action.name for action in actions if action.succeeded)
                 wrong = changes or (self._wrong_responses(pairs) if self.is_race else [])
                 if not wrong and is_possible:
                     wrong = self._behind_masks(observation, serial, pairs)
-                if not wrong and is_possible:
+                stale = [] if wrong or not is_possible else self._stale_reads(observation, serial)
+                if not wrong and not stale and is_possible:
                     tolerated.update(self._unclear_failures(observation.actions))
+                    for action, _ in (pair for pair in pairing if pair not in pairs):
+                        tolerated.add(Tolerated(tr("Success for a row that is already deleted, of"), action.name))
                     return Comparison(actions, None, frozenset(tolerated))
-                candidates.append(Difference(tuple(wrong), tuple(twin.name for twin in serial.actions), impossible))
+                if serial in self.serial_runs:
+                    names = tuple(twin.name for twin in serial.actions)
+                    candidates.append(Difference(tuple(wrong or stale), names, impossible, bool(stale)))
         return Comparison(actions, min(candidates, key=_distance))
 
     def _behind_masks(
@@ -114,17 +143,20 @@ class Checker:
             if is_compared and action.response and twin and twin.response:
                 found.append(action.response)
                 expected.append(twin.response)
-        hidden = [[value for entry in data for value in self.noise.hidden_values(entry)] for data in (found, expected)]
+        compared = [[entry for entry in data if not self._is_cached(entry)] for data in (found, expected)]
+        hidden = [[value for entry in data for value in self.noise.hidden_values(entry)] for data in compared]
         return wrong_references(*hidden) + wrong_times(hidden[0], hidden[1], self.clock_shift)
 
     def _unclear_failures(self, actions: Sequence[ActionResult]) -> Iterator[Tolerated]:
         for action in actions:
             if action.succeeded and action.status < 400 and self.has_failed(action):
                 yield Tolerated(
-                    "Unusual responses with a status below 400, which were taken for errors, to", action.name
+                    tr("Unusual responses with a status below 400, which were taken for errors, to"), action.name
                 )
             elif self.is_race and not action.succeeded and action.response is None:
-                yield Tolerated("Failures without an HTTP response, which were taken for conflicts, of", action.name)
+                yield Tolerated(
+                    tr("Failures without an HTTP response, which were taken for conflicts, of"), action.name
+                )
 
     # ---- Responses
 
@@ -132,7 +164,8 @@ class Checker:
         """Return whether an action has reported an error or a conflict, in whatever way its API does that.
 
         Many APIs report errors with status 200 and a code in the body, and a form shows its errors on another page.
-        So a response is a failure if it lacks a value that all successful responses of its action share.
+        So a response is a failure if its status fields differ from those of all successes. If the action has not done
+        its writes, any value that all successes share counts as such a field.
         """
         results = [other for run in self.serial_runs for other in run.actions if other.name == action.name]
         successes = [other for other in results if other.succeeded and other.response]
@@ -144,22 +177,37 @@ class Checker:
             return True
         writing = [other for other in successes if other.has_written and not self._is_reader(action)]
         shape = self._shape(action)
+        if not shape and action.status < 300 and action.status in [other.status for other in successes]:
+            # Spring MVC sends an empty response if it mistakes a lost database connection for a lost client. Clients
+            # take that for success, even where the usual response has a body.
+            return False
         if not writing:
-            # The values in a read-only action's response depend on the data, so they cannot indicate an error. Only a
-            # field that no successful response has can do so.
-            usual = {_top_level(name) for other in successes for name in self._shape(other)}
-            return any(name.startswith("body.") and _top_level(name) not in usual for name in shape)
+            # The values in a read-only action's response depend on the data, so they cannot indicate an error.
+            return self._has_new_field(shape, successes)
         shared = set.intersection(*(set(self._shape(other).items()) for other in writing))
-        # Unless this is a race, judge only by the body's status fields, if the successful responses share any. When the
-        # application swallows an injected error, these fields still report success, even though other values differ.
-        status = {item for item in shared if item[0] in _STATUS_FIELDS and not self.is_race}
-        return not (status or shared) <= set(shape.items())
+        status = {item for item in shared if item[0] in (*STATUS_FIELDS, "body.status")}
+        if not status <= set(shape.items()):
+            return True
+        if action.has_written and action.status < 300 and action.status in [other.status for other in writing]:
+            return not status and self._has_new_field(shape, successes)
+        # When the application swallows an injected error, its status fields report success, but other values differ.
+        return (self.is_race or not status) and not shared <= set(shape.items())
+
+    def _has_new_field(self, shape: Mapping[str, str], successes: Sequence[ActionResult]) -> bool:
+        """Return whether a body has a field, such as ``error``, that no successful response has."""
+        usual = {_top_level(name) for other in successes for name in self._shape(other)}
+        return any(name.startswith("body.") and _top_level(name) not in usual for name in shape)
+
+    def _is_second_deletion(self, action: ActionResult, twin: ActionResult | None) -> bool:
+        return action.name in self.deletions and action.succeeded and twin is not None and self.has_failed(twin)
 
     def _is_reader(self, action: ActionResult) -> bool:
-        """Return whether an action writes nothing when it runs first.
+        """Return whether an action writes nothing but a cache when it runs first.
 
         Later positions in a run are ignored, because even a read-only action may fill a cache after another action.
         """
+        if any(read.name == action.name for run in self.serial_runs for read in run.later_reads):
+            return True
         firsts = [run.actions[0] for run in self.serial_runs if run.actions]
         return any(first.name == action.name and not first.has_written for first in firsts)
 
@@ -175,7 +223,8 @@ class Checker:
         changes = []
         for action, twin in pairs:
             response, expected = self._response(action), self._response(twin)
-            if response is None or response == expected:
+            fails_in_any_case = twin is not None and twin.status == action.status >= 500
+            if response is None or response == expected or fails_in_any_case:
                 continue
             is_free = not action.is_response_ordered or self._reports_conflict(action, twin)
             if action.status >= 500 or not is_free:
@@ -197,6 +246,61 @@ class Checker:
         # If a read-only action briefly finds no data, it has seen a half-done write. That is a bug, not a conflict.
         is_list = any(name.startswith("body.*") for name in self._shape(action))
         return action.status in _TRY_AGAIN or (action.status < 400 and not is_list)
+
+    # ---- Caches
+
+    def _is_cached(self, entry: DataEntry) -> bool:
+        if entry.kind is not EntryKind.KEY or not self.noise.caches:
+            return False
+        resource = (self.noise.normalize(entry) or entry).resource
+        # Some libraries put a random version into their keys, so no other run has the same name.
+        is_versioned = resource.startswith(tuple(self.noise.cache_prefixes)) and resource not in self._serial_resources
+        return is_versioned or key_family(resource) in self.noise.caches
+
+    def _alike(self, serial: Observation) -> list[Observation]:
+        """Return the serial runs with the same actions, in any order."""
+        names = sorted(action.name for action in serial.actions)
+        return [run for run in self.serial_runs if sorted(action.name for action in run.actions) == names]
+
+    @cached_property
+    def _judged_keys(self) -> set[str]:
+        """The keys that the later reads fill. There are none if these reads never show the effect of an action."""
+        responses = {tuple(map(self._response, run.later_reads)) for run in self.serial_runs if run.later_reads}
+        readers = {read.name for run in self.serial_runs for read in run.later_reads}
+        runs = [run for run in self.serial_runs if {action.name for action in run.actions} <= readers]
+        filled = [entry for run in runs for entry in self.noise.apply(run.data) - self.noise.apply(self.seed)]
+        return {entry.resource for entry in filled} if len(responses) > 1 else set()
+
+    def _without_cached(
+        self, changes: Sequence[Change], observation: Observation, serial: Observation
+    ) -> tuple[list[Change], set[Tolerated]]:
+        """Remove the changes of a cache. If no read can judge a key, a value that no serial run has is kept."""
+        cached = [change for change in changes if self._is_cached(change.entry)]
+        usual = {entry for run in self._alike(serial) for entry in self.noise.apply(run.data)} if cached else set()
+        resources = {entry.resource for entry in usual}
+        reasons = {}
+        for change in cached:
+            if observation.later_reads and change.entry.resource in self._judged_keys:
+                reasons[change] = tr("The stored form of caches, which later reads have judged, in")
+            elif not change.expected and (change.entry in usual or change.entry.resource not in resources):
+                reasons[change] = tr("Entries that a cache may have or lack, in")
+        tolerated = {Tolerated(reason, key_family(change.entry.resource)) for change, reason in reasons.items()}
+        return [change for change in changes if change not in reasons], tolerated
+
+    def _stale_reads(self, observation: Observation, serial: Observation) -> list[Change]:
+        """Return the later reads whose responses follow no serial order of the actions."""
+        lifetimes = [entry.ttl for entry in observation.data if self._is_cached(entry)]
+        if not self.is_race and all(ttl is not None and ttl <= waits.LEASE for ttl in lifetimes):
+            return []  # No application can invalidate a cache that it cannot reach, so an expiry is its remedy.
+        changes = []
+        for index, read in enumerate(observation.later_reads):
+            response = self._response(read)
+            allowed = [self._response(run.later_reads[index]) for run in self._alike(serial) if run.later_reads]
+            may_be_aftermath = read.status >= 500 and not self.is_race  # A pool may still have the broken connection.
+            if response and allowed and response not in allowed and not may_be_aftermath:
+                change = _response_change(response, allowed[0])
+                changes.append(replace(change, entry=replace(change.entry, resource=f"later {response.resource}")))
+        return changes
 
     # ---- Data
 
@@ -276,15 +380,38 @@ class Checker:
 
     # ---- Differences that a correct application can have
 
+    def _new_tokens(self, observation: Observation) -> set[str]:
+        """Return the tables that have new sessions or similar rows, which expire and have a random token as their key.
+
+        Only the caller could use such a row, and a caller that has got an error has not learned the token. There
+        are no such tables if the action changes anything else but times, because the row may be what it has paid for.
+        """
+        tables, old = set(), set(self.seed)
+        for entry in (entry for run in (observation, *self.serial_runs) for entry in run.data if entry not in old):
+            if entry.kind is EntryKind.ROW and len(entry.identity) == 1:
+                key = entry.fields.get(entry.identity[0], "")
+                is_random = key != (self.noise.mask(entry) or entry).fields.get(entry.identity[0])
+                expires = any(time > self.unix_time + waits.EXPIRY_MIN for time in stored_times([entry]))
+                if is_random and expires and _TOKEN.fullmatch(key) and not _UUID.fullmatch(key):
+                    tables.add(entry.resource)
+        for run in self.serial_runs if tables else ():
+            for change in self._changes(self.noise.apply(self.seed), self.noise.apply(run.data)):
+                only_times = {change.entry.fields.get(name) for name in change.columns} == {TIME}
+                if change.entry.resource not in tables and not only_times and not self._is_cached(change.entry):
+                    return set()
+        return tables
+
     def _without_tolerated(
-        self, changes: Sequence[Change], actions: Sequence[ActionResult], found: Counter[DataEntry]
+        self, changes: Sequence[Change], found: Counter[DataEntry], tokens: Collection[str], *, has_failure: bool
     ) -> tuple[list[Change], set[Tolerated]]:
-        has_failure = not self.is_race and not all(action.succeeded for action in actions)
         remaining, tolerated = [], set()
         for change in changes:
             key_reason = self._reason_for_expiring_key(change, found, has_failure=has_failure)
             reasons = [self._reason_for_field(change, name, has_failure=has_failure) for name in change.columns]
-            if key_reason:
+            if change.entry.resource in tokens and not self._originals(change.entry):
+                reason = tr("After a failed action, new rows whose random keys the caller has not learned, in")
+                tolerated.add(Tolerated(reason, change.entry.resource))
+            elif key_reason:
                 tolerated.add(Tolerated(key_reason, change.entry.resource))
             elif reasons and all(reasons):
                 tolerated.update(map(Tolerated, filter(None, reasons), change.locations))
@@ -302,25 +429,25 @@ class Checker:
             is_string = "value" in {name.partition(".")[0] for name in entry.fields}
             may_be_cache = is_string and any(other.kind is EntryKind.ROW for other in (*found, *self.seed))
             if may_be_cache or entry.ttl < waits.CALLER_TIMEOUT:
-                return "The absence of keys that may be a cache, or may have expired during the run"
+                return tr("The absence of keys that may be a cache, or may have expired during the run")
         is_note = entry.resource not in self._serial_resources or entry.ttl < waits.CALLER_TIMEOUT
         if change.kind in (ChangeKind.EXTRA, ChangeKind.DOUBLED) and self.has_workers and is_note:
-            return "Further keys with a TTL that may be a worker's notes or heartbeats"
+            return tr("Further keys with a TTL that may be a worker's notes or heartbeats")
         is_repeated_write = change.kind in (ChangeKind.CHANGED, ChangeKind.DOUBLED) and not has_failure
         if not self.is_race and entry.ttl <= waits.LEASE and not is_repeated_write:
-            return f"After a failure, keys that expire within {waits.LEASE // 3600} hours"
+            return tr("After a failure, keys that expire within {hours} hours", hours=waits.LEASE // 3600)
         return None
 
     def _reason_for_field(self, change: Change, name: str, *, has_failure: bool) -> str | None:
         assert change.expected is not None
         value, expected = change.entry.fields.get(name, ""), change.expected.fields.get(name, "")
         if any(value.replace(shown, true) == expected for shown, true in self.true_dates.items()):
-            return "The date of work that was done after the clock had advanced, in"
+            return tr("The date of work that was done after the clock had advanced, in")
         if has_failure and TIME in (value, expected) and without_times(value) == without_times(expected):
-            return "After a failed action, the time of the last access in"
+            return tr("After a failed action, the time of the last access in")
         is_new_job = self.has_workers and not change.entry.kind.is_message and not self._originals(change.entry)
         if not self.is_race and is_new_job and _RETRY_RECORD.search(name):
-            return "After a failure, a job's record of its attempts in"
+            return tr("After a failure, a job's record of its attempts in")
         return None
 
 
@@ -360,11 +487,12 @@ def _same_identity(entry: DataEntry, other: DataEntry) -> bool:
     return same_resource and all(entry.fields.get(name) == other.fields.get(name) for name in entry.identity)
 
 
-def _distance(difference: Difference) -> tuple[bool, bool, int, int, int]:
+def _distance(difference: Difference) -> tuple[bool, bool, bool, int, int, int]:
     """Return the sort key that puts the smallest difference first.
 
     In a tie, the serial run with more actions wins, because "the event is missing" is more helpful than "a row is new".
     """
     columns = sum(len(change.columns) for change in difference.changes)
     size = len(difference.changes)
-    return bool(difference.impossible), difference.has_wrong_data, size, -len(difference.serial), columns
+    is_run_wrong = not difference.has_stale_cache
+    return bool(difference.impossible), difference.has_wrong_data, is_run_wrong, size, -len(difference.serial), columns

@@ -6,12 +6,16 @@ from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from typing import Final
 
-from quorate.explore.data import ActionResult, ChangeKind, DataEntry, Difference, EntryKind
+from quorate.explore.data import ActionResult, DataEntry, Difference
+from quorate.explore.language import tr
+from quorate.explore.stacks.frames import CallSite
+from quorate.explore.verdict.causes import Anomaly, Cause, Operation, Role
 from quorate.explore.verdict.comparison import Tolerated
 from quorate.faults.capture import Capture
 
 ANY_APP: Final = "an app"
 """The name that is shown for an unknown sender. For example, any app may call a webhook URL that a command stored."""
+_NO_CAUSE: Final = Cause(Anomaly.FAILED_CHECK, "", "")
 
 
 @dataclass(frozen=True)
@@ -32,10 +36,15 @@ class Event:
     capture: Capture | None = field(default=None, compare=False)
     response: DataEntry | None = None
     """For the end of an action: its HTTP response."""
+    operation: Operation | None = field(default=None, compare=False)
+    role: Role | None = None
+    """The step's part in the bug, if it has one."""
+    is_blamed: bool = False
+    """Whether this is the step whose code most likely needs the fix."""
     detail: str = ""
     """The text with its values. ``reports.steps`` fills in this field and the following ones."""
     result: str = ""
-    touches_damage: bool = False
+    site: CallSite | None = None
 
 
 class Verdict(Enum):
@@ -93,12 +102,17 @@ class ExperimentOutcome:
     """For work that a timer starts: the time that had passed."""
     race: bool = False
     """Whether another action or a second worker ran while the request was paused."""
+    has_competitor: bool = False
+    """Whether another action ran during the pause."""
+    expires_session: bool = False
     with_own_job: bool = False
     """Whether the only competitor in the race was the action's own background work."""
     may_be_optional: bool = False
     """Whether the step may be best-effort work, because it follows the request's first write or its response."""
     severity: Severity = Severity.DATA_LOSS
     difference: Difference | None = None
+    cause: Cause = _NO_CAUSE
+    """The explanation of a wrong outcome."""
     failure: str = ""
     """The output of a failed ``check``, or the reason why the experiment is undecided or not tested."""
     events: Sequence[Event] = ()
@@ -119,15 +133,27 @@ class ExperimentOutcome:
         """The names of the actions, without the suffixes that tell the recorded requests of one route apart."""
         return [route_of(action.name) for action in self.actions]
 
+    @property
+    def faulty_code(self) -> set[object]:
+        """The evidence of which code has the bug, so that several routes can share a finding. It may be empty."""
+        if self.cause.anomaly in (Anomaly.EMPTY_SUCCESS, Anomaly.DEADLOCK, Anomaly.FAILED_CHECK):
+            return {self.cause.anomaly}  # No single route is to blame.
+        events = [event for event in self.events if event.is_blamed or event.role is Role.READ]
+        sites = [event.operation.site for event in events if event.operation]
+        lines: set[object] = {frame[:2] for site in sites if site for frame in site.frames[:1]}
+        is_background = not any(event.request for event in events)
+        return lines or ({self.point} if events and is_background else set())
+
     def __str__(self) -> str:
         occurrence = f" #{self.occurrence}" if self.occurrence > 1 else ""
-        during = f" ({' and '.join(action.name for action in self.actions)})" if self.actions else ""
-        return f"{self.fault} at {self.point}{occurrence}{during} {self.when}".strip()
+        during = f" ({tr(' and ').join(action.name for action in self.actions)})" if self.actions else ""
+        where = tr("{fault} at {point}", fault=tr(self.fault), point=self.point + occurrence)
+        return f"{where}{during} {self.when}".strip()
 
 
 @dataclass
 class Finding:
-    """The wrong outcomes that seem to have one cause."""
+    """The wrong outcomes that have one cause."""
 
     number: int
     outcome: ExperimentOutcome
@@ -140,11 +166,15 @@ class Finding:
 
     def explains(self, outcome: ExperimentOutcome) -> bool:
         """Return whether an outcome has the same cause, and is no worse."""
-        if Severity.NOT_ATOMIC is outcome.severity is self.outcome.severity:
-            return True
-        # Compare only with the most severe outcomes. Matching the milder ones would pull in unrelated bugs.
-        worst = [known for known in self.outcomes if known.severity <= self.outcome.severity]
-        return outcome.severity >= self.outcome.severity and any(same_cause(outcome, known) for known in worst)
+        is_listed = Severity.NOT_ATOMIC is outcome.severity is self.outcome.severity
+        has_same_cause = any(outcome.cause.id == known.cause.id for known in self.outcomes)
+        return is_listed or (has_same_cause and outcome.severity >= self.outcome.severity)
+
+    def absorbs(self, outcome: ExperimentOutcome) -> bool:
+        """Return whether a confirmed outcome is explained, or is no worse and comes from the same code."""
+        own = self.outcome
+        is_alike = outcome.cause.statement == own.cause.statement and outcome.severity >= own.severity
+        return self.explains(outcome) or (is_alike and bool(own.faulty_code) and outcome.faulty_code == own.faulty_code)
 
 
 @dataclass
@@ -166,38 +196,34 @@ class Result:
     """The reason why the search could not start or finish."""
     duration: float = 0.0
 
-    def add(self, outcome: ExperimentOutcome, like: ExperimentOutcome | None = None) -> None:
-        """Record an outcome. A wrong one joins the finding that explains it, or the finding of ``like``."""
+    def add(self, outcome: ExperimentOutcome) -> None:
+        """Record an outcome. A wrong one joins the finding that explains it, or else begins a finding."""
         self.outcomes.append(outcome)
         if outcome.verdict is not Verdict.WRONG:
             return
-        known = self.finding_for(like or outcome)
+        known = self.finding_for(outcome) or next((found for found in self.findings if found.absorbs(outcome)), None)
         if known:
             known.others.append(outcome)
         else:
             self._add_finding(Finding(0, outcome))
 
     def _add_finding(self, new: Finding) -> None:
-        """Insert a finding at its rank. It absorbs the milder findings of the same cause."""
+        """Insert a finding at its rank. It absorbs the milder outcomes with the same cause."""
         for milder in list(self.findings):
-            if new.outcome.severity < milder.outcome.severity:
-                explained = [outcome for outcome in milder.outcomes if new.explains(outcome)]
-                remaining = [outcome for outcome in milder.outcomes if outcome not in explained]
-                new.others += explained
-                if remaining:
-                    milder.outcome, *milder.others = remaining
-                else:
-                    self.findings.remove(milder)
+            remaining: list[ExperimentOutcome] = []
+            for outcome in milder.outcomes:
+                (new.others if new.absorbs(outcome) else remaining).append(outcome)
+            if remaining:
+                milder.outcome, *milder.others = remaining
+            else:
+                self.findings.remove(milder)
         self.findings = sorted([*self.findings, new], key=lambda finding: finding.outcome.severity)
         for number, finding in enumerate(self.findings, 1):
             finding.number = number
 
     def finding_for(self, outcome: ExperimentOutcome) -> Finding | None:
         """Return the finding that already explains a wrong outcome."""
-        for finding in self.findings:
-            if any(outcome is known for known in finding.outcomes) or finding.explains(outcome):
-                return finding
-        return None
+        return next((finding for finding in self.findings if finding.explains(outcome)), None)
 
     @property
     def is_complete(self) -> bool:
@@ -212,80 +238,3 @@ class Result:
 def route_of(name: str) -> str:
     """Return ``PUT /notes/{id}`` for ``PUT /notes/{id} #2``, also inside a longer text."""
     return re.sub(r" #\d+[b-z]?", "", name)
-
-
-def same_cause(outcome: ExperimentOutcome, other: ExperimentOutcome) -> bool:
-    """Return whether one code change would probably fix both ``outcome`` and the earlier ``other``.
-
-    A typical cause is two steps in the application that should be atomic but are not. Different faults between these
-    steps damage the same data, and an earlier fault damages more of it than a later one. A race and a failure never
-    have the same cause, because they need different fixes.
-    """
-    if outcome.race != other.race:
-        return False
-    if outcome.difference is None or other.difference is None:
-        same_message = outcome.failure.partition("\n")[0] == other.failure.partition("\n")[0]
-        return outcome.difference is other.difference and (same_message or outcome.point == other.point)
-
-    names, other_names = outcome.routes, other.routes
-    same_action = names[:1] == other_names[:1]
-    same_app = outcome.app == other.app or ANY_APP in (outcome.app, other.app)
-    same_symptom = outcome.difference.signature == other.difference.signature
-    resources, other_resources = _resources(outcome.difference), _resources(other.difference)
-    # Compare columns rather than tables, so that a finding about a retry counter does not hide real damage in its
-    # table.
-    share_damage = bool(_damage(outcome.difference) & _damage(other.difference))
-    if outcome.race:
-        if _doubled_rows(outcome.difference) & _doubled_rows(other.difference):
-            return True  # One unique constraint would fix both outcomes.
-        if not outcome.difference.has_wrong_data and (outcome.point == other.point or same_action):
-            return True  # A wrong response is a milder symptom of the same race.
-        # One bug can appear in two outcomes, because either request of a race can be paused. One sign of this is that
-        # the same data is stale in both outcomes: each time, the paused request has undone the other request's write.
-        both_undo = bool(_stale(outcome.difference) & _stale(other.difference))
-        same_write = outcome.point == other.point and (both_undo or share_damage)
-        same_pair = sorted(names) == sorted(other_names)
-        is_mirrored = not same_action and resources == other_resources
-        if same_pair and same_app and (both_undo or is_mirrored or not outcome.difference.has_wrong_data):
-            return True
-        same_code = same_app and (same_action or same_pair)
-        share_action = same_pair or not set(names).isdisjoint(other_names)
-        return share_action and (same_symptom or same_write or (same_code and share_damage))
-
-    if _doubles(outcome.difference) != _doubles(other.difference):
-        return False  # Work that is lost and work that is repeated have opposite fixes.
-    if _only_adds(outcome.difference) != _only_adds(other.difference):
-        return False  # Extra data alone, such as a logged error, can follow any failure, whatever its cause.
-    if same_action and not any(action.succeeded for action in [*outcome.actions, *other.actions]):
-        return True  # The common cause is that the action is not atomic, no matter at which step it stops.
-    if not same_app or not share_damage:
-        return False
-    if same_action:
-        return resources <= other_resources or other_resources <= resources
-    # Several actions can run the same faulty code, such as the loop of a worker or an error handler.
-    return outcome.point == other.point or (same_symptom and _only_adds(outcome.difference))
-
-
-def _resources(difference: Difference) -> set[str]:
-    return {change.entry.resource for change in difference.changes}
-
-
-def _stale(difference: Difference) -> set[str]:
-    return {change.entry.resource for change in difference.changes if change.kind is ChangeKind.STALE}
-
-
-def _doubled_rows(difference: Difference) -> set[str]:
-    rows = [change for change in difference.changes if change.entry.kind is EntryKind.ROW]
-    return {change.entry.resource for change in rows if change.kind is ChangeKind.DOUBLED}
-
-
-def _only_adds(difference: Difference) -> bool:
-    return all(change.kind is ChangeKind.EXTRA for change in difference.changes)
-
-
-def _doubles(difference: Difference) -> bool:
-    return any(change.kind is ChangeKind.DOUBLED for change in difference.changes)
-
-
-def _damage(difference: Difference) -> set[str]:
-    return {location for change in difference.changes for location in change.locations} or set(difference.impossible)

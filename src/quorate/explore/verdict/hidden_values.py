@@ -7,11 +7,10 @@ would miss an order line that points to the wrong new order, or a subscription t
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
-from datetime import datetime
 from typing import Final
 
 from quorate.explore.data import TIME, Change, ChangeKind, DataEntry, EntryKind
-from quorate.explore.verdict.noise import HiddenValue
+from quorate.explore.verdict.noise import HiddenValue, unix_seconds
 
 _UNIQUE_LENGTH: Final = 6
 """The minimum length of a value that counts as an id. A shorter random value may occur twice by chance."""
@@ -69,16 +68,8 @@ def _times(values: Sequence[HiddenValue]) -> defaultdict[_Field, list[tuple[floa
     for entry, name, text, placeholder in values:
         if placeholder == TIME:
             with suppress(ValueError):
-                times[entry.kind, entry.resource, name].append((_unix_seconds(text), text))
+                times[entry.kind, entry.resource, name].append((unix_seconds(text), text))
     return times
-
-
-def _unix_seconds(text: str) -> float:
-    """Parse an ISO 8601 time, or a Unix time in any unit from seconds to nanoseconds. Raises ValueError."""
-    if ":" in text:
-        return datetime.fromisoformat(text).timestamp()
-    digits = str(int(float(text)))
-    return float(digits[:10])
 
 
 def _change(field: _Field, value: str, expected: str) -> Change:

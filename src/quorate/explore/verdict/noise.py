@@ -11,12 +11,16 @@ that the user has chosen, is still compared.
 import re
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from datetime import datetime
 from fnmatch import fnmatchcase
 from functools import lru_cache
 from typing import Final, NamedTuple
 
 from quorate.explore.data import NEW_ID, RANDOM, TIME, DataEntry, EntryKind
+from quorate.explore.footprints import stable_name
+from quorate.explore.language import tr
 
 NAME: Final = "(name)"
 """The field that keeps an entry's original name after its resource is normalized, for example to ``session:<id>``."""
@@ -37,6 +41,7 @@ _TIME: Final = r"""
 """
 _ID_OR_TIME: Final = re.compile(f"(?P<id>{_ID})|(?P<time>{_TIME})", re.VERBOSE)
 """Matches an id or a time. A single pattern ensures that digits inside an id are never taken for a time."""
+_ZONE: Final = re.compile(r"(Z|[+-]\d\d(:?\d\d)?)$")
 _WORD: Final = re.compile(_ID_OR_TIME.pattern + r"""|[^\s"'<>,;&?]+""", re.VERBOSE)
 _VALUE: Final = re.compile(r".+", re.DOTALL)
 _PLACEHOLDERS: Final = {"id": NEW_ID, "time": TIME, None: RANDOM}
@@ -81,6 +86,30 @@ def without_times(text: str) -> str:
     return _ID_OR_TIME.sub(lambda match: match["id"] or TIME, text)
 
 
+def unix_seconds(text: str) -> float:
+    """Parse an ISO 8601 time, or a Unix time in any unit from seconds to nanoseconds. Raises ValueError."""
+    if ":" in text:
+        return datetime.fromisoformat(text).timestamp()
+    number = float(text)
+    return number / 1000.0 ** ((len(str(int(number))) - 10) // 3)
+
+
+def times_in(text: str, default_zone: str = "") -> list[float]:
+    """Return the parts of a text that look like times, as Unix times. Without a zone, a time is local by default."""
+    times = []
+    for found in (match["time"] for match in _ID_OR_TIME.finditer(text) if match["time"]):
+        lacks_zone = ":" in found and not _ZONE.search(found)
+        with suppress(ValueError):
+            times.append(unix_seconds(found + default_zone if lacks_zone else found))
+    return times
+
+
+def stored_times(data: Iterable[DataEntry]) -> set[float]:
+    """Return the Unix times in some entries. A time without a zone gives two, because it may be local or in UTC."""
+    texts = [text for entry in data for text in entry.fields.values()]
+    return {time for text in texts for zone in ("", "Z") for time in times_in(text, zone)}
+
+
 @lru_cache(maxsize=8)
 def _normal_forms(ignore: Hashable, random_names: Hashable) -> dict[DataEntry, DataEntry | None]:
     """Return the cache of normalized entries for these rules. Cases share it, because most of their rows are equal."""
@@ -90,6 +119,11 @@ def _normal_forms(ignore: Hashable, random_names: Hashable) -> dict[DataEntry, D
 @lru_cache(maxsize=1 << 16)
 def _ids_and_times(entry: DataEntry) -> tuple[str, ...]:
     return tuple(match[0] for text in (entry.resource, *entry.fields.values()) for match in _ID_OR_TIME.finditer(text))
+
+
+def key_family(resource: str) -> str:
+    """Return a normalized resource without its ids and numbers, such as ``product:*``."""
+    return stable_name(resource).replace(NEW_ID, "*")
 
 
 def by_resource(entries: Iterable[DataEntry]) -> Groups:
@@ -111,6 +145,10 @@ class Noise:
         """The resources that only describe the running processes, such as a table of workers."""
         self.housekeeping: set[str] = set()
         """The resources that only the application's periodic maintenance writes, at unpredictable times."""
+        self.caches: set[str] = set()
+        """The ``key_family`` of each key that a request fills so that the next one need not ask the database."""
+        self.cache_prefixes: set[str] = set()
+        """The start of the keys of each cache whose keys have random names."""
         self._ignore = ignore
         self._repetitions: dict[Hashable, list[Sequence[DataEntry]]] = defaultdict(list)
         self._grouped: dict[Hashable, list[Groups]] = defaultdict(list)
@@ -184,6 +222,8 @@ class Noise:
         if normal not in self._masked_forms or normal.ttl is not None:
             values = {name: masks[name].apply(text) if name in masks else text for name, text in normal.fields.items()}
             fields = {name: value for name, value in values.items() if value is not None}
+            # Before masking, a generated id and a constant one had an arbitrary order among the items of a list.
+            fields |= {name: "\n".join(sorted(text.split("\n"))) for name, text in fields.items() if ".*" in name}
             self._masked_forms[normal] = replace(normal, fields=fields)
         return self._masked_forms[normal]
 
@@ -227,6 +267,7 @@ class Noise:
         """Add everything that another instance has learned, possibly from a different seed."""
         self.process_resources |= other.process_resources
         self.housekeeping |= other.housekeeping
+        self.adopt_caches(other)
         self._seed_tokens |= other._seed_tokens
         self._traces |= other._traces
         self._varying |= other._varying
@@ -237,6 +278,10 @@ class Noise:
             self._random_names = list(dict.fromkeys([*self._random_names, *other._random_names]))
             self._regroup()
         self._chosen_masks = None
+
+    def adopt_caches(self, other: "Noise") -> None:
+        self.caches |= other.caches
+        self.cache_prefixes |= other.cache_prefixes
 
     def _regroup(self) -> None:
         self._normal_forms = _normal_forms(tuple(self._ignore), tuple(self._random_names))
@@ -333,12 +378,12 @@ class Noise:
         }
         generated = {location for location, mask in masks.items() if mask.pattern is _ID_OR_TIME}
         return {
-            "Generated ids and times in": sorted(generated),
-            "Other values that differ between fault-free runs, in": sorted(masks.keys() - generated),
-            "Entries that a mere restart adds or removes, in": sorted(
+            tr("Generated ids and times in"): sorted(generated),
+            tr("Other values that differ between fault-free runs, in"): sorted(masks.keys() - generated),
+            tr("Entries that a mere restart adds or removes, in"): sorted(
                 self.process_resources | {trace.resource for trace in self._traces}
             ),
-            "Data that no action writes, and that periodic work changes": sorted(self.housekeeping),
+            tr("Data that no action writes, and that periodic work changes"): sorted(self.housekeeping),
         }
 
 

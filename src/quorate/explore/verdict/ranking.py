@@ -6,7 +6,7 @@ is ignored, and a row that survives a concurrent deletion.
 """
 
 from quorate.explore.data import NEW_ID, TIME, Change, ChangeKind, Difference
-from quorate.explore.verdict.advice import Diagnosis, diagnose
+from quorate.explore.verdict.causes import Anomaly
 from quorate.explore.verdict.findings import ExperimentOutcome, Severity
 from quorate.explore.verdict.noise import without_times
 
@@ -15,6 +15,8 @@ def severity_of(outcome: ExperimentOutcome) -> Severity:
     difference = outcome.difference
     if difference is None or outcome.failure:
         return Severity.DATA_LOSS  # The user's own check has failed.
+    if difference.has_stale_cache or outcome.cause.anomaly in (Anomaly.SLOW_READER, Anomaly.EARLY_INVALIDATION):
+        return Severity.WRONG_DATA  # The database still has the right data.
     return _of_race(outcome, difference) if outcome.race else _of_failure(outcome, difference)
 
 
@@ -40,16 +42,20 @@ def _of_race(outcome: ExperimentOutcome, difference: Difference) -> Severity:
 
 
 def _of_failure(outcome: ExperimentOutcome, difference: Difference) -> Severity:
-    diagnosis = diagnose(outcome)
-    if diagnosis in (Diagnosis.DUPLICATE, Diagnosis.LOST_MESSAGE):
+    anomaly, changes = outcome.cause.anomaly, difference.changes
+    loses_only_messages = all(change.kind is ChangeKind.MISSING and change.entry.kind.is_message for change in changes)
+    is_doubled = any(change.kind is ChangeKind.DOUBLED for change in changes)
+    if loses_only_messages or (anomaly is Anomaly.DUPLICATE_WRITE and is_doubled):
         return Severity.DATA_LOSS
-    if diagnosis is Diagnosis.PARTIAL:
+    if anomaly is Anomaly.PARTIAL_WRITE:
         return Severity.NOT_ATOMIC
     has_succeeded = all(action.succeeded for action in outcome.actions)
-    if not has_succeeded or diagnosis is Diagnosis.LEFTOVER or all(map(is_only_a_time, difference.changes)):
+    only_adds = all(change.kind is ChangeKind.EXTRA for change in changes)
+    if not has_succeeded or only_adds or all(map(is_only_a_time, changes)):
         return Severity.WRONG_DATA
-    has_lost_message = any(change.entry.kind.is_message for change in difference.changes)
-    is_best_effort = diagnosis is Diagnosis.LOST_WORK and outcome.may_be_optional and not has_lost_message
+    is_lost = anomaly in (Anomaly.LOST_WORK, Anomaly.DUAL_WRITE, Anomaly.IGNORED_ERROR)
+    has_lost_message = any(change.entry.kind.is_message for change in changes)
+    is_best_effort = is_lost and outcome.may_be_optional and not has_lost_message
     return Severity.WRONG_DATA if is_best_effort else Severity.DATA_LOSS
 
 
@@ -62,4 +68,6 @@ def is_only_a_time(change: Change) -> bool:
     if change.expected is None:
         return False
     versions = (change.entry.fields, change.expected.fields)
-    return all(without_times(fields.get(name, "")) == TIME for fields in versions for name in change.columns)
+    values = [[fields.get(name, "") for fields in versions] for name in change.columns]
+    # A time that the user has chosen is the same in all runs, so neither of its versions is masked.
+    return all(TIME in pair and set(map(without_times, pair)) == {TIME} for pair in values)

@@ -563,17 +563,13 @@ def process_status(name: str) -> list[bytes]:
     """Return the fields of proc_pid_stat(5), without the first two.
 
     ``name`` is ``PID`` or ``PID/task/TID``. The list is empty if that process or thread is gone.
-
-    Samplers call this thousands of times per second, so it avoids the cost of a file object.
     """
-    try:
-        descriptor = os.open(f"/proc/{name}/stat", os.O_RDONLY)
-        try:
-            return os.read(descriptor, 1024).rpartition(b")")[2].split()
-        finally:
-            os.close(descriptor)
-    except OSError:
-        return []
+    return read_procfs(f"{name}/stat").encode("latin-1").rpartition(b")")[2].split()
+
+
+def open_thread_status(pid: int, thread: int) -> int:
+    """Return a descriptor from which a thread's proc_pid_stat(5) can be read again and again. Raises OSError."""
+    return os.open(f"/proc/{pid}/task/{thread}/stat", os.O_RDONLY)
 
 
 def thread_ids(pid: int) -> list[int]:

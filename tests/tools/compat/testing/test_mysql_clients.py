@@ -12,7 +12,7 @@ from tests.support.fault_policies import through_proxy
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import QUICK_JAVA
 
-from quorate.explore.reports import mysql_values
+from quorate.explore.services.mysql import values as mysql_values
 from quorate.faults.kinds import DropResponse, Error
 
 CLIENTS = {

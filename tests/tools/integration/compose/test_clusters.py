@@ -214,9 +214,3 @@ def test_a_fault_rule_applies_at_a_published_port(tmp_path: Path) -> None:
         assert quorate(tmp_path, "fault", "add", "redis", "error", "SET", "--error=READONLY").returncode == 0
         with pytest.raises(redis.ReadOnlyError):
             client.set("fruit", "pear")
-
-
-def test_explore_does_not_share_the_published_ports(tmp_path: Path) -> None:
-    write(tmp_path, {"compose.yml": CACHE, "explore.toml": 'compose="compose.yml"\napps.a="true"\nactions.b="true"'})
-    done = quorate(tmp_path, "explore", "--jobs=2")
-    assert "only one run at a time" in done.stderr

@@ -33,7 +33,7 @@ def test_the_guide_for_contributors_quotes_the_current_code() -> None:
     fault = snippet("internals/extending.md", "class DropRequest")
     assert fault in (ROOT / "src/quorate/faults/kinds.py").read_text(encoding="utf-8")
     store = snippet("internals/extending.md", "def read")
-    source = (ROOT / "src/quorate/explore/stores/consul.py").read_text(encoding="utf-8")
+    source = (ROOT / "src/quorate/explore/services/consul.py").read_text(encoding="utf-8")
     assert "".join(store.split()) in "".join(source.split())  # ruff wraps the two differently.
 
 

@@ -7,7 +7,7 @@ any other protocol. A ``NodeConnection`` re-authenticates before its session exp
 import hmac
 from base64 import b64decode, b64encode
 from collections.abc import Generator
-from functools import partial
+from functools import lru_cache, partial
 from hashlib import new, pbkdf2_hmac
 from logging import getLogger
 from typing import Final
@@ -31,6 +31,8 @@ Kafka stores credentials with at most 16,384 iterations.
 """
 _RENEWAL_PERCENT: Final = 80
 """The part of a session's lifetime after which it is renewed. The rest is for requests that are already on the way."""
+_salted_password: Final = lru_cache(maxsize=16)(pbkdf2_hmac)
+"""RFC 5802 lets a client keep this result, which takes milliseconds to compute."""
 
 
 ClientExchange = Generator[bytes, bytes, None]
@@ -98,7 +100,7 @@ def _scram(login: Login, hash_name: str, nonce: str) -> ClientExchange:
         raise PermissionError("SCRAM: the server nonce does not start with the client nonce")
     if not 1 <= iterations <= _ITERATIONS_MAX:
         raise PermissionError(f"SCRAM: the server asks for {iterations} iterations, expected 1 to {_ITERATIONS_MAX}")
-    salted = pbkdf2_hmac(hash_name, login.password.encode(), salt, iterations)
+    salted = _salted_password(hash_name, login.password.encode(), salt, iterations)
     key = hmac.digest(salted, b"Client Key", hash_name)
     final = f"c=biws,r={combined_nonce}"
     auth_message = f"{bare},{challenge},{final}".encode()

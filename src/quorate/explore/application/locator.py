@@ -1,0 +1,94 @@
+"""Decides which thread of a process has sent a statement.
+
+The sender is inside a driver of the statement's service, and was not already waiting there when the previous statement
+arrived. If that is true of several threads, or of none, the statement gets no line, because a wrong line would mislead.
+"""
+
+import re
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Final
+
+from quorate.explore.services import SQL_SERVICES
+from quorate.explore.stacks.frames import CallSite, Stack
+from quorate.explore.stacks.processes import stacks_of
+from quorate.explore.stacks.project import SourceFiles
+from quorate.explore.verdict.causes import Operation
+
+_HTTP: Final = (
+    r"http\.client|httpcore|aiohttp\.client|sun\.net\.www|jdk\.internal\.net\.http|org\.apache\.h(?:c|ttp)|okhttp3"
+)
+_DRIVERS: Final = {
+    "postgres": r"psycopg2?|asyncpg|pg8000|org\.postgresql",
+    "mysql": r"pymysql|MySQLdb|aiomysql|mysql\.connector|com\.mysql|org\.mariadb",
+    "redis": r"redis|valkey|io\.lettuce|org\.redisson",
+    "kafka": r"kafka|aiokafka|org\.apache\.kafka",
+    "zookeeper": r"kazoo|org\.apache\.zookeeper",
+    "consul": _HTTP,
+    "http": _HTTP,
+    "smtp": r"smtplib|aiosmtplib|com\.sun\.mail|org\.eclipse\.angus",
+}
+"""Patterns for the packages of each service's drivers."""
+_CALLS_INTO_C: Final = {
+    "postgres": re.compile(r"\.(?:execute|executemany|commit)\("),
+    "mysql": re.compile(r"\.commit\("),
+    "kafka": re.compile(r"\.(?:flush|commit|commit_transaction)\("),
+}
+"""Drivers such as psycopg2 and confluent-kafka have no Python frames, so only the calling line shows their use."""
+
+
+class Locator:
+    """Locates the statements of one copy of an app during one run.
+
+    Args:
+        pids: Returns the ids of the copy's processes.
+        sockets: The folder of the Python hook.
+        sources: The files of the project.
+    """
+
+    def __init__(self, pids: Callable[[], Iterable[int]], sockets: Path, sources: SourceFiles) -> None:
+        self._pids, self._sockets, self._sources = pids, sockets, sources
+        self._previous: set[Stack] = set()
+        self._senders: dict[str, Operation] = {}
+        """The latest statement that each thread may have sent."""
+        self._is_responsive = True
+
+    def note_waiting_threads(self) -> None:
+        """Learn which threads are inside a driver before the run, such as one that waits for a notification."""
+        self._previous = self._stacks()
+
+    def locate(self, operation: Operation) -> CallSite | None:
+        """Return the origin of a statement that has just arrived, and that no server has seen yet."""
+        service, stacks = operation.point.service, self._stacks()
+        candidates = [stack for stack in stacks if self._is_in_driver(stack, service) and self._has_moved(stack)]
+        self._previous = stacks
+        self._senders |= {stack.thread: operation for stack in candidates}
+        sites = {self._sources.call_site(stack) for stack in candidates}
+        if service not in SQL_SERVICES:  # These drivers also have threads of their own.
+            sites = {site for site in sites if site.frames}
+        return sites.pop() if len(sites) == 1 else None
+
+    def _stacks(self) -> set[Stack]:
+        try:
+            if self._is_responsive:
+                return {stack for pid in self._pids() for stack in stacks_of(pid, self._sockets)}
+        except OSError:
+            self._is_responsive = False  # Each further attempt could delay the run by a timeout.
+        return set()
+
+    def _has_moved(self, stack: Stack) -> bool:
+        """Return whether a thread has done anything since the previous statement. A loop returns to the same stack."""
+        latest = self._senders.get(stack.thread)
+        return stack not in self._previous or (latest is not None and latest.has_ended)
+
+    def _is_in_driver(self, stack: Stack, service: str) -> bool:
+        if service not in _DRIVERS or not stack.frames:
+            return False
+        driver = re.compile(rf"(?:{_DRIVERS[service]})(?:\.|$)")
+        functions = [frame.function.rpartition(".")[2] for frame in stack.frames if driver.match(frame.module)]
+        if functions:
+            # A pool replaces a broken connection in its own thread, just when the application sends its next statement.
+            return service not in SQL_SERVICES or "connect" not in functions
+        innermost, call = stack.frames[0], _CALLS_INTO_C.get(service)
+        is_python = innermost.file.endswith(".py")
+        return bool(call and is_python and call.search(self._sources.line(Path(innermost.file), innermost.line)))

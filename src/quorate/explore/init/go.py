@@ -1,0 +1,21 @@
+"""Recognizes Go servers."""
+
+import re
+
+from quorate.explore.init.draft import Draft, in_folder, quoted
+from quorate.explore.init.project import Project
+
+
+def recognize(project: Project) -> Draft | None:
+    for manifest in project.files("go.mod"):
+        root, text = manifest.parent, project.text(manifest)
+        folders = [path.parent for path, _ in project.search(r"^func main\(\)", "*.go") if root in path.parents]
+        if not folders:
+            continue
+        module = re.search(r"^module \S*?([^/\s]+)(/v\d+)?$", text, re.MULTILINE)
+        likely = (root.name, module[1] if module else "", "server", "api")
+        main = next((folder for folder in folders if folder == root or folder.name in likely), folders[0])
+        build = f"go build -o $BUILD/server ./{quoted(main.relative_to(root))}".removesuffix("/.")
+        direct = "\n".join(line for line in text.splitlines() if "// indirect" not in line)
+        return Draft("Go", in_folder(root, "PORT=$PORT $BUILD/server"), direct, build=in_folder(root, build))
+    return None

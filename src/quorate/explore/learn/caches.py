@@ -1,0 +1,58 @@
+"""Finds the actions that read through a cache, and the keys of that cache.
+
+Cache libraries store versions, locks and lists of dependent keys, and these differ legitimately after a race. So the
+search compares what the next reader gets instead. It knows no library, and recognizes a cache by its effect.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from os.path import commonprefix
+
+from quorate.explore.data import DataEntry, EntryKind
+from quorate.explore.oracle import Oracle
+from quorate.explore.runner import Recording, Runner
+from quorate.explore.verdict.noise import Noise, key_family
+from quorate.explore.workload import Workload
+
+
+async def learn(runner: Runner, oracle: Oracle, alone: Recording) -> None:
+    """Check whether an action only fills a cache. If so, tell the oracle's noise and the profile of its case.
+
+    That is so if the action writes only to Redis, and if its repetition gets the same response with fewer queries. The
+    cache consists of the keys that the repetition does not write, so it includes no counter and no shopping cart.
+    """
+    workload, noise, case = alone.workload, oracle.noise, oracle.case
+    writes_only_keys = {step.point.service for step in workload.effects} == {"redis"}
+    if not writes_only_keys or not _query_count(workload) or not all(step.in_request for step in workload.steps):
+        return
+    (action,) = workload.schedule
+    miss, hit = await runner.record((action, action))
+    if _response(noise, miss) != _response(noise, hit) or _query_count(hit.workload) >= _query_count(miss.workload):
+        return
+    filled = _changed_keys(noise, runner.seed, miss.observation.data)
+    changed_again = set(map(key_family, _changed_keys(noise, miss.observation.data, hit.observation.data)))
+    written_again = tuple(name for step in hit.workload.steps if step.footprint.writes for name in step.point.names)
+    cache = {name for name in set(map(key_family, filled)) - changed_again if not name.lower().endswith(written_again)}
+    if cache:
+        noise.caches |= cache
+        has_random_names = filled != _changed_keys(noise, runner.seed, alone.observation.data)
+        if has_random_names and (prefix := commonprefix(list(filled))):  # noqa: RUF071
+            noise.cache_prefixes.add(prefix)
+    # An action that also writes other data is not repeated after a run, because it could repair the damage.
+    if cache and not hit.workload.effects:
+        case.profile = replace(case.profile, cached_readers=tuple(sorted({*case.profile.cached_readers, str(action)})))
+
+
+def _query_count(workload: Workload) -> int:
+    return sum(step.point.service != "redis" and not step.is_effect for step in workload.steps)
+
+
+def _response(noise: Noise, recording: Recording) -> DataEntry | None:
+    response = recording.observation.actions[-1].response
+    return noise.mask(response) if response else None
+
+
+def _changed_keys(noise: Noise, before: Sequence[DataEntry], after: Sequence[DataEntry]) -> set[str]:
+    old = set(before)
+    new = [noise.normalize(entry) for entry in after if entry.kind is EntryKind.KEY and entry not in old]
+    return {entry.resource for entry in new if entry}

@@ -1,0 +1,65 @@
+"""Finds the periodic writes that the recordings of an action have caught by chance.
+
+The first watch of the idle apps misses a heartbeat whose interval is longer than that watch, such as asynq's cleanup
+every eight seconds. It also misses a heartbeat whose response changes once the seed has been restored. Repeating the
+action does not expose them: a recording ends a fixed time after the latest write, so the next recording tends to catch
+the next heartbeat. The search therefore compares with a control run, which has the same seed but no action.
+"""
+
+from functools import partial
+from itertools import pairwise
+
+from quorate.explore import waits
+from quorate.explore.application.traffic import Signature, Trace, Traffic
+from quorate.explore.runner import Runner
+from quorate.explore.workload import Point, effects_of
+
+
+async def find(runner: Runner, first: Trace, second: Trace, duration: float) -> frozenset[Signature]:
+    """Return the requests of two recordings that the apps send just as often without the action.
+
+    The control run is skipped if no write is suspect, and it lasts only until each suspect write is due.
+
+    Args:
+        runner: The runner that has just made both recordings.
+        first: The trace of the first recording.
+        second: The trace of the second recording.
+        duration: The idle seconds that both have taken. A write that occurs in both has no longer interval.
+    """
+    deployment = runner.deployment
+    intervals = _suspects(deployment.traffic, first, second, duration)
+    if not intervals:
+        return frozenset()
+    await runner.record(())
+    control, started_at = runner.latest_run.trace, deployment.clock.now
+    for point, interval in intervals.items():
+        remaining = started_at + waits.SLEEP_MARGIN * interval - deployment.clock.now
+        await deployment.wait_at_most(remaining, partial(_has_sent, control, point))
+    await deployment.wait_until_idle(waits.QUIET_MIN)  # A heartbeat may consist of several requests.
+    recorded = first.signatures & second.signatures
+    return frozenset(signature for signature, count in recorded.items() if control.signatures[signature] >= count)
+
+
+def _suspects(traffic: Traffic, first: Trace, second: Trace, duration: float) -> dict[Point, float]:
+    """Return the background writes that a timer may have caused, each with the longest interval that it can have.
+
+    A write is suspect if the idle app sends it too but gets another response, or if it follows an unexplained silence.
+    """
+    after_silence = {
+        effect
+        for sleep, effect in [*first.sleeps, *second.sleeps]
+        if sleep.seconds > waits.QUIET_MIN and not sleep.ends_with_poll
+    }
+    idle_writes = {point: times for (point, outcome), times in traffic.background.items() if outcome.effect}
+    intervals = {}
+    for point in effects_of(first.steps) & effects_of(step for step in second.steps if not step.in_request):
+        if point in idle_writes:
+            times = idle_writes[point]
+            intervals[point] = max((later - earlier for earlier, later in pairwise(times)), default=duration)
+        elif point in after_silence:
+            intervals[point] = duration
+    return intervals
+
+
+def _has_sent(trace: Trace, point: Point) -> bool:
+    return point in effects_of(trace.steps)

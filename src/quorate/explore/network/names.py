@@ -1,0 +1,55 @@
+"""The DNS of the private networks. Every name resolves, and each gets an address of its own."""
+
+import socket
+from collections.abc import Sequence
+from contextlib import suppress
+from ipaddress import IPv4Network, ip_address
+from typing import Final
+
+_ADDRESSES: Final = IPv4Network("198.18.0.0/15")
+"""The range that RFC 2544 reserves for tests."""
+_TTL: Final = 3600
+
+
+class Names:
+    """The names that have been looked up, with their addresses."""
+
+    def __init__(self) -> None:
+        self._addresses: dict[str, str] = {}
+        self._names: dict[str, str] = {}
+
+    def address_of(self, host: str) -> str:
+        """Return the address to which a name resolves. An IP address is returned as it is."""
+        with suppress(ValueError):
+            return str(ip_address(host))
+        name = host.lower()
+        if name not in self._addresses:
+            address = str(_ADDRESSES[1 + len(self._addresses) % (_ADDRESSES.num_addresses - 2)])
+            self._addresses[name], self._names[address] = address, name
+        return self._addresses[name]
+
+    def add_aliases(self, names: Sequence[str]) -> str:
+        """Give the names of one container the same address, and return it."""
+        address = self.address_of(names[0])
+        self._addresses |= {name.lower(): address for name in names}
+        return address
+
+    def host_of(self, address: str) -> str:
+        """Return the name that resolves to an address, or else the address."""
+        return self._names.get(address, address)
+
+    def respond(self, server: socket.socket) -> None:
+        """Answer the query that has arrived at a UDP socket."""
+        # Imported on demand, because most applications look up no name.
+        from dns import exception, flags, message, rdatatype, rrset
+
+        with suppress(OSError, exception.DNSException):
+            data, client = server.recvfrom(4096)
+            query = message.from_wire(data)
+            response = message.make_response(query)
+            response.flags |= flags.AA | flags.RA
+            for question in query.question:
+                if question.rdtype == rdatatype.A:
+                    address = self.address_of(question.name.to_text(omit_final_dot=True))
+                    response.answer.append(rrset.from_text(question.name, _TTL, "IN", "A", address))
+            server.sendto(response.to_wire(), client)

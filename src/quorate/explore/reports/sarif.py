@@ -1,0 +1,55 @@
+"""The report for code scanning services, in SARIF 2.1.0. GitHub annotates pull requests with it."""
+
+import json
+from pathlib import Path
+from urllib.parse import quote
+
+from quorate import __version__
+from quorate.explore.application.sqlite_files import project_root
+from quorate.explore.language import tr
+from quorate.explore.reports import text
+from quorate.explore.verdict.advice import fix_for
+from quorate.explore.verdict.findings import Finding, Result, Severity
+
+
+def render(result: Result) -> str:
+    scenario = Path(result.name).resolve()
+    scenario_path = scenario.relative_to(project_root(scenario.parent)).as_posix()
+    anomalies = dict.fromkeys(found.outcome.cause.anomaly for found in result.findings)
+    rules = [{"id": anomaly.name.lower(), "shortDescription": {"text": tr(anomaly.value)}} for anomaly in anomalies]
+    notice = {"level": "note" if result.is_complete else "warning", "message": _message(text.summary(result))}
+    run = {
+        "tool": {"driver": {"name": "quorate explore", "version": __version__, "rules": rules}},
+        "invocations": [{"executionSuccessful": not result.error, "toolExecutionNotifications": [notice]}],
+        "results": [_result(found, scenario_path) for found in result.findings],
+    }
+    return json.dumps({"version": "2.1.0", "runs": [run]}, indent=2) + "\n"
+
+
+def _result(found: Finding, scenario_path: str) -> dict[str, object]:
+    """Describe a finding. SARIF requires a location, so one without a source line points to the scenario."""
+    outcome, blamed = found.outcome, text.blamed_frame(found.outcome)
+    marks = text.marks(outcome)
+    data = text.difference_lines(outcome.difference) if outcome.difference else [outcome.failure]
+    steps = [f"{mark.number}. {mark.sentence} {mark.statement}" for mark in marks]
+    return {
+        "ruleId": outcome.cause.anomaly.name.lower(),
+        "level": "error" if outcome.severity is Severity.DATA_LOSS else "warning",
+        "message": _message("\n".join([text.title(found), *data, *steps, fix_for(outcome), outcome.replay])),
+        "locations": [_location(blamed.path, blamed.line) if blamed else _location(scenario_path, 1)],
+        "relatedLocations": [
+            {"id": mark.number, "message": _message(mark.sentence), **_location(frame.path, frame.line)}
+            for mark in marks
+            for frame in mark.frames[:1]
+        ],
+        "partialFingerprints": {"quorateCause/v1": outcome.cause.id},
+    }
+
+
+def _location(path: str, line: int) -> dict[str, object]:
+    uri = quote(path, errors="surrogateescape")
+    return {"physicalLocation": {"artifactLocation": {"uri": uri}, "region": {"startLine": line}}}
+
+
+def _message(content: str) -> dict[str, str]:
+    return {"text": content.replace("[", r"\[").replace("]", r"\]")}  # Brackets would begin a link (section 3.11.6).

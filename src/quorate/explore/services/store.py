@@ -1,0 +1,86 @@
+"""The interface between the search and the data on one service."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from quorate.errors import QuorateError
+from quorate.explore.data import DataEntry
+from quorate.explore.footprints import Catalog
+
+Contents = Mapping[str, bytes]
+"""The saved data of a store, by table or key."""
+
+
+DECISION_LOG: Final = "('quorate_decisions', 'quorate_registers', 'quorate_txn')"
+"""The tables of Quorate's two-phase commit, in SQL. They are not restored, because a coordinator would reject that."""
+
+
+class StoreError(QuorateError):
+    """The data of a service could not be read or restored."""
+
+
+class StoreBusyError(StoreError):
+    """The application holds a lock that prevents a restore. Stop its processes, and then restore again."""
+
+
+class Store(ABC):
+    """The data on one service. A store talks to the server directly, so its requests get no faults.
+
+    Every method raises a ``QuorateError`` if it fails. On an upstream server, call only ``mark`` and ``read``, which
+    change nothing.
+    """
+
+    async def save(self) -> Contents:
+        """Return the current data for ``restore``. Stores of messages return nothing, because they are not restored."""
+        return {}
+
+    async def restore(self, contents: Contents) -> None:
+        """Put saved data back while the application is running. It may come from another server of this kind."""
+        return
+
+    @abstractmethod
+    async def read(self) -> list[DataEntry]:
+        """Return the present data."""
+
+    async def mark(self) -> None:
+        """Begin a run: ``read`` leaves out all earlier messages."""
+        return
+
+    async def age(self, seconds: float) -> None:
+        """Make the data expire as if this much time had passed."""
+        return
+
+    async def close(self) -> None:
+        """Close the connections."""
+        return
+
+
+class SqlStore(Store):
+    """The tables that one connection to a SQL server reaches.
+
+    Sequences move to ``FIRST_NEW_ID`` once, and are never put back: a running application may have reserved a block of
+    ids, or may remember the last id that it has processed.
+    """
+
+    spared_tables: Collection[str] = ()
+    """The tables that ``restore`` leaves alone, because the running processes have registered in them."""
+
+    @abstractmethod
+    async def catalog(self) -> Catalog:
+        """Return the ways in which a statement can reach tables that it does not name."""
+
+    @abstractmethod
+    async def advance_sequences(self) -> None:
+        """Advance the sequences to ``FIRST_NEW_ID`` or above, so that new ids can be recognized.
+
+        This happens only after the traffic is recorded, because the user's tests may expect ids to start at 1.
+        """
+
+    @abstractmethod
+    async def clear_decision_log(self) -> None:
+        """Empty the tables of Quorate's two-phase commit, which ``restore`` leaves alone. No app may be running."""
+
+    async def other_databases(self) -> Mapping[str, "SqlStore"]:
+        """Return a store for each database that needs its own connection. ``close`` closes these stores too."""
+        return {}

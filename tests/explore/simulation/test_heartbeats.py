@@ -1,0 +1,82 @@
+"""A periodic write of a worker is not taken for a part of the job during which it happens to occur."""
+
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+
+import pytest
+from tests.explore.support import programs
+from tests.explore.support.programs import Process
+from tests.explore.support.simulation import Code, Program, Simulation
+
+from quorate.explore.verdict.findings import Result
+
+ORDERS = Program({"order": programs.enqueue})
+
+
+def search(
+    folder: Path, job: Code, periodic: Code | None = None, interval: float = 0.0, ignore: str = "alive"
+) -> Result:
+    async def repeat(process: Process) -> None:
+        while periodic:
+            await process.sleep(interval)
+            with suppress(ConnectionError):
+                await periodic(process)
+
+    async def work(process: Process) -> None:
+        process.spawn(repeat)
+        poll = programs.polling(job).background
+        assert poll
+        await poll(process)
+
+    worker = Program(background=work)
+    return Simulation({"web": ORDERS, "worker": worker}, f"later = false\nignore = ['{ignore}']").search(folder)
+
+
+def verdicts(result: Result) -> dict[str, str]:
+    return {str(outcome): outcome.verdict.value for outcome in result.outcomes}
+
+
+async def beat(process: Process) -> None:
+    await process.set(alive=process.time())
+
+
+@pytest.mark.parametrize("interval", [6.5, 8, 12, 15])
+def test_a_heartbeat_that_is_too_rare_for_the_first_watch_changes_no_verdict(interval: float, tmp_path: Path) -> None:
+    alone = search(tmp_path, programs.take_then_ship)
+    beating = search(tmp_path, programs.take_then_ship, beat, interval)
+    assert verdicts(beating) == verdicts(alone)
+    assert beating.duration < alone.duration + 60
+
+
+def test_a_heartbeat_whose_response_changes_with_the_restored_seed_changes_no_verdict(tmp_path: Path) -> None:
+    beats = count(1)
+
+    async def register(process: Process) -> None:
+        """Add a member to a set, which is new only if the search has restored an older seed."""
+        await process.add("alive", "early" if next(beats) < 10 else "late")
+
+    async def slow_job(process: Process) -> None:
+        if await process.take("job"):
+            await process.compute(1.5)
+            await process.set(parcel="shipped")
+
+    beating = search(tmp_path, slow_job, register, 1)
+    assert verdicts(beating) == verdicts(search(tmp_path, slow_job))
+
+
+def test_a_write_after_a_sleep_in_a_job_stays_a_part_of_that_job(tmp_path: Path) -> None:
+    async def ship_slowly(process: Process) -> None:
+        if await process.take("job"):
+            await process.sleep(3)
+            await process.set(parcel="shipped")
+
+    points = {outcome.point for outcome in search(tmp_path, ship_slowly, beat, 8).outcomes}
+    assert points == {"web: redis SET job", "worker: redis GETDEL job", "worker: redis SET parcel"}
+
+
+def test_an_entry_that_a_rare_heartbeat_adds_is_not_compared(tmp_path: Path) -> None:
+    beating = search(tmp_path, programs.take_then_ship, beat, 8, ignore="nothing")
+    assert verdicts(beating) == verdicts(search(tmp_path, programs.take_then_ship))
+    assert not any("alive" in finding.outcome.symptom for finding in beating.findings)
+    assert any("alive" in line for line in beating.not_compared)

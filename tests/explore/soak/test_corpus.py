@@ -1,0 +1,31 @@
+"""The search names each bug of the corpus and of the Spring recipes, and finds nothing in their fixes."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from tests.explore.support.scenarios import EXPECTED_FINDINGS, explore, findings_of
+from tests.support.processes import ROOT
+
+CORPUS = ROOT.parent / "shared/corpus"
+PROGRAMS = {("corpus", name): CORPUS for name in EXPECTED_FINDINGS["corpus"]}
+PROGRAMS |= {("recipes", name): ROOT / "examples/recipes" for name in EXPECTED_FINDINGS["recipes"] if "/" in name}
+
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(1800)]
+
+
+@pytest.mark.parametrize(("group", "name"), PROGRAMS)
+def test_the_findings_are_those_of_the_table(tmp_path: Path, group: str, name: str) -> None:
+    if not PROGRAMS[group, name].exists():
+        pytest.skip("needs the corpus in ../shared")
+    shutil.copytree(PROGRAMS[group, name], tmp_path / "programs", copy_function=shutil.copyfile)
+    subprocess.run(["chmod", "-R", "u+w", tmp_path], check=True)
+    scenario = tmp_path / "programs" / f"{name}.toml"
+    if name == "spring_shop/explore":
+        subprocess.run(["mvn", "-q", "-DskipTests", "package"], cwd=scenario.parent, check=True)
+    assert findings_of(scenario, "--jobs=1", FIXED="0") == EXPECTED_FINDINGS[group][name]
+    if name == "spring_shop/explore":  # Its twin still has Spring's empty response after a failed write.
+        assert [row.partition(",")[0] for row in findings_of(scenario, "--jobs=1", FIXED="1")] == ["empty_success"]
+    else:
+        explore(scenario, 0, "--jobs=1", FIXED="1")

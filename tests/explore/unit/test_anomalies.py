@@ -1,0 +1,158 @@
+"""The name, the marks and the identity that a wrong outcome gets from its history."""
+
+from dataclasses import replace
+
+import pytest
+
+from quorate.explore.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
+from quorate.explore.footprints import Footprint
+from quorate.explore.verdict.anomalies import FaultFree, explain
+from quorate.explore.verdict.causes import Anomaly, Operation
+from quorate.explore.verdict.findings import Event, ExperimentOutcome, Verdict
+from quorate.explore.workload import Point, Step
+from quorate.faults.capture import Capture, Execution, Prepared
+from quorate.faults.protocols.sql import analyze
+from quorate.faults.protocols.sql_request import SqlRequest
+from quorate.faults.request import Request, RequestOutcome
+
+
+def event(line: str) -> Event:
+    """Parse ``A SQL``, or ``A redis COMMAND KEY``. Each write commits by itself, unless ``=> error`` follows it."""
+    label, _, rest = line.partition(" ")
+    text, _, error = rest.partition(" => ")
+    request: Request
+    if text.startswith("redis "):
+        service, command, key = text.split()
+        request = Request(command, {"key": [key]}, write=command != "GET")
+    else:
+        service, script = "postgres", analyze(text)
+        capture = Capture(executions=[Execution(Prepared(text.encode()), tag=b"1")])
+        request = SqlRequest("", {}, statements=script.statements, capture=capture)
+        writes = [statement for statement in script.statements if statement.writes]
+        request.describe([script], writes, ("SELECT", "INSERT", "UPDATE", "DELETE"))
+    is_effect = request.write and not error
+    operation = Operation(Point.of("web", service, request), request, RequestOutcome(error), is_effect=is_effect)
+    return Event("web", service, text, request=label, error=error, operation=operation)
+
+
+def race(history: str, damaged: str = "t", *, has_stale_cache: bool = False) -> ExperimentOutcome:
+    """Explain a history in which A is paused while B runs."""
+    events = [event(line.strip()) for line in history.split(";")]
+    paused_at = next(at for at, each in enumerate(events) if each.request == "B")
+    resumed = next(each for each in events[paused_at:] if each.request == "A")
+    events.insert(paused_at, replace(resumed, fault="paused"))
+    change = Change(ChangeKind.EXTRA, DataEntry(EntryKind.ROW, damaged, {}))
+    difference = Difference((change,), (), has_stale_cache=has_stale_cache)
+    outcome = ExperimentOutcome("pause", "", Verdict.WRONG, race=True, difference=difference, events=events)
+    return explain(outcome, FaultFree())
+
+
+def marked(outcome: ExperimentOutcome) -> list[str]:
+    return [f"{each.request} {' '.join(each.text.split()[:2])}" for each in outcome.events if each.role]
+
+
+@pytest.mark.parametrize(
+    ("history", "expected"),
+    [
+        ("A SELECT n FROM t; B UPDATE t SET n = 1 WHERE id = 1; A UPDATE t SET n = 1 WHERE id = 1", "LOST_UPDATE"),
+        ("A SELECT n FROM t; B UPDATE t SET n = 1 WHERE id = 2; A UPDATE t SET n = 1 WHERE id = 1", "WRITE_SKEW"),
+        ("A SELECT n FROM t; B UPDATE t SET n = 1; A INSERT INTO u VALUES (1)", "WRITE_SKEW"),
+        ("A redis GET t; B redis SET t; A redis SET t", "LOST_UPDATE"),
+        ("A SELECT n FROM t; B INSERT INTO t VALUES (1); A INSERT INTO t VALUES (1)", "PHANTOM"),
+        ("A DELETE FROM t; B INSERT INTO t VALUES (1); A INSERT INTO t VALUES (1)", "PHANTOM"),
+        ("A SELECT n FROM t; B INSERT INTO t VALUES (1); A INSERT INTO t VALUES (1) => unique", "PHANTOM_ERROR"),
+        ("A SELECT n FROM t; B UPDATE t SET n = 1; A UPDATE t SET n = 1 => serialization_failure", "WRITE_CONFLICT"),
+        ("A SELECT n FROM t; B DELETE FROM t; A INSERT INTO u VALUES (1)", "DELETED_ROW"),
+        ("A SELECT n FROM t; B DELETE FROM t; A SELECT m FROM t", "DELETED_ROW"),
+        ("A SELECT n FROM t; B UPDATE t SET n = 1; B UPDATE u SET n = 1; A SELECT n FROM u", "READ_SKEW"),
+        ("A UPDATE t SET n = 1; B UPDATE t SET n = 2; B UPDATE u SET n = 2; A UPDATE u SET n = 1", "WRITE_CYCLE"),
+        ("A UPDATE t SET n = 1; B UPDATE t SET n = 2; B redis SET u; A redis SET u", "DUAL_WRITE"),
+        ("A UPDATE t SET n = 1; B UPDATE t SET n = 2; A UPDATE u SET n = 1 => deadlock_detected", "DEADLOCK"),
+        ("A SELECT n FROM t WHERE id = 1; B UPDATE t SET n = 1 WHERE id = 2; A INSERT INTO u VALUES (1)", "RACE"),
+    ],
+)
+def test_the_statements_name_a_race(history: str, expected: str) -> None:
+    assert race(history).cause.anomaly.name == expected
+
+
+def test_no_update_is_lost_if_only_a_response_is_wrong() -> None:
+    outcome = race("A SELECT n FROM t; B UPDATE t SET m = 1 WHERE id = 1; A UPDATE t SET n = 1 WHERE id = 1")
+    response = Change(ChangeKind.EXTRA, DataEntry(EntryKind.RESPONSE, "PUT /t", {}))
+    outcome = replace(outcome, difference=Difference((response,), ()))
+    assert explain(outcome, FaultFree()).cause.anomaly is Anomaly.READ_SKEW
+
+
+def test_a_refused_lock_is_blamed_wherever_the_pause_was() -> None:
+    lock = "SELECT n FROM t FOR UPDATE => serialization_failure"
+    histories = [
+        f"A SELECT m FROM t; B UPDATE t SET n = 1; A {lock}",
+        f"A UPDATE t SET n = 1; B {lock}; A DELETE FROM u",
+    ]
+    failed = [ActionResult("PATCH /t", succeeded=False)]
+    causes = {explain(replace(race(history), actions=failed), FaultFree()).cause[:2] for history in histories}
+    assert causes == {(Anomaly.WRITE_CONFLICT, "SELECT t")}
+
+
+def test_a_race_that_did_no_harm_is_not_marked() -> None:
+    outcome = race(
+        "A SELECT n FROM t; A SELECT at FROM visits; B UPDATE visits SET at = 1; B UPDATE t SET n = 1;"
+        "A UPDATE visits SET at = 2; A UPDATE t SET n = 1"
+    )
+    assert marked(outcome) == ["A SELECT n", "B UPDATE t", "A UPDATE t"]
+
+
+def test_the_identity_follows_the_blamed_statement_and_not_the_damage() -> None:
+    save = "UPDATE t SET n = 1, m = 2"
+    one = race(f"A SELECT n FROM t; B UPDATE t SET n = 2; A {save}")
+    assert race(f"A SELECT m FROM t; B UPDATE t SET m = 3; A {save}", "u").cause.id == one.cause.id
+    assert race(f"A SELECT n FROM t; B {save}; A UPDATE t SET n = 2").cause.id != one.cause.id
+
+
+def test_an_invalidation_before_the_write_is_not_grouped_with_a_slow_reader() -> None:
+    read, write = "SELECT n FROM t", "UPDATE t SET n = 1"
+    slow = race(f"A {read}; B {write}; B redis DEL k; A redis SET k", "", has_stale_cache=True)
+    early = race(f"A redis DEL k; B {read}; B redis SET k; A {write}", "", has_stale_cache=True)
+    assert (slow.cause.anomaly, early.cause.anomaly) == (Anomaly.SLOW_READER, Anomaly.EARLY_INVALIDATION)
+    assert slow.cause.id != early.cause.id
+
+
+ORDER, STOCK, SALE = "A INSERT INTO orders VALUES (1)", "A UPDATE stock SET n = n - 1", "A redis RPUSH sales"
+
+
+def failure(usual: list[str], history: list[str], fault_at: int, damage: str, *, status: int) -> ExperimentOutcome:
+    """Explain a run in which one statement has a fault. It is refused if it is written with an error."""
+    events = [event(line) for line in history]
+    events[fault_at] = replace(events[fault_at], fault="refused" if events[fault_at].error else "response lost")
+    operations = [event(line).operation for line in usual]
+    steps = [Step(operation.point, 1, Footprint(), is_effect=True) for operation in operations if operation]
+    kind, resource = damage.split()
+    difference = Difference((Change(ChangeKind(kind), DataEntry(EntryKind.ROW, resource, {"n": "1"})),), ("buy",))
+    action = ActionResult("buy", status < 400, DataEntry(EntryKind.RESPONSE, "", {"status": str(status)}))
+    outcome = ExperimentOutcome("", "", Verdict.WRONG, [action], difference=difference, events=events)
+    return explain(outcome, FaultFree(steps, has_body=status == 201, changed=["orders", "stock", "sales"]))
+
+
+@pytest.mark.parametrize(
+    ("usual", "history", "damage", "status", "expected"),
+    [
+        ([ORDER, SALE], [ORDER], "missing sales", 500, "DUAL_WRITE"),
+        ([ORDER, STOCK], [ORDER], "stale stock", 500, "PARTIAL_WRITE"),
+        (["A redis SET lock", ORDER, STOCK], ["A redis SET lock", ORDER], "stale stock", 500, "PARTIAL_WRITE"),
+        ([STOCK], [STOCK, STOCK], "changed stock", 200, "DUPLICATE_WRITE"),
+        ([STOCK], [f"{STOCK} => refused"], "stale stock", 200, "IGNORED_ERROR"),
+        ([STOCK], [f"{STOCK} => refused"], "stale stock", 201, "EMPTY_SUCCESS"),
+        ([ORDER], [ORDER, "A UPDATE orders SET n = 0"], "changed orders", 500, "WRONG_RECOVERY"),
+        ([ORDER, STOCK], [ORDER, "A INSERT INTO errors VALUES (1)"], "stale stock", 200, "LOST_WORK"),
+    ],
+)
+def test_the_effects_name_a_failure(
+    usual: list[str], history: list[str], damage: str, status: int, expected: str
+) -> None:
+    assert failure(usual, history, 0, damage, status=status).cause.anomaly.name == expected
+
+
+def test_all_interruptions_before_one_write_have_one_cause() -> None:
+    usual = [ORDER, STOCK, SALE]
+    early = failure(usual, [ORDER], 0, "missing sales", status=500)
+    late = failure(usual, [ORDER, STOCK, f"{SALE} => refused"], 2, "missing sales", status=500)
+    assert early.cause == late.cause
