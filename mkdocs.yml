@@ -65,6 +65,7 @@ nav:
       - testing/index.md
       - Search for bugs:
           - testing/first-search.md
+          - testing/projects.md
           - testing/traffic.md
           - testing/findings.md
           - testing/limits.md
@@ -87,6 +88,7 @@ nav:
       - guides/consumer.md
       - guides/debezium.md
       - guides/locks.md
+      - guides/caches-and-locks.md
       - guides/sentinel-writes.md
       - guides/orms-and-queues.md
       - Two-phase commit:
@@ -162,6 +164,7 @@ nav:
           - internals/benchmarks/optimistic.md
           - internals/benchmarks/tls.md
           - internals/benchmarks/up.md
+          - internals/benchmarks/explore.md
           - internals/benchmarks/simulation.md
       - internals/dependencies.md
       - Contributing: repository/CONTRIBUTING.md
