@@ -7,7 +7,7 @@ import pytest
 from quorate.explore.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
 from quorate.explore.footprints import Footprint
 from quorate.explore.verdict.anomalies import FaultFree, explain
-from quorate.explore.verdict.causes import Anomaly, Operation
+from quorate.explore.verdict.causes import Anomaly, Operation, Role
 from quorate.explore.verdict.findings import Event, ExperimentOutcome, Verdict
 from quorate.explore.workload import Point, Step
 from quorate.faults.capture import Capture, Execution, Prepared
@@ -101,6 +101,36 @@ def test_a_race_that_did_no_harm_is_not_marked() -> None:
     assert marked(outcome) == ["A SELECT n", "B UPDATE t", "A UPDATE t"]
 
 
+@pytest.mark.parametrize("use", ["INSERT INTO u VALUES (1)", "SELECT m FROM t"])
+def test_the_deletion_of_the_row_that_was_read_is_marked(use: str) -> None:
+    deletions = "B DELETE FROM t WHERE parent = 1; B DELETE FROM t WHERE id = 1; B DELETE FROM t WHERE copy = 1"
+    outcome = race(f"A SELECT n FROM t WHERE id = 1; {deletions}; A {use}")
+    assert [each.text for each in outcome.events if each.role is Role.DELETE] == ["DELETE FROM t WHERE id = 1"]
+
+
+def test_a_row_that_has_its_old_values_again_is_a_lost_update() -> None:
+    outcome = race(
+        "A SELECT n FROM t; A SELECT n FROM tags; B DELETE FROM tags; B UPDATE t SET n = 1;"
+        "A INSERT INTO tags VALUES (1); A UPDATE t SET n = 0"
+    )
+    kinds = {"t": ChangeKind.STALE, "tags": ChangeKind.CHANGED}
+    changes = tuple(Change(kind, DataEntry(EntryKind.ROW, table, {})) for table, kind in kinds.items())
+    assert explain(replace(outcome, difference=Difference(changes, ())), FaultFree()).cause.place == "UPDATE t"
+
+
+def test_each_round_of_a_loop_is_compared_with_the_same_round() -> None:
+    get_or_create = "{0} SELECT n FROM t; {0} INSERT INTO t VALUES (1)"
+    outcome = race(
+        f"{get_or_create.format('A')}; A SELECT n FROM t; {get_or_create.format('B')}; A INSERT INTO t VALUES (1)"
+    )
+    queries = [each.operation for each in outcome.events if each.operation and each.text.startswith("SELECT")]
+    for query in queries:
+        assert isinstance(query.request, SqlRequest)
+        query.request.digest = 0
+    steps = [Step(queries[0].point, number + 1, Footprint(), digest=number) for number in range(2)]
+    assert explain(outcome, FaultFree(second_runs={"A": steps})).cause.anomaly is Anomaly.PHANTOM
+
+
 def test_the_identity_follows_the_blamed_statement_and_not_the_damage() -> None:
     save = "UPDATE t SET n = 1, m = 2"
     one = race(f"A SELECT n FROM t; B UPDATE t SET n = 2; A {save}")
@@ -137,6 +167,7 @@ def failure(usual: list[str], history: list[str], fault_at: int, damage: str, *,
     [
         ([ORDER, SALE], [ORDER], "missing sales", 500, "DUAL_WRITE"),
         ([ORDER, STOCK], [ORDER], "stale stock", 500, "PARTIAL_WRITE"),
+        ([STOCK, "A DELETE FROM orders"], [STOCK], "extra orders", 500, "PARTIAL_WRITE"),
         (["A redis SET lock", ORDER, STOCK], ["A redis SET lock", ORDER], "stale stock", 500, "PARTIAL_WRITE"),
         ([STOCK], [STOCK, STOCK], "changed stock", 200, "DUPLICATE_WRITE"),
         ([STOCK], [f"{STOCK} => refused"], "stale stock", 200, "IGNORED_ERROR"),

@@ -90,6 +90,30 @@ def test_a_reader_may_be_told_to_retry_but_must_not_miss_its_data(status: int, e
     assert signature(checker, counted(0, answered(status))) == expected
 
 
+@pytest.mark.parametrize(
+    ("edit", "pin", "has_written", "is_wrong"),
+    [
+        pytest.param("new yes", "new yes", True, False, id="both show both changes"),
+        pytest.param("new no", "old yes", True, False, id="each shows its own change"),
+        pytest.param("other yes", "new yes", True, True, id="a value of no serial order"),
+        pytest.param("new no", "old no", True, True, id="a response without its own change"),
+        pytest.param("new yes", "new yes", False, True, id="readers"),
+    ],
+)
+def test_a_write_may_or_may_not_show_a_concurrent_one(edit: str, pin: str, has_written: bool, is_wrong: bool) -> None:
+    def notes(**shown: str) -> Observation:
+        actions = [
+            answered(200, has_written=has_written, text=note.split()[0], pinned=note.split()[1])._replace(name=name)
+            for name, note in shown.items()
+        ]
+        return Observation(actions, [row("notes", id=1, is_edited="edit" in shown, is_pinned="pin" in shown)])
+
+    alone = [notes(edit="new no"), notes(pin="old yes")]
+    both = [notes(edit="new no", pin="new yes"), notes(pin="old yes", edit="new yes")]
+    checker = trained(notes().data, [*alone, *both], is_race=True)
+    assert bool(signature(checker, notes(edit=edit, pin=pin))) == is_wrong
+
+
 def test_two_callers_must_not_get_the_same_generated_id() -> None:
     a, b, c, d = (answered(200, id=value) for value in (A, B, C, D))
     checker = trained([], [counted(2, a, b), counted(2, c, d)], is_race=True)

@@ -11,9 +11,7 @@ from typing import Final
 from quorate.explore import payloads
 from quorate.explore.reports.values import Formatter
 from quorate.explore.secrets import is_secret_name
-from quorate.explore.services.mysql import values as mysql_values
-from quorate.explore.services.postgres import values as postgres_values
-from quorate.explore.services.sql_text import PLACEHOLDER, split_values
+from quorate.explore.services.sql_text import PLACEHOLDER, result_rows, split_values
 from quorate.faults.capture import Execution
 from quorate.faults.protocols.sql import analyze
 
@@ -34,9 +32,9 @@ def describe(service: str, execution: Execution, formatter: Formatter) -> tuple[
     if service == "mysql":
         from quorate.faults.protocols import mysql_sql  # Imported late, because it needs sqlglot.
 
-        script, rows = mysql_sql.analyze(sql), mysql_values.rows(execution)
+        script = mysql_sql.analyze(sql)
     else:
-        script, rows = analyze(sql), postgres_values.rows(execution)
+        script = analyze(sql)
     tables = [table for statement in script.statements for table in statement.tables]
     table = tables[0] if tables else ""
     if len(tables) == 1 and "excluded." not in text.lower():
@@ -45,7 +43,7 @@ def describe(service: str, execution: Execution, formatter: Formatter) -> tuple[
     shown = [formatter.value(f"{table}.{columns.get(index, '')}", value) for index, value in enumerate(values)]
     literals = [value if _UNQUOTED.fullmatch(value) else f"'{value}'" for value in shown]
     statement = PLACEHOLDER.sub(lambda found: literals[int(found[1])], _abridged(text, formatter))
-    return statement, _result(rows, execution.tag, table, formatter)
+    return statement, _result(result_rows(service, execution), execution.tag, table, formatter)
 
 
 def _compared_columns(text: str) -> dict[int, str]:

@@ -33,6 +33,7 @@ class Mark(NamedTuple):
     statement: str
     frames: Sequence[Frame]
     is_blamed: bool
+    error: str
 
 
 def finding(found: Finding, *, is_short: bool = False) -> str:
@@ -69,7 +70,7 @@ def marks(outcome: ExperimentOutcome) -> list[Mark]:
         if event.role:
             sentence = tr(event.role.value, actor=event.request or event.sender)
             frames = event.site.frames if event.site else ()
-            found.append(Mark(len(found) + 1, sentence, _statement(event), frames, event.is_blamed))
+            found.append(Mark(len(found) + 1, sentence, _statement(event), frames, event.is_blamed, event.error))
     return found
 
 
@@ -85,6 +86,8 @@ def place(frame: Frame) -> str:
 
 def _mark_lines(mark: Mark, *, is_short: bool) -> list[str]:
     details = [shortened(mark.statement, _PROSE_WIDTH)] if is_short else []
+    if is_short and mark.error:
+        details.append(f"  => error: {mark.error}")
     if mark.frames:
         innermost, *callers = mark.frames
         details += [place(innermost), f"  {shortened(innermost.code, _PROSE_WIDTH)}"]

@@ -26,6 +26,11 @@ def split_values(service: str, execution: Execution) -> tuple[str, list[str | by
     return _without_values(sql, COMMENT_OR_VALUE, partial(_postgres_value, postgres_values.parameters(execution)))
 
 
+def result_rows(service: str, execution: Execution) -> Sequence[Sequence[tuple[str, str | bytes]]]:
+    """Return the first rows of the result, with the name of each column."""
+    return mysql_values.rows(execution) if service == "mysql" else postgres_values.rows(execution)
+
+
 def _without_values(
     sql: str, comment_or_value: re.Pattern[str], value_of: Callable[[re.Match[str]], str | bytes]
 ) -> tuple[str, list[str | bytes]]:

@@ -16,6 +16,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from quorate.explore.data import NEW_ID, TIME, ChangeKind, EntryKind
+from quorate.explore.services import SQL_SERVICES
 from quorate.explore.stacks.frames import Framework
 from quorate.explore.verdict.causes import Anomaly, Cause, Role
 from quorate.explore.verdict.findings import ExperimentOutcome, route_of
@@ -155,8 +156,11 @@ class _Race(_Evidence):
     # ---- A read that is out of date
 
     def _results_after_competitor(self, read: Access) -> Collection[int | None]:
+        """Return the result that a query has, in the same round of a loop, if the other action runs first."""
         steps = self.fault_free.second_runs.get(self.action_of(read.actor), ())
-        return {step.digest for step in steps if step.point == read.point}
+        results = [step.digest for step in steps if step.point == read.point]
+        earlier = sum(access.point == read.point and access.at < read.at for access in self.of(read.actor))
+        return results[earlier : earlier + 1] or results
 
     def _is_unaffected(self, read: Access) -> bool:
         """Return whether a query has the same result if the other action runs first."""
@@ -194,6 +198,8 @@ class _Race(_Evidence):
                 # Most requests use a cache or a session, so a write elsewhere needs evidence of its own.
                 and (write.point.service == read.point.service or self.is_damaged(write.point))
             ]
+            if change.command == "INSERT":  # A write that has found no rows has not harmed the new one.
+                writes = [write for write in writes if write.has_changed or write.error] or writes
             candidates += [_StaleRead(read, change, writes)] if writes else []
         if not candidates:
             return None
@@ -211,14 +217,18 @@ class _Race(_Evidence):
             return self._deleted_row(read, change, marks)
         return _Explanation(anomaly, marks, write.point)
 
-    def _plausibility(self, stale: _StaleRead) -> tuple[bool, bool, bool, bool, bool, int, int]:
+    def _plausibility(self, stale: _StaleRead) -> tuple[int, ...]:
         """Return a sort key that prefers the read for which there is the most evidence, and then the latest one."""
         read, change, overwrite = stale.read, stale.change, stale.overwrite
         has_error = bool(overwrite and self._error_of(overwrite))
         is_query = bool(read.reads)
         has_other_result = bool(self._results_after_competitor(read))
         is_damaged = self.is_damaged(change.point)
-        return has_error, is_query, is_damaged, bool(overwrite), has_other_result, read.at, -change.at
+        reverted = [each.entry.resource for each in self.changes if each.kind is ChangeKind.STALE]
+        is_reverted = bool(overwrite) and _names_any(change.point, reverted)
+        is_same_row = read.has_found_row_of(change)
+        evidence = (has_error, is_query, is_reverted, is_damaged, bool(overwrite), has_other_result, is_same_row)
+        return *evidence, read.at, -change.at
 
     def _harm(self, write: Access) -> tuple[bool, bool, int]:
         return bool(self._error_of(write)), self.is_damaged(write.point), -write.at
@@ -321,7 +331,9 @@ class _Race(_Evidence):
         after = [pair for pair in conflicts if pair[0].at > paused_at]
         if not before or not after:
             return None
-        first, other = max(before, key=lambda pair: (self.is_damaged(pair[0].point), pair[0].at))
+        first, other = max(
+            before, key=lambda pair: (self.is_damaged(pair[0].point), pair[0].has_found_row_of(pair[1]), pair[0].at)
+        )
         second, _ = max(after, key=lambda pair: (self._harm(pair[0])[:2], pair[1] is other, -pair[0].at))
         marks = [(second, Role.SECOND_ACCESS), (first, Role.FIRST_ACCESS), (other, Role.ACCESS_BETWEEN)]
         if other.is_sql and other.command == "DELETE" and not first.writes:
@@ -357,7 +369,9 @@ class _Failure(_Evidence):
         if self._has_copies() or (repeated and not self._missing and not is_incomplete):
             return self._duplicate(next(iter(repeated or self._repeated), None))
         difference = self.outcome.difference
-        is_half_done = self.has_failed and difference and len(difference.serial) < len(self.outcome.actions)
+        # Rows that a request has failed to delete are extra ones, so they do not make the data look incomplete.
+        has_left_rows = any(step.point.service in SQL_SERVICES and step.in_request for step in self._missing)
+        is_half_done = has_left_rows or (difference and len(difference.serial) < len(self.outcome.actions))
         unusual = [one for one in self._effects if one.point not in self._usual and self._is_later(one)]
         reaction = next((access for access in unusual if self.is_damaged(access.point)), None)
         # An error handler that only adds a log entry must not be blamed for the work that is missing.

@@ -7,7 +7,8 @@ effect either completely or not at all. A message may be repeated, because no se
 response.
 
 In a **race**, nothing was refused or lost, so the responses must match the serial run too. The exception is an action
-that reports a conflict and changes nothing. An outgoing HTTP call may be repeated only if it has an idempotency key or
+that reports a conflict and changes nothing. The response to a write may also have values from another serial order,
+unless two callers then get the same value. An outgoing HTTP call may be repeated only if it has an idempotency key or
 an idempotent method, and a mail may not be repeated.
 
 A **cache** may hold anything, as long as the next reader gets a response that it also gets after some serial run.
@@ -18,7 +19,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from itertools import permutations
+from itertools import combinations, permutations
 from typing import Final, NamedTuple
 
 from quorate.explore import waits
@@ -115,8 +116,10 @@ class Checker:
             tolerated |= allowed
             for entry in copies - expected_copies + surplus:
                 tolerated.add(Tolerated(tr("Copies of a message, which the receiver must ignore, in"), entry.resource))
+            is_distinct = self._has_distinct_responses(observation, serial)
             for pairing in pairings:
-                pairs = [pair for pair in pairing if not self._is_second_deletion(*pair)]
+                excuses = [self._excuse(action, twin, is_distinct) for action, twin in pairing]
+                pairs = [pair for pair, excuse in zip(pairing, excuses, strict=True) if not excuse]
                 is_possible = all(not self.has_failed(twin) for action, twin in pairs if twin and action.succeeded)
                 impossible = () if is_possible else tuple(action.name for action in actions if action.succeeded)
                 wrong = changes or (self._wrong_responses(pairs) if self.is_race else [])
@@ -125,8 +128,7 @@ class Checker:
                 stale = [] if wrong or not is_possible else self._stale_reads(observation, serial)
                 if not wrong and not stale and is_possible:
                     tolerated.update(self._unclear_failures(observation.actions))
-                    for action, _ in (pair for pair in pairing if pair not in pairs):
-                        tolerated.add(Tolerated(tr("Success for a row that is already deleted, of"), action.name))
+                    tolerated.update(filter(None, excuses))
                     return Comparison(actions, None, frozenset(tolerated))
                 if serial in self.serial_runs:
                     names = tuple(twin.name for twin in serial.actions)
@@ -198,8 +200,39 @@ class Checker:
         usual = {_top_level(name) for other in successes for name in self._shape(other)}
         return any(name.startswith("body.") and _top_level(name) not in usual for name in shape)
 
-    def _is_second_deletion(self, action: ActionResult, twin: ActionResult | None) -> bool:
-        return action.name in self.deletions and action.succeeded and twin is not None and self.has_failed(twin)
+    def _excuse(self, action: ActionResult, twin: ActionResult | None, is_distinct: bool) -> Tolerated | None:
+        """Return why a successful action need not respond as it does in a serial run, if there is such a reason."""
+        if not action.succeeded or twin is None:
+            return None
+        if self.has_failed(twin):
+            is_deletion = action.name in self.deletions
+            return Tolerated(tr("Success for a row that is already deleted, of"), action.name) if is_deletion else None
+        if self.is_race and is_distinct and self._mixes_orders(action, twin):
+            return Tolerated(tr("Whether a concurrent change already shows in the response to"), action.name)
+        return None
+
+    def _mixes_orders(self, action: ActionResult, twin: ActionResult) -> bool:
+        """Return whether a write's response is unusual only in that it has values from another serial order.
+
+        Most handlers respond with the object that they have saved, and some read it again for that. Whether another
+        request's change already shows there does not matter, because that change may also come a moment later.
+        """
+        fields, expected = self._shape(action), self._shape(twin)
+        is_alike = action.status == twin.status and set(map(_top_level, fields)) == set(map(_top_level, expected))
+        if fields == expected or not is_alike or not action.has_written or self._is_reader(action):
+            return False
+        results = [other for run in self.serial_runs for other in run.actions if other.name == action.name]
+        usual = {item for other in results for item in self._shape(other).items()}
+        return all(value == "[]" for _, value in fields.items() - usual)  # A deletion may have emptied a list.
+
+    def _has_distinct_responses(self, observation: Observation, serial: Observation) -> bool:
+        """Return False if two callers get the same value, such as an invoice number, which no serial order does."""
+        usual = {name for run in self._alike(serial) for name in self._common_fields(run)}
+        return self._common_fields(observation) <= usual
+
+    def _common_fields(self, run: Observation) -> set[str]:
+        shapes = [self._shape(action).items() for action in run.actions]
+        return {name for one, other in combinations(shapes, 2) for name, _ in one & other}
 
     def _is_reader(self, action: ActionResult) -> bool:
         """Return whether an action writes nothing but a cache when it runs first.

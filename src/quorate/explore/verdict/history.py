@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Final
 
-from quorate.explore.services.sql_text import split_values
+from quorate.explore.services.sql_text import result_rows, split_values
 from quorate.explore.verdict.causes import Operation
 from quorate.explore.verdict.findings import Event
 from quorate.faults.adapter import MALFORMED
@@ -73,6 +73,15 @@ class Access:
         is_same_service = self.point.service == write.point.service
         return is_same_service and not self.reads.isdisjoint(write.writes) and not self._uses_other_rows(write)
 
+    def has_found_row_of(self, write: "Access") -> bool:
+        """Return whether this query is known to have found a row that a write names, as opposed to only its table."""
+        for table in self.reads & write.writes:
+            for row in (self._conditions, *self._rows):
+                found = {name.removeprefix(f"{table}_"): value for name, value in row.items()}  # SQLAlchemy's labels
+                if write._conditions and write._conditions.items() <= found.items():
+                    return True
+        return False
+
     def writes_same_data(self, other: "Access") -> bool:
         is_same_service = self.point.service == other.point.service
         return is_same_service and not self.writes.isdisjoint(other.writes) and not self._uses_other_rows(other)
@@ -89,6 +98,12 @@ class Access:
     def _executions(self) -> Sequence[Execution]:
         capture = self.operation.request.capture
         return capture.executions if capture else ()
+
+    @cached_property
+    def _rows(self) -> list[dict[str, str | bytes]]:
+        with suppress(*MALFORMED):
+            return [dict(row[::-1]) for one in self._executions for row in result_rows(self.point.service, one)]
+        return []
 
     @cached_property
     def _conditions(self) -> dict[str, str | bytes]:
