@@ -14,6 +14,8 @@ Each sequence gets its own range above this value, so a generated id can be reco
 NEW_ID: Final = "<id>"
 TIME: Final = "<time>"
 RANDOM: Final = "<random>"
+EXPIRES: Final = "(expires)"
+"""The field that a Redis key has if it has a TTL."""
 
 
 class EntryKind(Enum):
@@ -74,6 +76,8 @@ class ActionResult(NamedTuple):
 
     This is False if the action was retried, or if it ran while background work was unfinished.
     """
+    is_safe: bool = False
+    """Whether all of its HTTP requests have a method that only asks for data, such as GET."""
 
     @property
     def status(self) -> int:

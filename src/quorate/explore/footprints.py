@@ -26,9 +26,12 @@ update of the parent table.
 EVERYTHING: Final = "*"
 """The name that stands for all data of a service."""
 _GENERATED: Final = re.compile(
-    r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|(?<![^\W_])(?!v\d\b)[^\W_\d]*\d[^\W_]*", re.I
+    r"(?<![^\W_])[^\W_]*?[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
+    r"|(?<=[_:])(?-i:(?=(?:[^A-Z]*[A-Z]){4}))[a-z0-9+/]{22,}=*$"
+    r"|(?<![^\W_])(?!v\d\b)[^\W_\d]*\d[^\W_]*",
+    re.IGNORECASE,
 )
-"""A UUID, or a word that contains a digit. An API version such as ``v2`` does not match."""
+"""A word with a UUID, a final hash in Base64, or a word with a digit. An API version such as ``v2`` does not match."""
 
 
 @lru_cache(maxsize=1 << 14)

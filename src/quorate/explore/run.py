@@ -21,6 +21,7 @@ from quorate.explore.language import tr
 from quorate.explore.verdict.findings import ANY_APP
 from quorate.explore.verdict.noise import stored_times
 from quorate.explore.workload import Later, Point, effects_of
+from quorate.faults.protocols.http import SAFE_METHODS
 
 _SILENCES_MAX: Final = 3
 
@@ -66,7 +67,8 @@ class Caller:
             response = decisive_response(self.name, self._client.exchanges)
             effects = self._deployment.traffic.effects_of(self._label)
             has_written = bool(effects) and effects >= self._usual_effects
-            self._result = ActionResult(self.name, status == 0, response, has_written)
+            is_safe = all(exchange.method in SAFE_METHODS for exchange in self._client.exchanges)
+            self._result = ActionResult(self.name, status == 0, response, has_written, is_safe=is_safe)
             self.ended_at = self._deployment.clock.elapsed
             self._deployment.traffic.action_ended(self._result, self._entrance, timed_out=status is None)
         return self._result is not None

@@ -59,7 +59,7 @@ _LONG_HEX: Final = re.compile(r"[0-9a-fA-F]{32}")
 _ALTERNATION: Final = re.compile(r"[A-Za-z](?=\d)|\d(?=[A-Za-z])|[a-z](?=[A-Z](?![a-z]{2}))")
 _ALTERNATIONS_MIN: Final = 4
 """The number of switches between digits, lowercase and uppercase letters that marks a word as random."""
-_SECRET_CODE: Final = re.compile(rf"{_NAME}|auth|login", re.IGNORECASE)
+_SECRET_CODE: Final = re.compile(rf"{_NAME}|auth(?!ors?(?![a-z]))|login", re.IGNORECASE)
 _STRING: Final = re.compile(r"""(?P<quote>["'])(?:\\.|(?!(?P=quote)).)+(?P=quote)""")
 _WORD: Final = re.compile(r"[\w.+/$-]+")
 _MULTIPART_FIELD: Final = re.compile(r'; name="([^"]+)"\r\n(?:[^\r]+\r\n)*\r\n([^\r]*)')

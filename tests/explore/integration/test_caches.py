@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from tests.explore.support.scenarios import explore
+from tests.explore.support.scenarios import explore, findings_of
 from tests.support.databases import why_no_postgres
 from tests.support.processes import ROOT
 
@@ -22,6 +22,30 @@ def add():
         keys.hset("cart:1", "tea", 1)
 serve(add)
 """
+PAGES = """
+import json, os, sys, redis
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from _shared import database
+keys = redis.from_url(os.environ["REDIS_URL"])
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        cached = keys.get(self.headers["Host"])
+        with database() as db:
+            price = int(cached or db.execute("SELECT price FROM items").fetchone()[0])
+        if not cached:
+            keys.set(self.headers["Host"], price, ex=600)
+        self.respond({"price": price, "cached": bool(cached)})
+    def do_POST(self):
+        with database() as db:
+            db.execute("UPDATE items SET price = 20")
+        keys.delete(self.headers["Host"])
+        self.respond({})
+    def respond(self, body):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(json.dumps(body).encode())
+ThreadingHTTPServer(("127.0.0.1", int(sys.argv[-1])), Handler).serve_forever()
+"""
 SCENARIO = """
 services = ["postgres", "redis"]
 quiet = 0.2
@@ -38,3 +62,12 @@ def test_a_cart_that_is_written_beside_a_cache_is_compared(tmp_path: Path) -> No
     (tmp_path / "cart.py").write_text(CART)
     (tmp_path / "explore.toml").write_text(SCENARIO)
     assert "missing Redis key cart:1" in explore(tmp_path / "explore.toml", 1, "--jobs=1")
+
+
+@pytest.mark.usefixtures("namespaces")
+def test_a_page_cache_that_has_the_host_in_its_key_and_says_what_it_has_cached(tmp_path: Path) -> None:
+    shutil.copy(ROOT / "examples/recipes/_shared.py", tmp_path)
+    shutil.copy(ROOT / "examples/recipes/redis_stale_cache.toml", tmp_path)
+    (tmp_path / "redis_stale_cache.py").write_text(PAGES)
+    findings = findings_of(tmp_path / "redis_stale_cache.toml", "--jobs=1")
+    assert findings == ["slow_reader, rank 2, redis_stale_cache.py:10"]

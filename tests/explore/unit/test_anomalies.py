@@ -6,6 +6,7 @@ import pytest
 
 from quorate.explore.data import ActionResult, Change, ChangeKind, DataEntry, Difference, EntryKind
 from quorate.explore.footprints import Footprint
+from quorate.explore.stacks.frames import CallSite, Frame
 from quorate.explore.verdict.anomalies import FaultFree, explain
 from quorate.explore.verdict.causes import Anomaly, Operation, Role
 from quorate.explore.verdict.findings import Event, ExperimentOutcome, Verdict
@@ -38,6 +39,9 @@ def event(line: str) -> Event:
 def race(history: str, damaged: str = "t", *, has_stale_cache: bool = False) -> ExperimentOutcome:
     """Explain a history in which A is paused while B runs."""
     events = [event(line.strip()) for line in history.split(";")]
+    for at, each in enumerate(events):
+        assert each.operation
+        each.operation.sent_at = at
     paused_at = next(at for at, each in enumerate(events) if each.request == "B")
     resumed = next(each for each in events[paused_at:] if each.request == "A")
     events.insert(paused_at, replace(resumed, fault="paused"))
@@ -129,6 +133,44 @@ def test_each_round_of_a_loop_is_compared_with_the_same_round() -> None:
         query.request.digest = 0
     steps = [Step(queries[0].point, number + 1, Footprint(), digest=number) for number in range(2)]
     assert explain(outcome, FaultFree(second_runs={"A": steps})).cause.anomaly is Anomaly.PHANTOM
+
+
+def test_a_deadlock_is_marked_at_the_statements_that_have_waited() -> None:
+    lock = "SELECT n FROM t FOR UPDATE"
+    outcome = race(
+        f"A INSERT INTO u VALUES (1); B INSERT INTO u VALUES (2); A {lock}; B {lock} => deadlock_detected;"
+        "A UPDATE t SET n = 1"
+    )
+    later = outcome.events[-1].operation
+    assert later
+    later.sent_at = len(outcome.events)
+    events = [replace(each, role=None) for each in outcome.events]
+    outcome = explain(replace(outcome, events=events), FaultFree())
+    assert marked(outcome) == ["B INSERT INTO", "A SELECT n", "B SELECT n"]
+
+
+def test_a_statement_that_one_request_sends_twice_has_two_identities() -> None:
+    read, write = "SELECT n FROM t", "UPDATE t SET n = 1"
+    first = race(f"A {read}; B {write}; A {write}")
+    assert race(f"A {read}; A {write}; A {read}; B {write}; A {write}").cause.id != first.cause.id
+
+
+@pytest.mark.parametrize(
+    ("read", "write", "lines"),
+    [
+        ("get:1 sell:10", "save:2 sell:11", [11, 10]),
+        ("sell:10 main:20", "save:2 sell:11 main:20", [2, 10]),
+        ("sell:10 main:20", "sell:11 main:20", [11, 10]),
+    ],
+    ids=["two helpers", "one helper", "no helper"],
+)
+def test_the_faulty_code_is_the_function_that_reads_and_writes(read: str, write: str, lines: list[int]) -> None:
+    outcome = race("A SELECT n FROM t; B UPDATE t SET n = 1; A UPDATE t SET n = 2")
+    for each in outcome.events:
+        calls = [call.split(":") for call in (read if each.role is Role.READ else write).split()]
+        assert each.operation
+        each.operation.site = CallSite(tuple(Frame("app.py", int(line), function) for function, line in calls))
+    assert [frame.line for frame in outcome.faulty_frames] == lines
 
 
 def test_the_identity_follows_the_blamed_statement_and_not_the_damage() -> None:

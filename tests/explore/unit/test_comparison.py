@@ -233,6 +233,19 @@ def test_a_cache_is_judged_by_the_next_read(cached: int, read: int, expected: st
     assert signature(checker, observation) == expected
 
 
+@pytest.mark.parametrize("has_reader", [True, False])
+def test_a_cache_must_fit_the_same_order_as_the_data(has_reader: bool) -> None:
+    def result(actions: str, stored: int, cached: int | None) -> Observation:
+        cache = [key("price:1", ttl=60, value=cached)] if cached else []
+        observation = run(actions, row("items", id=1, price=stored), *cache)
+        return after_read(observation, cached or stored) if has_reader else observation
+
+    checker = trained([], [result("raise sale", 5, None), result("sale raise", 20, 20)], is_race=True)
+    checker.noise.caches.add("price:*")
+    assert signature(checker, result("raise sale", 5, 20))
+    assert signature(checker, result("raise sale", 20, None)) is None
+
+
 @pytest.mark.parametrize("entry", [key("price:2", ttl=60, value=5), key("lock", ttl=86400, value=1)])
 def test_a_later_read_excuses_only_its_own_keys(entry: DataEntry) -> None:
     other, cached = key("price:2", ttl=60, value=6), key("price:1", ttl=60, value=10)

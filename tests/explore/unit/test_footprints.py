@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.explore.footprints import Catalog, ForeignKey, merged
+from quorate.explore.footprints import Catalog, ForeignKey, merged, stable_name
 from quorate.explore.services import footprint_of
 from quorate.faults.protocols import mysql_sql
 from quorate.faults.protocols import postgres_wire as wire
@@ -85,3 +85,16 @@ def test_a_read_only_block_is_a_long_poll_and_not_a_write() -> None:
         request = adapter.parse(wire.message(wire.QUERY, prefix + b"do $$ begin perform pg_sleep(1); end $$\0"))
         assert request is not None
         assert (request.blocking, request.write) == (waits, not waits)
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [
+        ("cache_QmFzZStIYXNo/xwBw+aBcD", "cache_*"),
+        ("cache_session0f8fad5b-bdad-469f-a165-70867728950e", "cache_*"),
+        ("cache:/api/products/featuredItems", "cache:/api/products/featuredItems"),
+        ("/api/v2/orders/17", "/api/v2/orders/*"),
+    ],
+)
+def test_the_generated_parts_of_a_name(name: str, expected: str) -> None:
+    assert stable_name(name) == expected

@@ -126,6 +126,11 @@ def test_the_strings_near_a_secret_name_are_masked_but_not_the_code(line: str) -
     assert Secrets().mask_code(code) == line.replace("@", "***")
 
 
+def test_an_author_is_no_secret() -> None:
+    line = 'db.execute("INSERT INTO comments (author) VALUES (3)")'
+    assert Secrets().mask_code(line) == line
+
+
 def test_a_secret_in_the_source_code_is_masked() -> None:
     site = CallSite((Frame("app.py", 2, "pay", ((1, 'API_KEY = "open-sesame"'), (2, "charge()"))),))
     operation = Operation(Point("web", "http", "POST", "/"), Request("POST", {}), site=site)

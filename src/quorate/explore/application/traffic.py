@@ -267,7 +267,7 @@ class Traffic:
     def before(self, call: Call) -> Injection | None:
         """Record a request before the server sees it. Return the fault to inject, or None."""
         run, point = self.run, call.point
-        call.label = self._label(call)
+        call.label, call.operation.sent_at = self._label(call), len(run.events)
         if self._watch:
             self._watch(call)
         if not call.tap.app:

@@ -122,10 +122,8 @@ class Wiring:
         stored = Tap(self._traffic, ANY_APP, ANY_APP, is_web_app=True)
         for_commands = await self._outgoing_variables(stored, everywhere, self._proxy(everywhere, stored))
         proxies = [self._cleanup.enter_context(closing(ReverseProxy())) for _ in for_actions]
-        urls = [
-            {app.variable: _url(proxy.listen(everywhere, self._public(app, index))) for app in self._web_apps}
-            for index, proxy in enumerate(proxies)
-        ]
+        sides = [direct, for_actions[0], *for_apps[0].values()], [for_actions[1], *for_apps[1].values()]
+        urls = self._open_entrances(proxies, *sides)
         for index, (proxy, network) in enumerate(zip(proxies, for_actions, strict=True)):
             tap = Tap(self._traffic)
             variables = self._server_variables(network, self._proxy(network, tap))
@@ -145,6 +143,26 @@ class Wiring:
         fake, endpoint = App(_FAKE, scenario.fake, True), Endpoint(self.machine, servers.fake_port)
         self.fake = AppProcess(fake, endpoint, partial(self._environment, unwatched, _FAKE), scenario.folder)
         self._cleanup.push_async_callback(self.fake.stop)
+
+    def _open_entrances(
+        self, proxies: Sequence[ReverseProxy], first: Sequence[Network], second: Sequence[Network]
+    ) -> tuple[dict[str, str], dict[str, str]]:
+        """Open the web apps' public ports for the first and the second copies, and return the variables of each.
+
+        In private networks, both get the same URL, as behind a load balancer. Page caches put it into their keys.
+        """
+        machine_and_first = self._cleanup.enter_context(closing(AllNetworks(first)))
+        first_urls, second_urls = {}, {}
+        for app in self._web_apps:
+            address = proxies[0].listen(machine_and_first, self._public(app, 0))
+            first_urls[app.variable] = _url(address)
+            if self._shared.namespaces:
+                for network in second:
+                    proxies[1].listen(network, self._public(app, 1), address)
+            else:
+                address = proxies[1].listen(self.machine, self._public(app, 1))
+            second_urls[app.variable] = _url(address)
+        return first_urls, second_urls
 
     def endpoint_of(self, app: str, entrance: int) -> Endpoint:
         """Return the address of the process that serves an entrance now."""

@@ -27,7 +27,13 @@ async def learn(runner: Runner, oracle: Oracle, alone: Recording) -> None:
         return
     (action,) = workload.schedule
     miss, hit = await runner.record((action, action))
-    if _response(noise, miss) != _response(noise, hit) or _query_count(hit.workload) >= _query_count(miss.workload):
+    if _query_count(hit.workload) >= _query_count(miss.workload):
+        return
+    first, again = hit.observation.actions
+    if first.is_safe and first.status == again.status:  # A field such as "cached" may tell a hit from a miss.
+        for response in filter(None, (first.response, again.response)):
+            noise.learn(("a miss and a hit", action), [response])
+    if _response(noise, miss) != _response(noise, hit):
         return
     filled = _changed_keys(noise, runner.seed, miss.observation.data)
     changed_again = set(map(key_family, _changed_keys(noise, miss.observation.data, hit.observation.data)))

@@ -76,8 +76,8 @@ def marks(outcome: ExperimentOutcome) -> list[Mark]:
 
 def blamed_frame(outcome: ExperimentOutcome) -> Frame | None:
     """Return the line to look at first. It is that of the blamed statement, if that one has a line."""
-    located = [mark for mark in marks(outcome) if mark.frames]
-    return max(located, key=lambda mark: mark.is_blamed).frames[0] if located else None
+    others = [mark.frames[0] for mark in marks(outcome) if mark.frames]
+    return next(iter(outcome.faulty_frames or others), None)
 
 
 def place(frame: Frame) -> str:
@@ -210,7 +210,7 @@ def acceptance(found: Finding) -> list[str]:
     changes = found.outcome.difference.changes if found.outcome.difference else ()
     stored = [change for change in changes if change.entry.kind is not EntryKind.RESPONSE]
     locations = [_pattern(location) for change in stored for location in change.locations]
-    if 0 < len(locations) <= _IGNORED_MAX:
+    if 0 < len(locations) <= _IGNORED_MAX and MASK not in locations:  # As a pattern, the mask matches everything.
         lines.append(tr("# or, for bookkeeping that never matters: ignore = {names}", names=_toml(locations)))
     return lines
 

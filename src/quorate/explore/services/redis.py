@@ -9,7 +9,7 @@ from urllib.parse import unquote, urlsplit
 from quorate.cluster.inspection.sentinel import SentinelInspector
 from quorate.common.time_units import SECOND
 from quorate.explore import payloads
-from quorate.explore.data import DataEntry, EntryKind
+from quorate.explore.data import EXPIRES, DataEntry, EntryKind
 from quorate.explore.footprints import EVERYTHING, stable_name
 from quorate.explore.network.gateway import Gateway, Handover, ServerLink
 from quorate.explore.services import lua_scripts
@@ -174,7 +174,7 @@ class RedisStore(Store):
             for key, kind, ttl_ms, value in sorted(keys):
                 for entry in _entries(prefix + payloads.text(key), kind, value):
                     # Compare only whether the key has a TTL, because the remaining time differs between runs.
-                    expiring = replace(entry, fields={**entry.fields, "(expires)": "true"}, ttl=ttl_ms / 1000)
+                    expiring = replace(entry, fields={**entry.fields, EXPIRES: "true"}, ttl=ttl_ms / 1000)
                     entries.append(entry if ttl_ms < 0 else expiring)
         return entries
 

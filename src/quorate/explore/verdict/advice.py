@@ -117,10 +117,15 @@ ADVICE: Final = {
         "a-lost-update",
         _LOCK_ROWS,
     ),
-    Anomaly.DEADLOCK: Advice("Let all transactions lock their rows in the same order, such as by id.", "a-deadlock"),
+    Anomaly.DEADLOCK: Advice(
+        "Let all transactions lock their rows in the same order, such as by id. An INSERT also locks the rows that "
+        "its foreign keys refer to, so lock those first if you change them later.",
+        "a-deadlock",
+    ),
     Anomaly.SLOW_READER: Advice(
         "Invalidating after the commit does not prevent this. Let the reader lock the row (SELECT ... FOR SHARE) until "
-        "it has stored the value, so that the writer has to wait.",
+        "it has stored the value, so that the writer has to wait. If a decorator stores it, the transaction must "
+        "enclose that call. For a list that gets new rows, let both lock the parent row.",
         "a-stale-cache",
         _GUARD_CACHE,
     ),

@@ -74,11 +74,13 @@ def explain(outcome: ExperimentOutcome, fault_free: FaultFree) -> ExperimentOutc
     point = explanation.blamed
     place = f"{point.operation} {point.resources}".strip() if point else explanation.scope
     # The app is left out, because a web app and a worker may share the faulty code.
-    statement = repr((outcome.race, explanation.scope, point.service if point else "", place))
     words = [word for word in point.variant.split() if word not in _LITERALS] if point else []
+    statement = f"{(outcome.race, explanation.scope, point.service if point else '', place)} {words}"
     origin = explanation.origin or (marks[0][0] if marks else None)
     route = evidence.route_of(origin) if outcome.race and origin else "".join(outcome.routes[:1])
-    digest = hashlib.sha256(f"{statement} {words} {route}".encode(errors="replace")).hexdigest()
+    # One request may send the same statement from two places. If it is a loop, the source lines join the findings.
+    repetition = evidence.repetition_of(origin) if outcome.race and origin and origin.point == point else 0
+    digest = hashlib.sha256(f"{statement} {route}{repetition or ''}".encode(errors="replace")).hexdigest()
     return replace(outcome, cause=Cause(explanation.anomaly, place, digest[:6], statement), events=events)
 
 
@@ -109,6 +111,10 @@ class _Evidence:
         """Return the route of the request that has sent a statement, or the app if it is background work."""
         return access.point.app if access.is_background else route_of(self.action_of(access.actor))
 
+    def repetition_of(self, access: Access) -> int:
+        """Return how often the sender of a statement has sent it before."""
+        return sum(other.point == access.point and other.at < access.at for other in self.of(access.actor))
+
     def of(self, actor: str) -> list[Access]:
         return [access for access in self.history if access.actor == actor]
 
@@ -129,15 +135,13 @@ class _Race(_Evidence):
         victim = next((access for access in self.history if "deadlock" in access.error), None)
         if victim is None:
             return None
-        # The survivor's statement gets its response only after the victim has been chosen, or at about that time.
-        others = [access for access in self.history if access.actor != victim.actor]
-        pairs = [
-            (held, other)
-            for held in self.of(victim.actor)
-            for other in others
-            if held.at < victim.at and held.conflicts_with(other) and not other.conflicts_with(victim)
-        ]
-        held, blocked = min(pairs, key=lambda pair: (not pair[0].writes, not pair[1].writes), default=(None, None))
+        # The survivor cannot send anything between the start of its wait and the victim's error.
+        events = enumerate(self.outcome.events)
+        failed_at = max(at for at, event in events if event.operation is victim.operation)
+        others = [access for access in self.history if access.is_sql and access.actor != victim.actor]
+        blocked = next((access for access in reversed(others) if access.operation.sent_at <= failed_at), None)
+        locks = [access for access in self.of(victim.actor) if access.at < victim.at and access.takes_locks]
+        held = max(locks, key=lambda lock: (bool(blocked and lock.conflicts_with(blocked)), lock.at), default=None)
         blamed = min(access.point for access in (victim, blocked) if access)
         marks = [(victim, Role.BLOCKED), (held, Role.LOCK), (blocked, Role.BLOCKED)]
         return _Explanation(Anomaly.DEADLOCK, marks, blamed, "deadlock")
@@ -159,8 +163,7 @@ class _Race(_Evidence):
         """Return the result that a query has, in the same round of a loop, if the other action runs first."""
         steps = self.fault_free.second_runs.get(self.action_of(read.actor), ())
         results = [step.digest for step in steps if step.point == read.point]
-        earlier = sum(access.point == read.point and access.at < read.at for access in self.of(read.actor))
-        return results[earlier : earlier + 1] or results
+        return results[self.repetition_of(read) :][:1] or results
 
     def _is_unaffected(self, read: Access) -> bool:
         """Return whether a query has the same result if the other action runs first."""

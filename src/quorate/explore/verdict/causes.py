@@ -22,6 +22,8 @@ class Operation:
     """None unless the server has responded."""
     has_ended: bool = False
     """Whether the request has had its response or its injected error."""
+    sent_at: int = 0
+    """The number of events that the run had when the request arrived. Its own event follows with the response."""
     is_effect: bool = False
     is_poll: bool = False
     site: CallSite | None = None
@@ -97,4 +99,4 @@ class Cause(NamedTuple):
     id: str
     """Six hexadecimal digits, which stand for that statement in one route. They stay the same until it changes."""
     statement: str = ""
-    """The statement's kind and table, without its route. Other routes may send it from the same line, or another."""
+    """The statement without its values and its route. Other routes may send it from the same line, or another."""

@@ -11,7 +11,7 @@ that reports a conflict and changes nothing. The response to a write may also ha
 unless two callers then get the same value. An outgoing HTTP call may be repeated only if it has an idempotency key or
 an idempotent method, and a mail may not be repeated.
 
-A **cache** may hold anything, as long as the next reader gets a response that it also gets after some serial run.
+A **cache** may hold anything, as long as the next reader gets what it gets after a serial run with the same data.
 """
 
 import re
@@ -24,6 +24,7 @@ from typing import Final, NamedTuple
 
 from quorate.explore import waits
 from quorate.explore.data import (
+    EXPIRES,
     TIME,
     ActionResult,
     Change,
@@ -295,6 +296,14 @@ class Checker:
         names = sorted(action.name for action in serial.actions)
         return [run for run in self.serial_runs if sorted(action.name for action in run.actions) == names]
 
+    def _with_same_data(self, serial: Observation) -> list[Observation]:
+        """Return the serial runs with the same actions that differ from this one only in their caches."""
+
+        def data_of(run: Observation) -> Counter[DataEntry]:
+            return self.noise.apply(entry for entry in run.data if not self._is_cached(entry))
+
+        return [run for run in self._alike(serial) if run is serial or data_of(run) == data_of(serial)]
+
     @cached_property
     def _judged_keys(self) -> set[str]:
         """The keys that the later reads fill. There are none if these reads never show the effect of an action."""
@@ -307,15 +316,18 @@ class Checker:
     def _without_cached(
         self, changes: Sequence[Change], observation: Observation, serial: Observation
     ) -> tuple[list[Change], set[Tolerated]]:
-        """Remove the changes of a cache. If no read can judge a key, a value that no serial run has is kept."""
+        """Remove the changes of a cache. If no read can judge a key, a value that does not fit the data is kept."""
         cached = [change for change in changes if self._is_cached(change.entry)]
-        usual = {entry for run in self._alike(serial) for entry in self.noise.apply(run.data)} if cached else set()
-        resources = {entry.resource for entry in usual}
+        if not cached:
+            return list(changes), set()
+        usual = {entry for run in self._with_same_data(serial) for entry in self.noise.apply(run.data)}
+        resources = {entry.resource for run in self._alike(serial) for entry in self.noise.apply(run.data)}
         reasons = {}
         for change in cached:
+            is_usual = not change.expected and (change.entry in usual or change.entry.resource not in resources)
             if observation.later_reads and change.entry.resource in self._judged_keys:
                 reasons[change] = tr("The stored form of caches, which later reads have judged, in")
-            elif not change.expected and (change.entry in usual or change.entry.resource not in resources):
+            elif is_usual or change.columns == [EXPIRES]:
                 reasons[change] = tr("Entries that a cache may have or lack, in")
         tolerated = {Tolerated(reason, key_family(change.entry.resource)) for change, reason in reasons.items()}
         return [change for change in changes if change not in reasons], tolerated
@@ -325,10 +337,11 @@ class Checker:
         lifetimes = [entry.ttl for entry in observation.data if self._is_cached(entry)]
         if not self.is_race and all(ttl is not None and ttl <= waits.LEASE for ttl in lifetimes):
             return []  # No application can invalidate a cache that it cannot reach, so an expiry is its remedy.
+        runs = [run for run in self._with_same_data(serial) if run.later_reads] if observation.later_reads else []
         changes = []
         for index, read in enumerate(observation.later_reads):
             response = self._response(read)
-            allowed = [self._response(run.later_reads[index]) for run in self._alike(serial) if run.later_reads]
+            allowed = [self._response(run.later_reads[index]) for run in runs]
             may_be_aftermath = read.status >= 500 and not self.is_race  # A pool may still have the broken connection.
             if response and allowed and response not in allowed and not may_be_aftermath:
                 change = _response_change(response, allowed[0])

@@ -4,11 +4,12 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
+from itertools import product
 from typing import Final
 
 from quorate.explore.data import ActionResult, DataEntry, Difference
 from quorate.explore.language import tr
-from quorate.explore.stacks.frames import CallSite
+from quorate.explore.stacks.frames import CallSite, Frame
 from quorate.explore.verdict.causes import Anomaly, Cause, Operation, Role
 from quorate.explore.verdict.comparison import Tolerated
 from quorate.faults.capture import Capture
@@ -45,6 +46,11 @@ class Event:
     """The text with its values. ``reports.steps`` fills in this field and the following ones."""
     result: str = ""
     site: CallSite | None = None
+
+    @property
+    def frames(self) -> Sequence[Frame]:
+        site = self.site or (self.operation and self.operation.site)
+        return site.frames if site else ()
 
 
 class Verdict(Enum):
@@ -134,13 +140,25 @@ class ExperimentOutcome:
         return [route_of(action.name) for action in self.actions]
 
     @property
+    def faulty_frames(self) -> list[Frame]:
+        """The line of the blamed statement, and that of the read or the other wait that belongs to it, if known.
+
+        If both statements come from helpers, such as a repository, these are the lines of the function that calls both.
+        """
+        events = [event for event in self.events if event.is_blamed or event.role in (Role.READ, Role.BLOCKED)]
+        stacks = [event.frames for event in sorted(events, key=lambda event: not event.is_blamed) if event.frames]
+        for one, other in product(stacks[0][1:], stacks[1][1:]) if len(stacks) == 2 else ():
+            if (one.path, one.function) == (other.path, other.function) and one.line != other.line:
+                return [one, other]
+        return [stack[0] for stack in stacks]
+
+    @property
     def faulty_code(self) -> set[object]:
         """The evidence of which code has the bug, so that several routes can share a finding. It may be empty."""
-        if self.cause.anomaly in (Anomaly.EMPTY_SUCCESS, Anomaly.DEADLOCK, Anomaly.FAILED_CHECK):
+        if self.cause.anomaly in (Anomaly.EMPTY_SUCCESS, Anomaly.FAILED_CHECK):
             return {self.cause.anomaly}  # No single route is to blame.
         events = [event for event in self.events if event.is_blamed or event.role is Role.READ]
-        sites = [event.operation.site for event in events if event.operation]
-        lines: set[object] = {frame[:2] for site in sites if site for frame in site.frames[:1]}
+        lines: set[object] = {frame[:2] for frame in self.faulty_frames}
         is_background = not any(event.request for event in events)
         return lines or ({self.point} if events and is_background else set())
 

@@ -63,6 +63,10 @@ class Access:
         return self.is_sql and self.operation.request.write and not self.writes
 
     @property
+    def takes_locks(self) -> bool:
+        return self.is_sql and bool(self.writes or self.reads & {"update", "share"})
+
+    @property
     def result(self) -> int | None:
         """A checksum of the rows that a query has returned."""
         request = self.operation.request

@@ -70,4 +70,5 @@ def is_only_a_time(change: Change) -> bool:
     versions = (change.entry.fields, change.expected.fields)
     values = [[fields.get(name, "") for fields in versions] for name in change.columns]
     # A time that the user has chosen is the same in all runs, so neither of its versions is masked.
-    return all(TIME in pair and set(map(without_times, pair)) == {TIME} for pair in values)
+    is_masked = all(one.count(TIME) != other.count(TIME) for one, other in values)
+    return is_masked and all(without_times(one) == without_times(other) for one, other in values)

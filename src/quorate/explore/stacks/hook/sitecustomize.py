@@ -61,7 +61,7 @@ def _described(frames: list[FrameType]) -> Iterator[str]:
 
 
 def _dump() -> str:
-    """Describe all stacks. The sender may still be on its way to wait for the response, so look until they are still."""
+    """Describe all stacks. The sender may not have begun to wait yet, so repeat that until nothing moves."""
     previous = None
     for _ in range(_ATTEMPTS):
         stacks = sorted("\n".join([str(thread), *_described(frames)]) for thread, frames in _stacks())
