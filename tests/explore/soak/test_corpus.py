@@ -2,6 +2,7 @@
 
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -22,6 +23,9 @@ def test_the_findings_are_those_of_the_table(tmp_path: Path, group: str, name: s
     shutil.copytree(PROGRAMS[group, name], tmp_path / "programs", copy_function=shutil.copyfile)
     subprocess.run(["chmod", "-R", "u+w", tmp_path], check=True)
     scenario = tmp_path / "programs" / f"{name}.toml"
+    if name.startswith("caches/"):
+        install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", str(scenario.parent)]
+        subprocess.run([*install, "django-cacheops==7.2", "funcy==2.1"], check=True)
     if name == "spring_shop/explore":
         subprocess.run(["mvn", "-q", "-DskipTests", "package"], cwd=scenario.parent, check=True)
     assert findings_of(scenario, "--jobs=1", FIXED="0") == EXPECTED_FINDINGS[group][name]
