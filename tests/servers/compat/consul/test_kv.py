@@ -420,8 +420,12 @@ CHANGES: list[Request] = [
     ("DELETE", "/v1/kv/i/p/x", ""),
     ("DELETE", "/v1/kv/i/p/x", ""),
     ("PUT", "/v1/kv/i/l?acquire={session:0}", "held"),
+    ("PUT", "/v1/kv/i/l?acquire={session:0}", "held"),
+    txn({"Verb": "lock", "Key": "i/l", "Value": "held", "Session": "{session:0}"}),
+    ("PUT", "/v1/kv/i/l?acquire={session:0}&flags=1", "held"),
     ("PUT", "/v1/kv/i/l", "held"),
     ("PUT", "/v1/kv/i/l", "held"),
+    ("PUT", "/v1/kv/i/l?acquire={session:0}", "held"),
     ("PUT", "/v1/session/renew/{session:0}", ""),
     ("PUT", "/v1/session/destroy/{session:0}", ""),
 ]

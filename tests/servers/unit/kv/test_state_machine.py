@@ -127,7 +127,7 @@ def test_locks_are_held_by_leases(behaviour: int) -> None:
         return apply_one(machine, commit([], [Write(kind, b"lock", b"by %d" % lease, lease=lease)]))
 
     assert lock(ACQUIRE, one).numbers == [1]
-    assert lock(ACQUIRE, one).numbers == [2], "the holder can acquire the lock again"
+    assert lock(ACQUIRE, one).numbers == [1], "the holder can acquire the lock again, which changes nothing"
     assert lock(ACQUIRE, two).status == CONFLICT
     assert lock(RELEASE, two).status == CONFLICT
     assert apply_one(machine, commit([Condition(HELD_BY, b"lock", one)], [])).status == OK

@@ -496,7 +496,9 @@ class KvStateMachine:
             else:
                 before = view.get(write.key)
                 item = self._put(write, revision, before)
-                if before is not None and write.options & KEEP_EQUAL and item.same_as(before):
+                # As in Consul, the holder of a lock can acquire it again without changing its index.
+                keeps_equal = write.kind == ACQUIRE or write.options & KEEP_EQUAL
+                if before is not None and keeps_equal and item.same_as(before):
                     numbers.append(before.version)
                     continue
                 view.changed[write.key] = item
