@@ -107,8 +107,8 @@ def run(arguments: argparse.Namespace) -> int:
             output.print_json(member.fields(verdicts[member.service.name]))
     else:
         sys.stdout.write("\n".join(_table(members, SERVICES[name], verdict) for name, verdict in verdicts.items()))
-    for denial in dict.fromkeys(member.denial for member in members if member.denial):
-        sys.stderr.write(f"quorate: warning: some test requests were skipped: {printable(denial)}\n")
+    for warning in dict.fromkeys(member.warning for member in members if member.warning):
+        sys.stderr.write(f"quorate: warning: {printable(warning)}\n")
     return 1 if red else 0
 
 
@@ -120,7 +120,7 @@ def _try_clients(
     if not tried:
         return
     from quorate.cluster.inspection.client_path import ClientTarget, try_clients
-    from quorate.cluster.inspection.errors import AccessDeniedError
+    from quorate.cluster.inspection.errors import AccessDeniedError, UnavailableFeatureError
 
     targets = []
     master_password = next((one.credentials.get("password", "") for one in members if one.service.name == "redis"), "")
@@ -132,7 +132,9 @@ def _try_clients(
         targets.append(ClientTarget(service.name, member.role, address, secured, member.credentials, timeout, password))
     for member, error in zip(tried, try_clients(targets), strict=True):
         if isinstance(error, AccessDeniedError):
-            member.denial = str(error)
+            member.warning = f"some test requests were skipped: {error}"
+        elif isinstance(error, UnavailableFeatureError):
+            member.warning = str(error)
         elif error is not None:
             name = member.service.name
             verdicts[name] = verdicts[name].with_problem(member.shown, f"a test request failed: {error}")
@@ -195,8 +197,8 @@ class _Member:
         self.service = self.likely[0][0]
         self.responses = {service.name: [b""] * len(service.probes) for service in self.kinds}
         self.reason = ""
-        self.denial = ""
-        """The reason why the member did not permit a request of the client probe."""
+        self.warning = ""
+        """What the client probe could not test, or has found without counting it as a problem."""
         self.found: tuple[str, ...] = ()
         self.awaited: set[tuple[str, int]] = set()
         """The service name and the index of each probe that has not ended."""

@@ -33,7 +33,7 @@ class ClientTarget(NamedTuple):
 def try_clients(targets: Sequence[ClientTarget]) -> list[QuorateError | None]:
     """Probe each member as a client, and return one error or None for each.
 
-    An ``AccessDeniedError`` says nothing about the member's health.
+    An ``AccessDeniedError`` or an ``UnavailableFeatureError`` says nothing about the member's health.
     """
 
     async def attempt(target: ClientTarget) -> QuorateError | None:

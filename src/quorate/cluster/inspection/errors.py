@@ -15,6 +15,10 @@ class AccessDeniedError(InspectionError):
     """The service rejected the credentials, or they do not permit the request."""
 
 
+class UnavailableFeatureError(InspectionError):
+    """The settings rule out a feature that many applications do not use. The service works otherwise."""
+
+
 class NotFoundError(InspectionError):
     """The topic, group, znode or other object does not exist."""
 

@@ -56,8 +56,9 @@ def test_kafka_settings(port: int, setting: str, problem: str, tmp_path: Path) -
         kernel.spawn(["kafka", str(file)], tmp_path / "log")
         assert kernel.run(["status", "--members-only", "--wait", "30", "127.0.0.1:9092"]).returncode == 0
         done = kernel.run(["status", "127.0.0.1:9092"])
-    assert done.returncode == bool(problem)
-    assert problem in done.stdout
+    is_warning = setting.startswith("transaction.")  # Most applications use no transactions.
+    assert done.returncode == bool(problem and not is_warning)
+    assert problem in (done.stderr if is_warning else done.stdout)
     assert not list(tmp_path.glob("logs/__consumer_offsets-*"))
     assert not list(tmp_path.glob("logs/__transaction_state-*"))
     assert not kernel.failures

@@ -9,7 +9,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorate.cluster.inspection.errors import AccessDeniedError, InspectionError, NotFoundError, UnreachableError
+from quorate.cluster.inspection.errors import (
+    AccessDeniedError,
+    InspectionError,
+    NotFoundError,
+    UnavailableFeatureError,
+    UnreachableError,
+)
 from quorate.cluster.inspection.kafka import groups, topics
 from quorate.cluster.inspection.kafka.connections import Connections, RetriableError, UnsupportedApiError, check, gather
 from quorate.servers.kafka.protocol import Api, ErrorCode
@@ -22,6 +28,8 @@ class _InternalTopic(NamedTuple):
     replicas_setting: str
     min_isr_setting: str
     consequence: str
+    error: type[InspectionError] = InspectionError
+    """The error for a cluster that has too few brokers for the topic."""
 
 
 _INTERNAL_TOPICS: Final = (
@@ -33,6 +41,7 @@ _INTERNAL_TOPICS: Final = (
         "transaction.state.log.replication.factor",
         "transaction.state.log.min.isr",
         "no transaction can start",
+        UnavailableFeatureError,
     ),
 )
 
@@ -41,14 +50,14 @@ async def run(connections: Connections) -> None:
     """Reach every broker, partition leader and coordinator, and get a producer id. Raises InspectionError."""
     cluster = (await connections.metadata([]))["cluster_id"]
     await gather(_reach(connections, broker, cluster) for broker in connections.brokers)
-    denied = None
+    warning = None
     for step in (_consume, _transact, _validate_internal_topics, _produce):
         try:
             await connections.retry(partial(step, connections))
-        except AccessDeniedError as error:
-            denied = error  # Continue, because a later step may still find a problem.
-    if denied:
-        raise denied
+        except (AccessDeniedError, UnavailableFeatureError) as error:
+            warning = error  # Continue, because a later step may still find a problem.
+    if warning:
+        raise warning
 
 
 async def _reach(connections: Connections, broker: int, cluster: str) -> None:
@@ -104,7 +113,7 @@ async def _validate(connections: Connections, topic: _InternalTopic, replicas: i
     message = {"topics": [row], "validate_only": True, "timeout_ms": connections.request_timeout_ms}
     (result,) = (await connections.request_any(Api.CREATE_TOPICS, message))["topics"]
     if result["error_code"] == ErrorCode.INVALID_REPLICATION_FACTOR:
-        raise InspectionError(
+        raise topic.error(
             f"{topic.consequence}, because {topic.replicas_setting} is {replicas}. Lower it, or add brokers."
             f" The controller refuses {topic.name}: {result['error_message']}"
         )
