@@ -23,6 +23,8 @@ from quorate.explore.workload import Workload
 
 _START_PAYBACK: Final = 3
 """The factor by which the remaining work must exceed a runner's start. A new runner must also record its own runs."""
+_PROBING_ALLOWANCE: Final = 30.0
+"""The seconds that the search may look in vain for background work, beyond the time that its other work has taken."""
 
 
 class Limits(NamedTuple):
@@ -114,6 +116,8 @@ class Scheduler:
         """The present work of each busy runner."""
         self._runners: set[Runner] = set()
         self._costs: list[_Cost] = []
+        self._probed_in_vain = 0.0
+        """The seconds spent on sources that could have had the first race of a worker or a timer, but had none."""
         self._changed = asyncio.Event()
         self._may_report = False
         self._reported = 0
@@ -209,6 +213,10 @@ class Scheduler:
             return _best(first_races, runner)
         covered = self._raced.union(*(work.subjects for work in self._work.values() if isinstance(work, Source)))
         candidates = [source for source in self.sources if not source.subjects <= covered]
+        # An app may have no timers at all, and looking for them after each of its routes takes several restarts.
+        other_time = sum(cost.elapsed for cost in self._costs) - self._probed_in_vain
+        if self._probed_in_vain > other_time + _PROBING_ALLOWANCE:
+            candidates = [source for source in candidates if not source.has_faults]
         # Preparing a pair takes several runs. If most pairs give no race, begin with those of a request with itself.
         avoids_pairs = self._pair_yields[False] > self._pair_yields[True]
         return min(candidates, key=lambda source: avoids_pairs and source.is_pair, default=None)
@@ -232,6 +240,7 @@ class Scheduler:
         return next((source for source in self.sources if source.has_faults), self.sources[0])
 
     async def _prepare(self, runner: Runner, source: Source) -> None:
+        started_at = now()
         try:
             batch = await source.prepare(runner)
         except RUN_ERRORS as error:
@@ -241,6 +250,8 @@ class Scheduler:
         self._prepared_sources += 1
         if source.is_pair:
             self._pair_yields[bool(batch and batch.experiments)] += 1
+        if source.has_faults and not (batch and any(experiment.kind.is_race for experiment in batch.experiments)):
+            self._probed_in_vain += now() - started_at
         if batch:
             self.add(batch)
             self.sources.extendleft(batch.sources)

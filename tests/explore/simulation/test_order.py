@@ -29,6 +29,16 @@ def test_every_route_and_timer_gets_a_race_before_any_gets_a_second(tmp_path: Pa
     assert tested >= {"book", "change", "upgrade"}
 
 
+def test_looking_for_timers_that_do_not_exist_leaves_time_for_the_races(tmp_path: Path) -> None:
+    async def migrate(process: Process) -> None:
+        await process.get("seats")
+
+    routes = dict.fromkeys("abcdefgh", book)
+    web = Program(routes, background=migrate, start_time=15, follows_clock=False)
+    result = Simulation({"web": web}, is_recorded=True).search(tmp_path, budget=400)
+    assert sum(outcome.race for outcome in result.outcomes) > 2 * len(routes)
+
+
 def test_a_workers_own_effect_is_paused_before_the_bookkeeping_of_its_queue(tmp_path: Path) -> None:
     async def ship(process: Process) -> None:
         if await process.get("job") == "waiting":
