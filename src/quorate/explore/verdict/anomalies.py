@@ -256,7 +256,9 @@ class _Race(_Evidence):
         read, change = stale.read, stale.change
         has_same_read = any(other.point == read.point for other in self.of(change.actor))
         # With two actions, two workers may rightly run the same code for different jobs.
-        has_one_job = not self.outcome.has_competitor and read.is_background and change.is_background
+        deletes_same_row = write.command == change.command == "DELETE" and write.writes_same_data(change)
+        are_workers = read.is_background and change.is_background
+        has_one_job = are_workers and (deletes_same_row or not self.outcome.has_competitor)
         if has_same_read and (has_one_job or (read.operation.is_poll and write.point == change.point)):
             return Anomaly.DUPLICATE_JOB
         if change.is_sql and change.command == "DELETE":
