@@ -173,6 +173,17 @@ def test_the_faulty_code_is_the_function_that_reads_and_writes(read: str, write:
     assert [frame.line for frame in outcome.faulty_frames] == lines
 
 
+def test_a_server_error_after_a_deletion_is_not_blamed_on_a_cache() -> None:
+    outcome = race(
+        "A SELECT n FROM t WHERE id = 1; A redis GET user; B redis SET user; B DELETE FROM t WHERE id = 1;"
+        "A redis SET user; A SELECT m FROM t WHERE id = 1"
+    )
+    response = DataEntry(EntryKind.RESPONSE, "PUT /t", {"status": "500"})
+    events = [*(replace(each, role=None) for each in outcome.events), Event("", "", "", request="A", response=response)]
+    outcome = replace(outcome, events=events, difference=Difference((Change(ChangeKind.EXTRA, response),), ()))
+    assert marked(explain(outcome, FaultFree())) == ["A SELECT n", "B DELETE FROM", "A SELECT m"]
+
+
 def test_the_identity_follows_the_blamed_statement_and_not_the_damage() -> None:
     save = "UPDATE t SET n = 1, m = 2"
     one = race(f"A SELECT n FROM t; B UPDATE t SET n = 2; A {save}")

@@ -13,6 +13,7 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import product
 from typing import Final, NamedTuple
 
 from quorate.explore.data import NEW_ID, TIME, ChangeKind, EntryKind
@@ -122,7 +123,7 @@ class _Evidence:
 class _Race(_Evidence):
     def explain(self) -> _Explanation:
         found = self._deadlock() or self._refused_lock() or self._stale_cache() or self._early_job()
-        found = found or self._stale_write() or self._cycle()
+        found = found or self._error_after_deletion() or self._stale_write() or self._cycle()
         if found is None:  # Many pauses show the same unknown bug, so the pause must not identify it.
             scope = " and ".join(self.outcome.routes) or (self.fault.point.app if self.fault else "")
             return _Explanation(Anomaly.RACE, [(self.fault, Role.PAUSED)], None, scope)
@@ -155,6 +156,23 @@ class _Race(_Evidence):
                 changes = (other for other in self.history if other.actor != query.actor and query.can_see(other))
                 marks = [(query, Role.FAILED_LOCK), (next(changes, None), Role.CHANGE)]
                 return _Explanation(Anomaly.WRITE_CONFLICT, marks, query.point, "refused")
+        return None
+
+    def _error_after_deletion(self) -> _Explanation | None:
+        """If the only damage is a server error, look for a row that its request has found, and the other deleted."""
+        if self._damage:
+            return None
+        events = self.outcome.events
+        failed = {end.request for end in events if end.response and int(end.response.fields["status"]) >= 500}
+        deletions = [access for access in self.history if access.command == "DELETE" and access.has_changed]
+        for read, deletion in product(self.history, deletions):
+            is_overtaken = read.actor != deletion.actor and read.at < deletion.visible_at
+            if read.actor in failed and is_overtaken and read.has_found_row_of(deletion):
+                later = [access for access in self.of(read.actor) if access.at > max(read.at, deletion.at)]
+                errors = [(one, Role.FAILED_WRITE) for one in later if one.writes and self._error_of(one)]
+                uses = [(one, _role_after_deletion(one)) for one in later if one.conflicts_with(deletion)]
+                if last := errors[:1] or uses[-1:]:
+                    return self._deleted_row(read, deletion, [*last, (read, Role.READ), (deletion, Role.DELETE)])
         return None
 
     # ---- A read that is out of date
@@ -352,6 +370,10 @@ class _Race(_Evidence):
         alike = (own for own, _ in before if (own.writes if is_half_done else own.point.names == first.point.names))
         earliest = next(alike)
         return _Explanation(anomaly, marks, earliest.point, "cycle")
+
+
+def _role_after_deletion(use: Access) -> Role:
+    return Role.FAILED_WRITE if use.writes else Role.SECOND_ACCESS
 
 
 def _is_cache_write(access: Access) -> bool:
