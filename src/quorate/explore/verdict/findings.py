@@ -49,7 +49,7 @@ class Event:
 
     @property
     def frames(self) -> Sequence[Frame]:
-        site = self.site or (self.operation and self.operation.site)
+        site = self.operation.site if self.operation else self.site  # A report's events have only the masked site.
         return site.frames if site else ()
 
 
