@@ -176,7 +176,7 @@ def test_the_faulty_code_is_the_function_that_reads_and_writes(read: str, write:
 def test_a_server_error_after_a_deletion_is_not_blamed_on_a_cache() -> None:
     outcome = race(
         "A SELECT n FROM t WHERE id = 1; A redis GET user; B redis SET user; B DELETE FROM t WHERE id = 1;"
-        "A redis SET user; A SELECT m FROM t WHERE id = 1"
+        "A redis SET user; A SELECT m FROM t WHERE id = 1; A SELECT debug FROM t"
     )
     response = DataEntry(EntryKind.RESPONSE, "PUT /t", {"status": "500"})
     events = [*(replace(each, role=None) for each in outcome.events), Event("", "", "", request="A", response=response)]

@@ -114,6 +114,18 @@ def test_a_write_may_or_may_not_show_a_concurrent_one(edit: str, pin: str, has_w
     assert bool(signature(checker, notes(edit=edit, pin=pin))) == is_wrong
 
 
+def test_a_value_that_one_order_omits_is_not_personal() -> None:
+    def result(*shown: tuple[str, str]) -> Observation:
+        actions = [
+            answered(200, **({"of.text": text} if text else {"of": "[]"}))._replace(name=name) for name, text in shown
+        ]
+        return Observation(actions, [row("notes", id=1, changes=len(shown))])
+
+    runs = [result(("edit", ""), ("reply", "new")), result(("reply", "old"), ("edit", "new"))]
+    checker = trained(result().data, runs, is_race=True)
+    assert signature(checker, result(("edit", "new"), ("reply", "new"))) is None
+
+
 def test_two_callers_must_not_get_the_same_generated_id() -> None:
     a, b, c, d = (answered(200, id=value) for value in (A, B, C, D))
     checker = trained([], [counted(2, a, b), counted(2, c, d)], is_race=True)

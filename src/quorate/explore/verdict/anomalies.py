@@ -169,10 +169,13 @@ class _Race(_Evidence):
             is_overtaken = read.actor != deletion.actor and read.at < deletion.visible_at
             if read.actor in failed and is_overtaken and read.has_found_row_of(deletion):
                 later = [access for access in self.of(read.actor) if access.at > max(read.at, deletion.at)]
-                errors = [(one, Role.FAILED_WRITE) for one in later if one.writes and self._error_of(one)]
-                uses = [(one, _role_after_deletion(one)) for one in later if one.conflicts_with(deletion)]
-                if last := errors[:1] or uses[-1:]:
-                    return self._deleted_row(read, deletion, [*last, (read, Role.READ), (deletion, Role.DELETE)])
+                misses = [one for one in later if one.writes_same_data(deletion) and not one.has_changed]
+                failures = [one for one in later if one.writes and self._error_of(one)] or misses
+                # An error page may query the table too, so a query must name the row.
+                queries = [one for one in later if one.has_found_row_of(deletion)]
+                if failures or queries:
+                    use = (failures[0], Role.FAILED_WRITE) if failures else (queries[-1], Role.SECOND_ACCESS)
+                    return self._deleted_row(read, deletion, [use, (read, Role.READ), (deletion, Role.DELETE)])
         return None
 
     # ---- A read that is out of date
@@ -370,10 +373,6 @@ class _Race(_Evidence):
         alike = (own for own, _ in before if (own.writes if is_half_done else own.point.names == first.point.names))
         earliest = next(alike)
         return _Explanation(anomaly, marks, earliest.point, "cycle")
-
-
-def _role_after_deletion(use: Access) -> Role:
-    return Role.FAILED_WRITE if use.writes else Role.SECOND_ACCESS
 
 
 def _is_cache_write(access: Access) -> bool:

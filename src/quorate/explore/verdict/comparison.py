@@ -227,13 +227,16 @@ class Checker:
         return all(value == "[]" for _, value in fields.items() - usual)  # A deletion may have emptied a list.
 
     def _has_distinct_responses(self, observation: Observation, serial: Observation) -> bool:
-        """Return False if two callers get the same value, such as an invoice number, which no serial order does."""
-        usual = {name for run in self._alike(serial) for name in self._common_fields(run)}
-        return self._common_fields(observation) <= usual
+        """Return False if two callers get one value, such as an invoice number, of which each always gets its own."""
+        orders = [serial, *self._alike(serial)]
+        personal = set.intersection(*(self._shared_fields(run, are_equal=False) for run in orders))
+        return personal.isdisjoint(self._shared_fields(observation, are_equal=True))
 
-    def _common_fields(self, run: Observation) -> set[str]:
-        shapes = [self._shape(action).items() for action in run.actions]
-        return {name for one, other in combinations(shapes, 2) for name, _ in one & other}
+    def _shared_fields(self, run: Observation, *, are_equal: bool) -> set[str]:
+        """Return the fields that two responses of a run both have, with either equal or different values."""
+        pairs = combinations(map(self._shape, run.actions), 2)
+        fields = [(name, one[name] == other[name]) for one, other in pairs for name in one.keys() & other.keys()]
+        return {name for name, is_equal in fields if is_equal == are_equal}
 
     def _is_reader(self, action: ActionResult) -> bool:
         """Return whether an action writes nothing but a cache when it runs first.

@@ -78,7 +78,7 @@ class Access:
         return is_same_service and not self.reads.isdisjoint(write.writes) and not self._uses_other_rows(write)
 
     def has_found_row_of(self, write: "Access") -> bool:
-        """Return whether this query is known to have found a row that a write names, as opposed to only its table."""
+        """Return whether this query names or has returned a row that a write names, as opposed to only its table."""
         for table in self.reads & write.writes:
             for row in (self._conditions, *self._rows):
                 found = {name.removeprefix(f"{table}_"): value for name, value in row.items()}  # SQLAlchemy's labels
