@@ -176,12 +176,18 @@ def test_the_faulty_code_is_the_function_that_reads_and_writes(read: str, write:
 def test_a_server_error_after_a_deletion_is_not_blamed_on_a_cache() -> None:
     outcome = race(
         "A SELECT n FROM t WHERE id = 1; A redis GET user; B redis SET user; B DELETE FROM t WHERE id = 1;"
-        "A redis SET user; A SELECT m FROM t WHERE id = 1; A SELECT debug FROM t"
+        "A redis SET user; A SELECT m FROM t JOIN u ON true WHERE t.id = 1; A SELECT debug FROM t"
     )
+    for each in outcome.events[-2:]:
+        assert each.operation
+        assert each.operation.request.capture
+        each.operation.request.capture.executions[0].tag = b"SELECT 0"
     response = DataEntry(EntryKind.RESPONSE, "PUT /t", {"status": "500"})
     events = [*(replace(each, role=None) for each in outcome.events), Event("", "", "", request="A", response=response)]
     outcome = replace(outcome, events=events, difference=Difference((Change(ChangeKind.EXTRA, response),), ()))
-    assert marked(explain(outcome, FaultFree())) == ["A SELECT n", "B DELETE FROM", "A SELECT m"]
+    outcome = explain(outcome, FaultFree())
+    assert marked(outcome) == ["A SELECT n", "B DELETE FROM", "A SELECT m"]
+    assert outcome.events[-3].role is Role.MISS
 
 
 def test_the_identity_follows_the_blamed_statement_and_not_the_damage() -> None:

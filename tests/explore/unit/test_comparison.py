@@ -126,6 +126,13 @@ def test_a_value_that_one_order_omits_is_not_personal() -> None:
     assert signature(checker, result(("edit", "new"), ("reply", "new"))) is None
 
 
+def test_a_rejection_with_status_200_is_a_failure_although_it_writes_a_log() -> None:
+    added, rejected = answered(200, code="200", msg="ok"), answered(200, code="500", msg="the name exists")
+    checker = trained([], [counted(1, added), counted(1, added, rejected)], is_race=True)
+    assert signature(checker, counted(1, added, answered(200, code="500", msg="the key exists"))) is None
+    assert "success of add and add" in str(signature(checker, counted(1, added, added)))
+
+
 def test_two_callers_must_not_get_the_same_generated_id() -> None:
     a, b, c, d = (answered(200, id=value) for value in (A, B, C, D))
     checker = trained([], [counted(2, a, b), counted(2, c, d)], is_race=True)

@@ -167,15 +167,14 @@ class _Race(_Evidence):
         deletions = [access for access in self.history if access.command == "DELETE" and access.has_changed]
         for read, deletion in product(self.history, deletions):
             is_overtaken = read.actor != deletion.actor and read.at < deletion.visible_at
-            if read.actor in failed and is_overtaken and read.has_found_row_of(deletion):
+            if read.actor in failed and is_overtaken and read.names_row_of(deletion):
                 later = [access for access in self.of(read.actor) if access.at > max(read.at, deletion.at)]
-                misses = [one for one in later if one.writes_same_data(deletion) and not one.has_changed]
-                failures = [one for one in later if one.writes and self._error_of(one)] or misses
-                # An error page may query the table too, so a query must name the row.
-                queries = [one for one in later if one.has_found_row_of(deletion)]
-                if failures or queries:
-                    use = (failures[0], Role.FAILED_WRITE) if failures else (queries[-1], Role.SECOND_ACCESS)
-                    return self._deleted_row(read, deletion, [use, (read, Role.READ), (deletion, Role.DELETE)])
+                errors = [one for one in later if one.writes and self._error_of(one)]
+                # The request has given up after its last miss. An error page may query the table too, but not the row.
+                misses = [one for one in later if one.has_missed_row_of(deletion)]
+                if use := next(iter(errors or misses[-1:]), None):
+                    role = Role.FAILED_WRITE if use.writes else Role.MISS
+                    return self._deleted_row(read, deletion, [(use, role), (read, Role.READ), (deletion, Role.DELETE)])
         return None
 
     # ---- A read that is out of date
@@ -250,7 +249,7 @@ class _Race(_Evidence):
         is_damaged = self.is_damaged(change.point)
         reverted = [each.entry.resource for each in self.changes if each.kind is ChangeKind.STALE]
         is_reverted = bool(overwrite) and _names_any(change.point, reverted)
-        is_same_row = read.has_found_row_of(change)
+        is_same_row = read.names_row_of(change)
         evidence = (has_error, is_query, is_reverted, is_damaged, bool(overwrite), has_other_result, is_same_row)
         return *evidence, read.at, -change.at
 
@@ -358,7 +357,7 @@ class _Race(_Evidence):
         if not before or not after:
             return None
         first, other = max(
-            before, key=lambda pair: (self.is_damaged(pair[0].point), pair[0].has_found_row_of(pair[1]), pair[0].at)
+            before, key=lambda pair: (self.is_damaged(pair[0].point), pair[0].names_row_of(pair[1]), pair[0].at)
         )
         second, _ = max(after, key=lambda pair: (self._harm(pair[0])[:2], pair[1] is other, -pair[0].at))
         marks = [(second, Role.SECOND_ACCESS), (first, Role.FIRST_ACCESS), (other, Role.ACCESS_BETWEEN)]

@@ -69,6 +69,7 @@ class Role(Enum):
     DELETE = "{actor} deletes that data."
     STALE_WRITE = "{actor} writes, although what it has read is out of date."
     FAILED_WRITE = "{actor} writes, and fails because of the other change."
+    MISS = "{actor} looks for the data again, finds nothing, and then fails."
     FAILED_LOCK = "{actor} tries to lock the data, and fails because of the other change."
     FIRST_ACCESS = "{actor} begins to use the data."
     ACCESS_BETWEEN = "{actor} uses the same data in between."

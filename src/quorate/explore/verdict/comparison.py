@@ -178,7 +178,10 @@ class Checker:
             return False
         if action.status >= 400:
             return True
-        writing = [other for other in successes if other.has_written and not self._is_reader(action)]
+        # A rejected request may write a log entry too, but its status fields differ from those of the action alone.
+        alone = [self._status_of(first) for first in self._firsts(action)]
+        accepted = [other for other in successes if not alone or self._status_of(other) in alone]
+        writing = [other for other in accepted if other.has_written and not self._is_reader(action)]
         shape = self._shape(action)
         if not shape and action.status < 300 and action.status in [other.status for other in successes]:
             # Spring MVC sends an empty response if it mistakes a lost database connection for a lost client. Clients
@@ -195,6 +198,13 @@ class Checker:
             return not status and self._has_new_field(shape, successes)
         # When the application swallows an injected error, its status fields report success, but other values differ.
         return (self.is_race or not status) and not shared <= set(shape.items())
+
+    def _status_of(self, action: ActionResult) -> dict[str, str]:
+        return {name: value for name, value in self._shape(action).items() if name in STATUS_FIELDS}
+
+    def _firsts(self, action: ActionResult) -> list[ActionResult]:
+        """Return the results of an action in the serial runs that begin with it."""
+        return [first for run in self.serial_runs for first in run.actions[:1] if first.name == action.name]
 
     def _has_new_field(self, shape: Mapping[str, str], successes: Sequence[ActionResult]) -> bool:
         """Return whether a body has a field, such as ``error``, that no successful response has."""
@@ -245,8 +255,7 @@ class Checker:
         """
         if any(read.name == action.name for run in self.serial_runs for read in run.later_reads):
             return True
-        firsts = [run.actions[0] for run in self.serial_runs if run.actions]
-        return any(first.name == action.name and not first.has_written for first in firsts)
+        return any(not first.has_written for first in self._firsts(action))
 
     def _response(self, action: ActionResult | None) -> DataEntry | None:
         return self.noise.mask(action.response) if action and action.response else None

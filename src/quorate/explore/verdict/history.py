@@ -77,14 +77,19 @@ class Access:
         is_same_service = self.point.service == write.point.service
         return is_same_service and not self.reads.isdisjoint(write.writes) and not self._uses_other_rows(write)
 
-    def has_found_row_of(self, write: "Access") -> bool:
-        """Return whether this query names or has returned a row that a write names, as opposed to only its table."""
+    def names_row_of(self, write: "Access") -> bool:
+        """Return whether this query names or has returned the row of a write, as opposed to only its table."""
         for table in self.reads & write.writes:
             for row in (self._conditions, *self._rows):
                 found = {name.removeprefix(f"{table}_"): value for name, value in row.items()}  # SQLAlchemy's labels
                 if write._conditions and write._conditions.items() <= found.items():
                     return True
         return False
+
+    def has_missed_row_of(self, deletion: "Access") -> bool:
+        """Return whether this statement has asked for the values that identify a deleted row, and has found nothing."""
+        is_empty = self.is_sql and not self.has_changed
+        return is_empty and self.conflicts_with(deletion) and set(deletion._conditions.values()) <= self._values
 
     def writes_same_data(self, other: "Access") -> bool:
         is_same_service = self.point.service == other.point.service
@@ -102,6 +107,12 @@ class Access:
     def _executions(self) -> Sequence[Execution]:
         capture = self.operation.request.capture
         return capture.executions if capture else ()
+
+    @cached_property
+    def _values(self) -> set[str | bytes]:
+        with suppress(*MALFORMED):
+            return {value for one in self._executions for value in split_values(self.point.service, one)[1]}
+        return set()
 
     @cached_property
     def _rows(self) -> list[dict[str, str | bytes]]:
