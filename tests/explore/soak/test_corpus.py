@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.explore.support.scenarios import EXPECTED_FINDINGS, explore, findings_of
+from tests.explore.support.scenarios import EXPECTED_FINDINGS, PACKAGES, explore, findings_of
 from tests.support.processes import ROOT
 
 CORPUS = ROOT.parent / "shared/corpus"
@@ -23,13 +23,15 @@ def test_the_findings_are_those_of_the_table(tmp_path: Path, group: str, name: s
     shutil.copytree(PROGRAMS[group, name], tmp_path / "programs", copy_function=shutil.copyfile)
     subprocess.run(["chmod", "-R", "u+w", tmp_path], check=True)
     scenario = tmp_path / "programs" / f"{name}.toml"
+    packages = PACKAGES
     if name.startswith("caches/"):
-        install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", str(scenario.parent)]
+        packages = str(tmp_path / "site-packages")
+        install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", packages]
         subprocess.run([*install, "django-cacheops==7.2", "funcy==2.1"], check=True)
     if name == "spring_shop/explore":
         subprocess.run(["mvn", "-q", "-DskipTests", "package"], cwd=scenario.parent, check=True)
-    assert findings_of(scenario, "--jobs=1", FIXED="0") == EXPECTED_FINDINGS[group][name]
+    assert findings_of(scenario, "--jobs=1", FIXED="0", PYTHONPATH=packages) == EXPECTED_FINDINGS[group][name]
     if name == "spring_shop/explore":  # Its twin still has Spring's empty response after a failed write.
         assert [row.partition(",")[0] for row in findings_of(scenario, "--jobs=1", FIXED="1")] == ["empty_success"]
     else:
-        explore(scenario, 0, "--jobs=1", FIXED="1")
+        explore(scenario, 0, "--jobs=1", FIXED="1", PYTHONPATH=packages)
