@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.explore.support.scenarios import EXPECTED_FINDINGS, PACKAGES, explore, findings_of
-from tests.support.processes import ROOT
+from tests.explore.support.scenarios import EXPECTED_FINDINGS, explore, findings_of
+from tests.support.processes import PACKAGES, ROOT
 
 CORPUS = ROOT.parent / "shared/corpus"
 PROGRAMS = {("corpus", name): CORPUS for name in EXPECTED_FINDINGS["corpus"]}

@@ -117,7 +117,8 @@ def test_a_write_may_or_may_not_show_a_concurrent_one(edit: str, pin: str, has_w
 def test_a_value_that_one_order_omits_is_not_personal() -> None:
     def result(*shown: tuple[str, str]) -> Observation:
         actions = [
-            answered(200, **({"of.text": text} if text else {"of": "[]"}))._replace(name=name) for name, text in shown
+            answered(200, has_written=True, **({"of.text": text} if text else {"of": "[]"}))._replace(name=name)
+            for name, text in shown
         ]
         return Observation(actions, [row("notes", id=1, changes=len(shown))])
 
