@@ -159,7 +159,7 @@ class _Race(_Evidence):
         return None
 
     def _error_after_deletion(self) -> _Explanation | None:
-        """If the only damage is a server error, look for a row that its request has found, and the other deleted."""
+        """If the only damage is a server error, look for a row that was deleted after the request had read it."""
         if self._damage:
             return None
         events = self.outcome.events

@@ -237,7 +237,7 @@ class Checker:
         return all(value == "[]" for _, value in fields.items() - usual)  # A deletion may have emptied a list.
 
     def _has_distinct_responses(self, observation: Observation, serial: Observation) -> bool:
-        """Return False if two callers get one value, such as an invoice number, of which each always gets its own."""
+        """Return False if two callers get the same value, such as an invoice number, that differs in every order."""
         orders = [serial, *self._alike(serial)]
         personal = set.intersection(*(self._shared_fields(run, are_equal=False) for run in orders))
         return personal.isdisjoint(self._shared_fields(observation, are_equal=True))
