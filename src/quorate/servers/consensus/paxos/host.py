@@ -142,10 +142,13 @@ class HostSettings:
         overrides = {name: address for name, address in listed.addresses.items() if name != DIRECTORY}
         return PaxosMember(member.sid, member.addresses | overrides, member.journal, member.rules)
 
-    def follow(self, member: PaxosMember) -> None:
-        """Let the addresses that a member announces replace its listed ones, which may be outdated."""
-        if member.sid in self._overrides:
-            self._overrides[member.sid] = member
+    def follow(self, member: PaxosMember) -> bool:
+        """Let the addresses that a member announces replace its listed ones, and return whether those were outdated."""
+        if member.sid not in self._overrides:
+            return False
+        was_outdated = self.resolve(member).addresses != member.addresses
+        self._overrides[member.sid] = member
+        return was_outdated
 
     def announcement(self, journal: int) -> PaxosMember:
         """Return what this member says about itself, if its journal has the id ``journal``."""
@@ -582,7 +585,8 @@ class Host(Driver):
         member = members.unpack_announcement(body, sid)
         if member.rules != self.settings.rules:
             raise RemoteProtocolError(f"{self.name_of(sid)} has {member.rules}, expected {self.settings.rules}")
-        self.settings.follow(member)
+        if self.settings.follow(member):
+            self.role_changed()
         self.group.peer.announce(member)
         self.schedule()
 
