@@ -73,8 +73,8 @@ EXTENSIONS = {
     "BrokerHeartbeatResponse": ("metadata_offset i64 #100 =-1", "cluster_time_ms i64 #101 =-1", "conflict bytes #102"),
     "FetchRequest": ("metadata_positions bytes 12+ #100",),
     "FetchSnapshotRequest": ("metadata_positions bytes #100",),
-    "PartitionChangeRecord": ("accepted_epoch i32 #100 =-1", "crashed_elr [i32] #101", "former_isr [i32] #102"),
-    "PartitionRecord": ("accepted_epoch i32 #100 =-1", "crashed_elr [i32] #101", "former_isr [i32] #102"),
+    "PartitionChangeRecord": ("accepted_epoch i32 #100 =-1", "possible_loss i8 #103 =-1"),
+    "PartitionRecord": ("accepted_epoch i32 #100 =-1", "possible_loss bool #103"),
 }
 """The tagged fields that Quorate appends to Kafka's messages."""
 EXTENSIONS_NOTE = (

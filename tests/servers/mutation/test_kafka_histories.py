@@ -9,7 +9,6 @@ from functools import partial
 import pytest
 from tests.servers.mutation.bugs import Patch, patched
 from tests.servers.unit.kafka import test_histories as directed
-from tests.servers.unit.kafka import test_outages as outages
 from tests.servers.unit.kafka.quorum import test_initial_state as imports
 from tests.servers.unit.kafka.quorum import test_voters as voters
 
@@ -17,7 +16,6 @@ from quorate.servers.consensus.paxos.host import Host
 from quorate.servers.consensus.terms import TermHistory
 from quorate.servers.kafka.log.directory import LogDirectory
 from quorate.servers.kafka.log.files.health import LogHealth
-from quorate.servers.kafka.metadata.partition_state import PartitionState
 from quorate.servers.kafka.metadata.position import MetadataPosition
 from quorate.servers.kafka.quorum import member, voter_changes
 from quorate.servers.kafka.quorum.host import ControllerHost
@@ -47,11 +45,6 @@ BUGS: dict[str, tuple[Patch, Callable[[], None], str]] = {
         Patch(MetadataPosition, "is_in", lambda self, history, image: self.offset <= image.offset),
         partial(directed.test_broker_stops_under_a_restored_controller, grown=True, restarts=False),
         "the partition is gone",
-    ),
-    "leader-commits-without-confirming-its-isr": (
-        Patch(PartitionState, "fallbacks", ()),
-        outages.test_replica_that_has_missed_a_record_does_not_lead,
-        "without the last record",
     ),
     "position-not-synced": (
         Patch(LogDirectory, "sync_position", lambda self: None),

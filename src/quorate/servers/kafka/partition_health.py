@@ -19,16 +19,24 @@ _WRITE_DELAY_MAX: Final = 10 * SECOND
 
 A client cannot probe for a slow disk, because every Kafka write has a side effect.
 """
+_ACCEPT_LOSS: Final = (
+    "`kafka-leader-election --bootstrap-server HOST:PORT --election-type unclean --all-topic-partitions`"
+)
+_POSSIBLE_LOSS: Final = (
+    "Their leader had lost its log, and the most complete replica has taken over. The log of the former leader names"
+    f" them. Check that the newest records are there, and then accept the risk with {_ACCEPT_LOSS}"
+)
 
 
 def partition_problems(image: MetadataImage, topics: TopicConfigs) -> list[str]:
-    """Describe the partitions that refuse writes, and the replicas that are out of sync on any broker."""
-    offline = refusing = 0
+    """Describe the partitions that refuse writes or may have lost records, and the replicas that are out of sync."""
+    offline = refusing = possible_losses = 0
     behind: Counter[int] = Counter()
     missing: set[int] = set()
     for topic in image.topics.values():
         min_isr = topics.of(topic.name).replication.min_insync_replicas
         for state in topic.partitions:
+            possible_losses += state.possible_loss
             if state.leader == NO_LEADER:
                 offline += 1
                 missing.update(state.replicas)
@@ -41,6 +49,7 @@ def partition_problems(image: MetadataImage, topics: TopicConfigs) -> list[str]:
     counts = [
         (offline, "without a leader", _remedy(image, missing)),
         (refusing, "below min.insync.replicas", _remedy(image, missing)),
+        (possible_losses, "that may have lost records", _POSSIBLE_LOSS),
     ]
     for broker, count in sorted(behind.items()):
         remedy = f"{_remedy(image, [broker])}. Stop no other broker meanwhile"
@@ -68,7 +77,7 @@ def log_problems(config: ServerConfig, replicas: ReplicaManager, coordinators: C
         problems.append(
             f"partitions that are offline because broker {node} has lost records: {lost}. Its log names them."
             " Check its volumes and log.dirs, and start all brokers. If the records are gone for good, accept that with"
-            " `kafka-leader-election --bootstrap-server HOST:PORT --election-type unclean --all-topic-partitions`"
+            f" {_ACCEPT_LOSS}"
         )
     if waiting := len(offline) - lost:
         problems.append(

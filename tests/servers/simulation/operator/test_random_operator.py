@@ -29,6 +29,7 @@ SEQUENCES = [
     pytest.param("slow-kafka", "replace", marks=pytest.mark.soak),
     ("zookeeper-standalone", "edit; start 3; start 2; repair"),
     ("kafka-defaults", "outage; wipe 3; repair"),
+    ("kafka-defaults", "stop 2; stop 3; write; unmount 1; boot; repair"),
     ("kafka-static", "rewind 3; start 3; write; repair"),
     ("store", "rewind 3; start 3; write; repair"),
     ("roles-static", "move 2; start 2; repair"),

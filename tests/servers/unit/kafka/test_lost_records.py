@@ -23,6 +23,7 @@ from quorate.servers.kafka.protocol import Api, ErrorCode
 pytestmark = pytest.mark.slow
 
 COMMAND = "`kafka-leader-election "
+POSSIBLE_LOSS = "partitions that may have lost records: 1."
 
 
 def problems(nodes: Nodes) -> str:
@@ -164,7 +165,8 @@ def test_loss_of_every_in_sync_disk_must_be_accepted(replicas: list[int], replac
         nodes.mount(node, {})
     restart(nodes, *replicas)
     nodes.advance(10)
-    assert (write(nodes), COMMAND in problems(nodes)) == (ErrorCode.NOT_LEADER_OR_FOLLOWER, True)
+    # A replica that has not lost its log leads, although it lags.
+    assert (read_records(nodes), POSSIBLE_LOSS in problems(nodes)) == (kept, True)
     assert not any(node.problem for node in nodes.nodes.values())
     accept_losses(nodes)
     assert (read_records(nodes), write(nodes), problems(nodes)) == (kept, ErrorCode.NONE, "")
@@ -175,7 +177,7 @@ def test_checkpoint_does_not_prove_that_a_follower_is_complete() -> None:
     nodes.files(2).discard("t-0")
     restart(nodes, 2, 3)
     nodes.advance(10)
-    assert (write(nodes), COMMAND in problems(nodes)) == (ErrorCode.NOT_LEADER_OR_FOLLOWER, True)
+    assert POSSIBLE_LOSS in problems(nodes)
 
 
 def set_min_isr(nodes: Nodes, count: int) -> None:
@@ -200,7 +202,7 @@ def test_raised_min_insync_replicas_does_not_prove_that_a_follower_is_complete(a
     nodes.network.heal()
     restart(nodes, 2)
     nodes.advance(40)
-    assert (write(nodes), COMMAND in problems(nodes)) == (ErrorCode.NOT_LEADER_OR_FOLLOWER, True)
+    assert POSSIBLE_LOSS in problems(nodes)
 
 
 @pytest.mark.parametrize("replaced", [2, 3, 4])
@@ -215,23 +217,27 @@ def test_crash_of_all_in_sync_replicas_with_one_lost_disk_needs_no_operator(repl
     assert (read_records(nodes), problems(nodes)) == (RECORDS, "")
 
 
-def test_loss_of_fewer_disks_than_min_insync_replicas_needs_no_operator() -> None:
+def test_loss_of_fewer_disks_than_min_insync_replicas_loses_no_record() -> None:
     nodes = with_a_lagging_follower([2, 3, 4], 2)
     nodes.mount(2, {})
     restart(nodes, 2, 3, 4)
     nodes.advance(10)
-    assert (read_records(nodes), problems(nodes)) == ([*RECORDS, "new"], "")
+    assert (read_records(nodes), POSSIBLE_LOSS in problems(nodes)) == ([*RECORDS, "new"], True)
 
 
-def test_forgotten_volume_of_the_last_in_sync_replica_loses_nothing() -> None:
+def test_forgotten_volume_of_the_last_in_sync_replica_is_reported_and_keeps_its_records_aside() -> None:
     nodes = with_a_lagging_follower([2, 3], 1)
     volume = nodes.copy_volume(2)
     nodes.mount(2, {})
     restart(nodes, 2, 3)
+    nodes.advance(10)
     nodes.stop(2)
     nodes.mount(2, volume)
     restart(nodes, 2)
-    assert (read_records(nodes), problems(nodes)) == ([*RECORDS, "new"], "")
+    nodes.advance(10)
+    assert (read_records(nodes), POSSIBLE_LOSS in problems(nodes)) == (RECORDS, True)
+    files = nodes.files(2).files
+    assert any(b"new" in file.data for name, file in files.items() if name.endswith(DAMAGED))
 
 
 def test_one_command_elects_a_replica_and_accepts_its_loss_but_no_later_one() -> None:

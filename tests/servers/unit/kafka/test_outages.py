@@ -3,13 +3,13 @@
 import itertools
 
 import pytest
-from tests.servers.unit.kafka.client_requests import create
+from tests.servers.unit.kafka.client_requests import batch, create, produce
 from tests.servers.unit.kafka.cluster_operations import (
     RECORDS,
+    accept_losses,
     alter_config,
     create_filled_topic,
     folders,
-    log_of,
     partition_state,
     read_records,
     rejoin_broker,
@@ -30,7 +30,7 @@ from tests.servers.unit.kafka.test_lost_records import problems
 from tests.support.kafka_nodes import CLUSTER_ID, Client, Nodes
 
 from quorate.common.disk import Write
-from quorate.servers.kafka.log.file_names import HIGH_WATERMARKS, LOG, path_of
+from quorate.servers.kafka.log.file_names import CLEAN_SHUTDOWN, HIGH_WATERMARKS, LOG, path_of
 from quorate.servers.kafka.metadata.image import NO_LEADER, TOPIC
 from quorate.servers.kafka.storage_format import FormatPlan
 
@@ -86,11 +86,41 @@ def with_a_stopped_follower() -> Nodes:
     return nodes
 
 
-def test_replica_that_has_missed_no_record_replaces_a_leader_that_never_returns() -> None:
+@pytest.mark.parametrize("absent", ALL)
+def test_crash_of_all_nodes_does_not_wait_for_one_that_never_returns(absent: int) -> None:
+    nodes = start_cluster()
+    assignments = {"a": [1, 2, 3], "b": [2, 3, 1], "c": [3, 1, 2]}
+    for name, replicas in assignments.items():
+        create_filled_topic(nodes, replicas, name)
+    kill_all(nodes)
+    restart(nodes, *(node for node in ALL if node != absent))
+    nodes.advance(10)
+    assert [read_records(nodes, name) for name in assignments] == [RECORDS] * 3
+
+
+def test_first_write_after_a_broker_has_stopped_needs_no_controller() -> None:
     nodes = with_a_stopped_follower()
-    nodes.kill(2)
-    restart(nodes, 3)
-    assert read_records(nodes) == RECORDS
+    nodes.kill(1)
+    assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] == 0
+
+
+def test_backup_over_a_stopped_follower_does_not_truncate_the_eligible_replicas() -> None:
+    nodes = start_cluster(1, brokers=3)
+    create_filled_topic(nodes, [2, 3, 4], configs={"min.insync.replicas": "2"})
+    nodes.stop(4)
+    backup = nodes.copy_volume(4)
+    restart(nodes, 4)
+    write(nodes, "new")
+    for node in (4, 3, 2):
+        nodes.stop(node)
+    # As `cp -a` does, the restore leaves the marker of the latest clean shutdown.
+    marker = nodes.files(4).files[CLEAN_SHUTDOWN]
+    nodes.mount(4, backup)
+    nodes.files(4).files[CLEAN_SHUTDOWN] = marker
+    run(nodes, 4)
+    nodes.advance(10)
+    run(nodes, 3, 2)
+    assert_served(nodes)
 
 
 def test_replica_that_has_missed_a_record_does_not_lead() -> None:
@@ -99,30 +129,6 @@ def test_replica_that_has_missed_a_record_does_not_lead() -> None:
     nodes.kill(2)
     restart(nodes, 3)
     assert partition_state(nodes).leader == NO_LEADER, "a replica without the last record leads"
-
-
-def test_replica_that_repairs_its_log_no_longer_counts_as_complete() -> None:
-    nodes = with_a_stopped_follower()
-    nodes.files(3).remove(path_of("t-0", 1, LOG))
-    nodes.network.block(nodes.machines[2], nodes.machines[3])
-    restart(nodes, 3)
-    nodes.kill(2)
-    nodes.advance(15)
-    assert partition_state(nodes).leader == NO_LEADER
-
-
-def test_lost_leader_does_not_wait_for_a_replica_that_was_out_of_sync() -> None:
-    nodes = start_cluster(1, brokers=3)
-    create_filled_topic(nodes, [2, 3, 4])
-    nodes.stop(4)
-    write(nodes, "new")
-    for node in (3, 2):
-        nodes.kill(node)
-        nodes.advance(15)
-    nodes.mount(2, {})
-    restart(nodes, 2, 3)
-    nodes.advance(15)
-    assert read_records(nodes) == EVERYTHING
 
 
 @pytest.mark.parametrize("is_controller", [True, False])
@@ -171,25 +177,31 @@ def test_backup_of_a_folder_on_a_new_disk_does_not_truncate_the_intact_replica()
     nodes.stop(3)
     crash(nodes, 2)
     put_folder(nodes, 2, backup)
-    run(nodes, 2)
-    nodes.advance(10)
-    run(nodes, 3)
+    run(nodes, 2, 3)
     assert_served(nodes)
 
 
-@pytest.mark.parametrize("order", [(3, 2), (2, 3)], ids=str)
-def test_lost_leader_needs_only_one_complete_replica(order: tuple[int, int]) -> None:
+@pytest.mark.parametrize("order", [(3, 4), (4, 3)], ids=str)
+def test_lost_leader_waits_for_all_replicas_and_the_most_complete_one_leads(order: tuple[int, int]) -> None:
     nodes = start_cluster(1, brokers=3)
     create_filled_topic(nodes, [2, 3, 4])
+    nodes.stop(order[0])
     write(nodes, "new")
-    nodes.stop(4)
-    nodes.stop(3)
+    nodes.stop(order[1])
     crash(nodes, 2)
     nodes.mount(2, {})
-    for node in order:
-        run(nodes, node)
+    run(nodes, 2, order[0])
     nodes.advance(60)
+    assert "offline because broker 2 has lost records" in problems(nodes)
+    run(nodes, order[1])
     assert_served(nodes)
+    for node in (1, 2, 3, 4):
+        nodes.stop(node)
+    restart(nodes, 1, 2, 3, 4)
+    assert "may have lost records: 1" in problems(nodes)
+    accept_losses(nodes)
+    assert_served(nodes)
+    assert problems(nodes) == ""
 
 
 @pytest.mark.parametrize("min_isr", ["1", "2"])
@@ -208,13 +220,7 @@ def test_leader_that_never_finished_its_recovery_does_not_count_as_complete(min_
     nodes.until(lambda: partition_state(nodes).leader == 2)
     nodes.advance(1)
     nodes.stop(2)
-    run(nodes, 4, 3)
-    assert_served(nodes)
-    nodes.stop(3)
-    nodes.stop(4)
-    run(nodes, 2)
-    nodes.advance(10)
-    run(nodes, 3, 4)
+    run(nodes, 4, 3, 2)
     assert_served(nodes)
 
 
@@ -253,7 +259,7 @@ def test_lowered_min_isr_keeps_an_eligible_replica() -> None:
     assert_served(nodes)
 
 
-def test_fallback_without_its_folder_does_not_displace_the_intact_leader() -> None:
+def test_follower_without_its_folder_does_not_displace_the_intact_leader() -> None:
     nodes = start_cluster(1, brokers=2)
     create_filled_topic(nodes, [2, 3])
     write(nodes, "new")
@@ -268,7 +274,7 @@ def test_fallback_without_its_folder_does_not_displace_the_intact_leader() -> No
 
 
 @pytest.mark.parametrize("has_checkpoint", [True, False])
-def test_fallback_with_an_emptied_folder_does_not_truncate_the_intact_leader(has_checkpoint: bool) -> None:
+def test_follower_with_an_emptied_folder_does_not_truncate_the_intact_leader(has_checkpoint: bool) -> None:
     nodes = start_cluster(1, brokers=2)
     create_filled_topic(nodes, [2, 3])
     write(nodes, "new")
@@ -323,8 +329,7 @@ def test_lowered_min_isr_does_not_elect_a_replica_that_has_missed_a_record() -> 
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_damaged_fallback_still_replaces_a_leader_that_has_lost_its_end(seed: int) -> None:
-    """The fallback must not give up its place before the leader has reported its own loss."""
+def test_damaged_follower_still_replaces_a_leader_that_has_lost_its_end(seed: int) -> None:
     nodes = start_cluster(1, brokers=2, seed=seed)
     create_filled_topic(nodes, [2, 3], configs={"min.insync.replicas": "2"})
     crash(nodes, 3)
@@ -335,16 +340,3 @@ def test_damaged_fallback_still_replaces_a_leader_that_has_lost_its_end(seed: in
     run(nodes, 2)
     nodes.advance(30)
     assert read_records(nodes) == RECORDS
-
-
-def test_crashed_fallback_gives_up_its_place_before_a_repair_truncates_it() -> None:
-    nodes = start_cluster(1, brokers=2)
-    create_filled_topic(nodes, [2, 3])
-    crash(nodes, 3)
-    nodes.files(3).remove(path_of("t-0", 1, LOG))
-    nodes.start(3)
-    nodes.until(lambda: 3 in partition_state(nodes).crashed_elr)
-    while 3 in partition_state(nodes).crashed_elr:
-        assert log_of(nodes, 3).end_offset == len(RECORDS), "the controller counts on a truncated log"
-        nodes.scheduler.step()
-    assert_replicated(nodes, RECORDS)

@@ -1,7 +1,6 @@
 """AlterPartition (versions 2 and 3; KIP-497, KIP-903): the controller commits the ISR changes that leaders propose.
 
-Leaders decide to shrink or expand the ISR in ``kafka.replication.isr``. A leader that proposes the current ISR
-confirms it (``partition_change``).
+Leaders decide to shrink or expand the ISR in ``kafka.replication.isr``.
 """
 
 from quorate.servers.kafka.controller.partition_change import Election
@@ -53,13 +52,8 @@ def _alter(builder: ResultBuilder, broker: int, topic: TopicImage, proposal: Mes
     if damaged:
         new = _remove_damaged(builder, topic, number, broker, isr, lost)
     else:
-        recovering = recovering or lost
-        confirmed = not recovering and set(isr) == set(state.isr)
         rules = builder.rules(topic, state)
-        changed = builder.change(
-            topic, number, state, rules, isr=isr, recovering=recovering, proposed=True, confirmed=confirmed
-        )
-        new = changed or state
+        new = builder.change(topic, number, state, rules, isr=isr, recovering=recovering or lost) or state
         if new.leader != broker:
             # The change completed a reassignment that moved the leadership. The broker has to learn the new leader.
             raise KafkaError(ErrorCode.NEW_LEADER_ELECTED)
@@ -103,9 +97,10 @@ def _remove_damaged(
         rules,
         isr=isr,
         recovering=recovering,
-        damaged=(broker,),
+        crashed=(broker,),
         new_epoch=True,
         accepts_loss=state.loss_accepted and bool(successor),
+        possible_loss=state.possible_loss or lost,
     )
     assert new is not None
     return new

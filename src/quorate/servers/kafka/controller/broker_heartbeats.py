@@ -8,9 +8,12 @@ fenced after ``BROKER_SILENCE_MAX``, unless the session timeout differs from its
 Fencing is always safe for data. A broker that is alive after all loses its leaderships briefly, and returns with its
 next heartbeat. But on a machine with too little CPU, all brokers might be fenced and unfenced forever. So each false
 alarm doubles the grace period, up to eight times ``RECONNECT_GRACE``.
+
+If all brokers have crashed, a partition waits for the one that leaves its ISR last. Kafka's order is arbitrary. Here,
+the brokers that have restarted leave after those that stay silent, so that no partition waits for an absent broker.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from quorate.servers.kafka.metadata.image import MetadataImage
 from quorate.servers.kafka.timings import GRACE_RESET_TIME, RECONNECT_GRACE, RECONNECT_GRACE_MAX
@@ -22,13 +25,21 @@ class BrokerSession:
     """One broker's session.
 
     ``deadline`` is in nanoseconds. ``dropped`` is true from a disconnect until the next contact. ``offset`` is the
-    metadata offset of the last heartbeat, or -1.
+    metadata offset of the last heartbeat, or -1. ``heard`` is true once this controller has heard from the broker,
+    and ``restarted`` once a new process has asked to register.
     """
 
-    def __init__(self, deadline: int, offset: int = -1) -> None:
+    def __init__(self, deadline: int, offset: int = -1, *, heard: bool = False) -> None:
         self.offset = offset
+        self.heard = heard
         self.deadline = deadline
         self.dropped = False
+        self.restarted = False
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether neither the registered process nor a new one is known to run."""
+        return (self.dropped or not self.heard) and not self.restarted
 
 
 class BrokerHeartbeatManager:
@@ -66,7 +77,17 @@ class BrokerHeartbeatManager:
             self._fenced.discard(broker)
             if not new:
                 self._grace, self._false_alarm_at = min(2 * self._grace, RECONNECT_GRACE_MAX), now
-        self._sessions[broker] = BrokerSession(now + self._timeout, offset)
+        self._sessions[broker] = BrokerSession(now + self._timeout, offset, heard=True)
+
+    def must_wait(self, broker: int, image: MetadataImage) -> bool:
+        """Note that the broker has restarted, and return whether silent brokers must return or be fenced before it."""
+        own = self._sessions.get(broker)
+        if own is None:
+            return False
+        own.restarted = True
+        silent = [session.deadline for _, session in self._unfenced(image) if session.is_silent]
+        own.deadline = max(own.deadline, max(silent, default=0) + 1)
+        return bool(silent)
 
     def progress(self, now: int) -> dict[int, tuple[int, int]]:
         """Return the metadata offset in each live broker's last heartbeat, and that heartbeat's age in nanoseconds."""
@@ -97,19 +118,15 @@ class BrokerHeartbeatManager:
         return session is not None and not session.dropped and now < session.deadline
 
     def find_stale(self, now: int, image: MetadataImage) -> int | None:
-        """Return one unfenced broker whose session has expired, or None."""
-        for id_, session in self._sessions.items():
-            if session.deadline <= now and id_ in image.brokers and not image.brokers[id_].fenced:
-                return id_
-        return None
+        """Return the unfenced broker whose session has expired first, or None."""
+        expired = [(session.deadline, id_) for id_, session in self._unfenced(image) if session.deadline <= now]
+        return min(expired)[1] if expired else None
 
     def deadline(self, image: MetadataImage) -> int:
         """Return the time at which the next session of an unfenced broker expires, or NEVER."""
-        return min(
-            (
-                session.deadline
-                for id_, session in self._sessions.items()
-                if id_ in image.brokers and not image.brokers[id_].fenced
-            ),
-            default=NEVER,
-        )
+        return min((session.deadline for _, session in self._unfenced(image)), default=NEVER)
+
+    def _unfenced(self, image: MetadataImage) -> Iterator[tuple[int, BrokerSession]]:
+        for id_, session in self._sessions.items():
+            if id_ in image.brokers and not image.brokers[id_].fenced:
+                yield id_, session

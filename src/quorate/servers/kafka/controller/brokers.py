@@ -8,7 +8,6 @@ entry if the broker leaves, and in the first if it returns. So after every entry
 that may serve.
 """
 
-from dataclasses import replace
 from functools import partial
 
 from quorate.servers.kafka.controller.result_builder import ResultBuilder
@@ -83,7 +82,7 @@ def register(builder: ResultBuilder, request: Message) -> Message:
 
 def _is_complete(broker: int, state: PartitionState) -> bool:
     """Return whether the metadata says that the broker has all committed records of the partition."""
-    return broker in state.isr or broker in state.elr or broker in state.former_isr
+    return broker in state.isr or broker in state.elr
 
 
 def _check_directories(builder: ResultBuilder, id_: int, directories: list[bytes]) -> None:
@@ -130,18 +129,6 @@ def unfence(builder: ResultBuilder, broker: BrokerRegistration) -> None:
     if not builder.position:
         _change(builder, broker, fenced=UNFENCE)
     builder.update_leaders_and_isr(lambda state: state.leader < 0, back=broker.id)
-
-
-def stop_waiting_for(builder: ResultBuilder, broker: int) -> None:
-    """Let other replicas lead the partitions that wait for a broker which has returned with another history.
-
-    That broker cannot register, and keeps its files. Only replicas that were given every committed record replace it.
-    """
-    for topic, number, state in builder.sweep(lambda state: state.leader < 0 and broker in state.replicas):
-        rules = builder.rules(topic, state)
-        successor = next(filter(rules.acceptable, state.crashed_elr), None)
-        if successor is not None and (state.elr or state.last_known_elr) == (broker,):
-            builder.change(topic, number, replace(state, last_known_elr=(successor,)), rules, crashed=(broker,))
 
 
 def begin_shutdown(builder: ResultBuilder, broker: BrokerRegistration) -> None:

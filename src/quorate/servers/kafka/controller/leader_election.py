@@ -39,8 +39,12 @@ def _elect(builder: ResultBuilder, name: str, number: int, kind: int) -> KafkaEr
     if not 0 <= number < len(topic.partitions):
         return KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"No such partition as {name}-{number}")
     state = topic.partitions[number]
-    if kind == UNCLEAN and state.leader >= 0 and state.recovering:
-        builder.change(topic, number, state, builder.rules(topic, state), recovering=False, accepts_loss=True)
+    if kind == UNCLEAN and state.leader >= 0 and (state.recovering or state.possible_loss):
+        # The partition has a leader, so the operator only accepts the loss.
+        rules = builder.rules(topic, state)
+        builder.change(
+            topic, number, state, rules, recovering=False, accepts_loss=state.recovering, possible_loss=False
+        )
         return None
     if state.leader == state.replicas[0] if kind == PREFERRED else state.leader >= 0:
         return KafkaError(ErrorCode.ELECTION_NOT_NEEDED, "Leader election not needed for topic partition.")

@@ -12,11 +12,6 @@ They are those of ``PartitionChangeBuilder`` in Apache Kafka 4.4 (KIP-966):
 - A reassignment is complete when the new replicas are in the ISR, so a stopped broker that keeps its replica does not
   delay it. One that lowers the replication factor waits for all target replicas. Unlike Kafka's, it also waits while
   the remaining ISR would be smaller than ``min.insync.replicas``.
-
-Unlike Kafka's controller, this one also remembers the replicas that it removes from an ISR that stays large enough
-(``PartitionState.fallbacks``). The rest of that ISR may be dead already, for example when all brokers have crashed and
-return one by one. The leader commits no record until it has *confirmed* the smaller ISR, which clears the fallbacks. So
-they are known to have been given every committed record, and one that has not crashed may lead after the ELR.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -68,33 +63,25 @@ def change(
     removing: Sequence[int] | None = None,
     recovering: bool | None = None,
     crashed: Collection[int] = (),
-    damaged: Collection[int] = (),
     directories: Mapping[int, bytes] | None = None,
     new_epoch: bool = False,
     accepts_loss: bool = False,
-    proposed: bool = False,
-    confirmed: bool = False,
+    possible_loss: bool | None = None,
 ) -> PartitionState | None:
     """Return the partition with these target values and all their consequences, or None if nothing changes.
 
-    ``crashed`` are brokers that may have lost records, and ``damaged`` ones that have. Neither stay eligible.
-    ``directories`` are the new directories of replicas that have moved on their broker. ``new_epoch`` bumps the leader
-    epoch even if the leader stays. ``accepts_loss`` lets the resulting leader, if there is one, serve without records
-    that are lost. ``proposed`` says that the leader has asked for this change, and ``confirmed`` that it is about to
-    commit records with this ISR.
+    ``crashed`` are brokers that may have lost records, which do not stay eligible. ``directories`` are the new
+    directories of replicas that have moved on their broker. ``new_epoch`` bumps the leader epoch even if the leader
+    stays. ``accepts_loss`` lets the resulting leader, if there is one, serve without records that are lost.
     """
     target = _Target(old, isr, replicas, adding, removing)
     target.complete_reassignment(rules.min_isr)
-    if old.recovering and old.fallbacks and old.leader not in target.isr:
-        crashed = (*crashed, old.leader)  # It has committed nothing, and may not have compared its log yet.
     if rules.elr:
-        target.find_eligible(old, rules.min_isr, (*crashed, *damaged))
-        if not confirmed:
-            target.find_fallbacks(old, crashed, damaged, proposed=proposed)
+        target.find_eligible(old, rules.min_isr, crashed)
     else:
         target.elr = ()
     leader, unclean = _elect(old, target, rules)
-    if leader != old.leader and not unclean and leader in (*target.elr, *target.outside(target.complete)):
+    if leader != old.leader and not unclean and leader in target.elr:
         target.isr = (leader,)
         target.elr = tuple(replica for replica in target.elr if replica != leader) if rules.min_isr > 1 else ()
     if unclean:
@@ -113,10 +100,9 @@ def change(
         adding=target.adding,
         removing=target.removing,
         elr=target.elr,
-        former_isr=target.outside(target.complete),
-        crashed_elr=target.outside(target.crashed),
         recovering=unclean or (old.recovering if recovering is None else recovering),
         accepted_epoch=epoch if accepts_loss and leader != NO_LEADER else old.accepted_epoch,
+        possible_loss=old.possible_loss if possible_loss is None else possible_loss,
         last_known_elr=_last_leader(old, leader, target, rules),
         directories=_directories(old, target.replicas, directories or {}, rules),
     )
@@ -137,10 +123,6 @@ class _Target:
         self.adding = old.adding if adding is None else tuple(adding)
         self.removing = old.removing if removing is None else tuple(removing)
         self.elr = old.elr
-        self.complete: set[int] = set()
-        """The replicas that have all committed records, whether or not they are in the ISR or the ELR."""
-        self.crashed: set[int] = set()
-        """Those that had them before an unclean shutdown."""
 
     def complete_reassignment(self, min_isr: int) -> None:
         if not self.adding and not self.removing:
@@ -158,18 +140,6 @@ class _Target:
         found = (set(old.elr) | set(old.isr)).difference(self.isr, crashed)
         self.elr = tuple(sorted(found.intersection(self.replicas)))
 
-    def find_fallbacks(
-        self, old: PartitionState, crashed: Collection[int], damaged: Collection[int], *, proposed: bool
-    ) -> None:
-        # A leader acts on the response to its proposal, which has no fallbacks. So such a change must not add any.
-        complete = {*old.former_isr} if proposed else {*old.former_isr, *old.isr, *old.elr}
-        self.complete = complete.difference(crashed, damaged)
-        self.crashed = complete.intersection(crashed).union(old.crashed_elr).difference(damaged)
-
-    def outside(self, brokers: set[int]) -> tuple[int, ...]:
-        """Return those of the brokers that have a replica, but are neither in the ISR nor in the ELR."""
-        return tuple(sorted(brokers.intersection(self.replicas).difference(self.isr, self.elr)))
-
 
 def _elect(old: PartitionState, target: _Target, rules: ChangeRules) -> tuple[int, bool]:
     """Return the leader, and whether its election is unclean."""
@@ -181,10 +151,6 @@ def _elect(old: PartitionState, target: _Target, rules: ChangeRules) -> tuple[in
     for replica in (*first, old.leader, *target.replicas):
         if may_lead(replica):
             return replica, False
-    if not target.isr:
-        for replica in target.replicas:
-            if replica in target.complete and rules.acceptable(replica):
-                return replica, False
     if rules.elr and not target.isr and not target.elr and len(old.last_known_elr) == 1:
         (last,) = old.last_known_elr
         if last in target.replicas and rules.acceptable(last):

@@ -10,7 +10,7 @@ and nothing has to be rolled back.
 
 import logging
 from collections import deque
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -329,6 +329,10 @@ class QuorumController:
             callback({"error_code": ErrorCode.INCONSISTENT_CLUSTER_ID, "conflict": missing.pack() + own.pack()})
 
     def _register(self, builder: ResultBuilder, request: Message) -> Message:
+        known = builder.image.brokers.get(request["broker_id"])
+        has_restarted = known is not None and not known.fenced and known.incarnation != request["incarnation_id"]
+        if has_restarted and self._sessions.must_wait(request["broker_id"], builder.image):
+            raise KafkaError(ErrorCode.OPERATION_NOT_ATTEMPTED, "The controller waits for the other brokers.")
         response = brokers.register(builder, request)
         if response["error_code"] == ErrorCode.NONE:
             self._sessions.touch(self.env.now(), request["broker_id"], new=True)
@@ -377,13 +381,6 @@ class QuorumController:
     def broker_progress(self) -> dict[int, tuple[int, int]]:
         """Return ``BrokerHeartbeatManager.progress``. It is empty unless this member leads."""
         return self._sessions.progress(self.env.now())
-
-    def replace_left_out(self, controllers: Iterable[int]) -> None:
-        """Elect other leaders instead of the brokers in ``left_out``, and those on controllers with another history."""
-        self.left_out = {broker: position for broker, position in self.left_out.items() if broker in self.image.brokers}
-        if self.leading and not self._undecided:
-            for broker in sorted({*self.left_out, *controllers}):
-                self._decide_own(partial(brokers.stop_waiting_for, broker=broker))
 
     def dropped(self, broker: int, grace: int = 0) -> None:
         """Note that a broker's connection has closed. The broker is fenced unless it reconnects soon."""

@@ -29,13 +29,11 @@ class PartitionState:
         removing: The replicas that it removes.
         elr: The eligible leader replicas (KIP-966). They are not in the ISR, but have all records up to the high
             watermark.
-        former_isr: The other replicas that have all committed records: the controller has removed them from the ISR,
-            and no record has been committed since. Only Quorate has this field and the next.
-        crashed_elr: The replicas that would be in ``elr`` or ``former_isr`` if they had shut down cleanly. Each was
-            given every committed record, but may have lost the end of its log.
         last_known_elr: The previous leader, if the partition currently has no leader.
         recovering: Whether the leader was elected uncleanly and has not yet reported that it has recovered.
         accepted_epoch: The last leader epoch for which an operator has accepted a loss of records, or -1.
+        possible_loss: Whether a replica that may lack committed records has replaced a leader that had lost its log.
+            An operator clears it. Only Quorate has this field and the previous one.
         directories: The log directory id (16 bytes) of each replica, in the order of ``replicas``. Zeros if unknown.
     """
 
@@ -48,17 +46,11 @@ class PartitionState:
     adding: tuple[int, ...] = ()
     removing: tuple[int, ...] = ()
     elr: tuple[int, ...] = ()
-    former_isr: tuple[int, ...] = ()
-    crashed_elr: tuple[int, ...] = ()
     recovering: bool = False
     accepted_epoch: int = -1
+    possible_loss: bool = False
     last_known_elr: tuple[int, ...] = ()
     directories: tuple[bytes, ...] = ()
-
-    @property
-    def fallbacks(self) -> tuple[int, ...]:
-        """The replicas outside the ISR and the ELR that were given every committed record."""
-        return self.former_isr + self.crashed_elr
 
     @property
     def loss_accepted(self) -> bool:

@@ -142,10 +142,9 @@ def _partition(image: MetadataImage, message: Message, delta: MetadataDelta) -> 
         adding=tuple(message["adding_replicas"]),
         removing=tuple(message["removing_replicas"]),
         elr=tuple(message.get("eligible_leader_replicas") or ()),
-        former_isr=tuple(message.get("former_isr", ())),
-        crashed_elr=tuple(message.get("crashed_elr", ())),
         recovering=message.get("leader_recovery_state", 0) == 1,
         accepted_epoch=message.get("accepted_epoch", -1),
+        possible_loss=message.get("possible_loss", False),
         last_known_elr=tuple(message.get("last_known_elr") or ()),
         directories=tuple(message.get("directories") or (MIGRATING,) * len(replicas)),
     )
@@ -166,6 +165,7 @@ def _change_partition(image: MetadataImage, message: Message, delta: MetadataDel
     old = topic.partitions[number]
     leader = message.get("leader", _KEEP_LEADER)
     recovery = message.get("leader_recovery_state", -1)
+    possible_loss = message.get("possible_loss", -1)
 
     def ids(name: str, otherwise: tuple[int, ...]) -> tuple[int, ...]:
         found = message.get(name)
@@ -185,11 +185,9 @@ def _change_partition(image: MetadataImage, message: Message, delta: MetadataDel
         adding=ids("adding_replicas", old.adding),
         removing=ids("removing_replicas", old.removing),
         elr=ids("eligible_leader_replicas", old.elr),
-        # Apache Kafka's records omit these two fields. A record that omits them clears them.
-        former_isr=ids("former_isr", ()),
-        crashed_elr=ids("crashed_elr", ()),
         recovering=old.recovering if recovery == -1 else recovery == 1,
         accepted_epoch=max(old.accepted_epoch, message.get("accepted_epoch", -1)),
+        possible_loss=old.possible_loss if possible_loss == -1 else possible_loss == 1,
         last_known_elr=ids("last_known_elr", old.last_known_elr),
         directories=tuple(directories),
     )
@@ -230,8 +228,7 @@ def partition_record(topic_id: bytes, number: int, state: PartitionState) -> Met
         "leader": state.leader,
         "leader_recovery_state": int(state.recovering),
         "accepted_epoch": state.accepted_epoch,
-        "former_isr": list(state.former_isr),
-        "crashed_elr": list(state.crashed_elr),
+        "possible_loss": state.possible_loss,
         "leader_epoch": state.leader_epoch,
         "partition_epoch": state.partition_epoch,
         "directories": list(state.directories),
@@ -261,10 +258,8 @@ def change_record(topic_id: bytes, number: int, old: PartitionState, new: Partit
         message["leader"] = new.leader
     if new.recovering != old.recovering:
         message["leader_recovery_state"] = int(new.recovering)
-    if new.former_isr:
-        message["former_isr"] = list(new.former_isr)
-    if new.crashed_elr:
-        message["crashed_elr"] = list(new.crashed_elr)
+    if new.possible_loss != old.possible_loss:
+        message["possible_loss"] = int(new.possible_loss)
     if new.accepted_epoch != old.accepted_epoch:
         message["accepted_epoch"] = new.accepted_epoch
     return "PartitionChangeRecord", message

@@ -207,6 +207,7 @@ class ControllerMember:
             f" {position if position.entry else 'topics'}, which the controllers lack. Its files are intact, and its"
             " log has the remedy"
             for broker, position in self.service.left_out.items()
+            if broker in self.service.image.brokers
         ]
         return health._replace(cluster_problems=[*health.cluster_problems, *left_out, *filter(None, [pending])])
 
@@ -236,7 +237,6 @@ class ControllerMember:
         self._timer = env.call_at(env.next_period(VOTERS_INTERVAL), self._review)
         self._host.search()
         self._changes.advance()
-        self.service.replace_left_out(map(node_of, self._host.left_out()))
         pending, (before, reviews) = self._changes.pending, self._pending
         self._pending = pending, reviews + 1 if pending == before else 1
         if pending is not None and self._pending[1] == _PENDING_REVIEWS:

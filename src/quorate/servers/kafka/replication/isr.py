@@ -10,12 +10,11 @@ follower could never reach it.
 The high watermark does not move while the ISR is smaller than ``min.insync.replicas`` (KIP-966). So the replicas that
 left last also have all committed records, and may be elected.
 
-Nor does it move while the controller counts on replicas that it removed from the ISR (``PartitionState.fallbacks``).
-Before the leader commits the first record without them, it *confirms* the ISR by proposing it unchanged.
-
 No state is carried from one leader epoch to the next, even if the leader is the same. Another broker may have led in
 between, and its followers may have truncated their logs.
 """
+
+from dataclasses import replace
 
 from quorate.servers.kafka.config.replication import ReplicationSettings
 from quorate.servers.kafka.metadata.partition_state import PartitionState
@@ -25,7 +24,6 @@ from quorate.servers.kafka.replication.contract import (
     DivergingEpoch,
     Event,
     HighWatermark,
-    Poll,
     ProposeIsr,
     ReplicaLog,
 )
@@ -85,7 +83,7 @@ class LeaderState:
         self.followers = {id: FollowerState(now if id in state.isr else NEVER) for id in state.replicas if id != broker}
         self.pending: ProposeIsr | None = None
         self.expanding = -1
-        """The follower that ``pending`` adds, or -1 if it shrinks or confirms the ISR."""
+        """The follower that ``pending`` adds, or -1 if it shrinks the ISR."""
         self.retry = False
         # A follower that truncates must find the start of this epoch, even if the epoch never gets a record.
         log.epochs.assign(state.leader_epoch, log.end_offset)
@@ -204,12 +202,8 @@ class LeaderState:
                 if offset <= log.high_watermark:
                     return
         if offset > log.high_watermark and self.has_min_isr:
-            if not self.state.fallbacks:
-                log.high_watermark = offset
-                self.events.append(HighWatermark(offset))
-            elif self.pending is None:
-                self.expanding = -1
-                self.propose(self.state.isr)
+            log.high_watermark = offset
+            self.events.append(HighWatermark(offset))
 
     def followers_with(self, offset: int) -> list[tuple[int, int]]:
         """Return the in-sync followers that have ``offset``, each with its log end offset."""
@@ -277,23 +271,8 @@ class LeaderState:
             state = self.state
             if response.leader_epoch == state.leader_epoch and response.partition_epoch >= state.partition_epoch:
                 self.pending = None
-                is_confirmed = {id for id, _ in proposal.isr} == set(state.isr)
-                cleared = state.fallbacks if is_confirmed else response.isr
-                self.state = PartitionState(
-                    state.leader,
-                    state.leader_epoch,
-                    response.partition_epoch,
-                    response.isr,
-                    state.replicas,
-                    adding=state.adding,
-                    removing=state.removing,
-                    elr=state.elr,
-                    former_isr=tuple(id for id in state.former_isr if id not in cleared),
-                    crashed_elr=tuple(id for id in state.crashed_elr if id not in cleared),
-                    recovering=response.recovering,
-                    accepted_epoch=state.accepted_epoch,
-                    last_known_elr=state.last_known_elr,
-                    directories=state.directories,
+                self.state = replace(
+                    state, partition_epoch=response.partition_epoch, isr=response.isr, recovering=response.recovering
                 )
                 self.advance_high_watermark(now)
                 self.maybe_expand_isr(now)
@@ -302,8 +281,6 @@ class LeaderState:
             self.advance_high_watermark(now)
         elif response not in OUTDATED:
             self.retry = True
-            if self.state.fallbacks:
-                self.events.append(Poll())  # Writes may be waiting for this proposal.
 
 
 def find_divergence(log: ReplicaLog, offset: int, last_fetched_epoch: int) -> DivergingEpoch | None:

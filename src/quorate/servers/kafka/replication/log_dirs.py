@@ -63,7 +63,7 @@ class ReplicaOwner(Protocol):
 def _is_from_last_leadership(found: PartitionLog, state: PartitionState) -> bool:
     """Return whether a log has records of the last leader before the partition went offline.
 
-    If no other replica was in sync, it is the best log that is known, even in a directory that the metadata lacks.
+    Such a log does not count as lost, even in a directory that the metadata lacks.
     """
     has_no_leader = state.leader < 0
     last_led = state.leader_epoch - (1 if has_no_leader else 2)
@@ -163,8 +163,7 @@ class LogDirManager:
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "it may have moved to a log directory that has failed")
         reached = max(lost, default=0)
         if found:
-            was_alone = set(state.fallbacks) <= {self._replicas.broker}
-            was_moved = was_alone and all(_is_from_last_leadership(each.logs[key], state) for each in found)
+            was_moved = all(_is_from_last_leadership(each.logs[key], state) for each in found)
             return self._open_existing(key, found, reached, replaced and not was_moved)
         self._forget_loss(key)
         # In any other directory, a crash could leave the new log beside the removed one.

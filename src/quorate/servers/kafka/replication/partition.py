@@ -158,10 +158,6 @@ class Partition:
                 self._report_damage(state, ())
         elif self._compared_in == state.leader_epoch:
             self._released = None
-        elif self.broker in state.former_isr:  # The controller could elect this log without a comparison.
-            self._released = None
-            if state.leader >= 0:
-                self._report_damage(state, ())
         elif not self._counted:
             self._released = (state.leader_epoch, log.repair_offset)
         elif state.leader >= 0 and (self._released is None or self._released[1] != log.repair_offset):
@@ -181,8 +177,8 @@ class Partition:
     def _recover(self, now: int, state: PartitionState, recovery: UncleanRecovery) -> None:
         log, accepted = self._log, self.settings.unclean or state.loss_accepted
         best = recovery.choose(now, state, log, self._alive, accepted)
-        if best is not None and log.lost and not (log.rejoined or accepted):
-            best = recovery.complete_successor(best, state, log)
+        if best is not None and log.lost and not (log.rejoined or accepted or recovery.may_replace(best, log)):
+            best = None
         if best is None:
             if log.lost and not (state.recovering or accepted):
                 self._report_damage(state, ((self.broker, -1),), lost=True)
@@ -486,13 +482,7 @@ class Partition:
             # The leader cannot serve the missing segments, so a repair would set the others aside for nothing.
             self._skip_to(min(log_start, head_end))
         elif error in (ErrorCode.NONE, ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.CORRUPT_MESSAGE):
-            state = self.state
-            if state is not None and self.broker in state.crashed_elr and not state.recovering:
-                # A repair truncates the log, so the controller must first stop counting on it. Until the leader had
-                # served this fetch, it might still have needed this log in place of its own.
-                if self._report is None:
-                    self._report_damage(state, ())
-            elif self._may_repair(position.offset) and position.offset == self._log.repair_offset:
+            if self._may_repair(position.offset) and position.offset == self._log.repair_offset:
                 return self._truncate_to(FollowerAction.REPAIR, position.offset)
             # The leader serves, and counts on our whole log, so the damage must be reported again.
             self._compared_in = -1

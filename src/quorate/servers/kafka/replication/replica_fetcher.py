@@ -424,9 +424,11 @@ def _apply(replica: PartitionReplica, position: FetchPosition, row: ReceivedRow,
         return own.end_offset != position.offset
     if action == FollowerAction.TRUNCATE:
         # After a crash, the high watermark may be too low. A log that diverges from its start is another disk's.
-        is_acknowledged = offset < committed or offset <= own.start_offset
+        state = replica.partition.state
+        is_loss = offset < committed or (state is not None and state.possible_loss)
+        is_acknowledged = is_loss or offset <= own.start_offset
         if is_acknowledged and not repeats and max(offset, own.start_offset) < own.end_offset:
-            own.set_aside(offset, tail=offset >= committed)
+            own.set_aside(offset, tail=not is_loss)
         else:
             own.truncate(offset)
     elif action == FollowerAction.TRUNCATE_FULLY:

@@ -7,9 +7,10 @@ to the shorter log.
 Each follower's Fetch carries the leader epoch and the offset at which its log ends. The replica with the most complete
 log takes over. This is the balanced strategy of KIP-966, which Kafka 4.4 does not implement.
 
-A leader that knows of a loss gives way only to a replica that was given every committed record (``fallbacks``). That
-one recovers in the same way. Without such a replica, the partition stays offline, and is ``recovering`` in the
-metadata. An unclean election by the operator accepts the loss.
+A leader that knows that it has lost records does not lead, although Kafka's does. It waits for all other replicas, and
+gives way to the most complete one. That one may lack committed records too, so the metadata notes a ``possible_loss``.
+If no replica can have the lost records, the partition stays offline, and is ``recovering`` in the metadata. An unclean
+election by the operator accepts the loss.
 
 A *rejoined* log was written under a history of the metadata that the operator has given up. That history may have used
 the same leader epochs for other records. So such a log leads only if no other kind has records, and it never follows.
@@ -47,13 +48,9 @@ class UncleanRecovery:
         """Record where a follower's log ends."""
         self._ends[follower] = (last_fetched_epoch, offset, broker_epoch)
 
-    def complete_successor(self, best: int, state: PartitionState, log: ReplicaLog) -> int | None:
-        """Return the broker that replaces our lost log without the operator, if any. ``best`` is from ``choose``."""
-        if best == self._broker or self._ends[best][1] < log.expected_end:
-            return None  # No replica has the lost records.
-        if self._ends[best][0] < -1:
-            return best  # The operator has chosen a rejoined log.
-        return max(filter(self._ends.__contains__, state.fallbacks), key=self._ends.__getitem__, default=None)
+    def may_replace(self, best: int, log: ReplicaLog) -> bool:
+        """Return whether the result of ``choose`` is another replica that may have the records which we have lost."""
+        return best != self._broker and self._ends[best][1] >= log.expected_end
 
     def choose(
         self, now: int, state: PartitionState, log: ReplicaLog, alive: BrokerEpochLookup, unclean: bool
@@ -71,9 +68,7 @@ class UncleanRecovery:
             for replica in others
             if replica in self._ends and self._ends[replica][2] == alive(replica)
         }
-        has_heard_fallbacks = bool(state.fallbacks) and ends.keys() >= set(state.fallbacks)
-        knows_complete_log = (has_heard_fallbacks or not ends.keys().isdisjoint(state.former_isr)) and not log.rejoined
-        needs_all = (log.incomplete or log.lost) and not (unclean or knows_complete_log)
+        needs_all = (log.incomplete or log.lost) and not unclean
         if len(ends) < len(others) and (now < self._deadline or needs_all):
             return None
         own = (rejoined_epoch(log.last_epoch) if log.rejoined else log.last_epoch, log.end_offset)

@@ -135,6 +135,7 @@ def test_the_next_controller_completes_the_registration_after_a_crash() -> None:
     assert cluster.service.image.brokers[1].epoch == cluster.epochs[1]
     cluster.absent.add(1)
     cluster.lead()
+    cluster.heartbeat(2, cluster.epochs[2])
     cluster.register(1, incarnation=1)
     states = [state for topic in cluster.service.image.topics.values() for state in topic.partitions]
     assert {state.isr + state.elr for state in states} == {(2,)}

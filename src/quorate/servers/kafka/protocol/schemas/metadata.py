@@ -79,8 +79,7 @@ PartitionChangeRecord 0-2 flexible 0+ key 5
   eligible_leader_replicas [i32] 2+? #6 =null
   last_known_elr [i32] 2+? #7 =null
   accepted_epoch i32 #100 =-1
-  crashed_elr [i32] #101
-  former_isr [i32] #102
+  possible_loss i8 #103 =-1
 
 PartitionRecord 0-2 flexible 0+ key 3
   partition_id i32 =-1
@@ -97,8 +96,7 @@ PartitionRecord 0-2 flexible 0+ key 3
   eligible_leader_replicas [i32] 2+? #1 =null
   last_known_elr [i32] 2+? #2 =null
   accepted_epoch i32 #100 =-1
-  crashed_elr [i32] #101
-  former_isr [i32] #102
+  possible_loss bool #103
 
 ProducerIdsRecord 0-0 flexible 0+ key 15
   broker_id i32
