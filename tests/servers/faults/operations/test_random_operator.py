@@ -4,13 +4,17 @@ To repeat a failure, add the sequence from its note to ``SEQUENCES``.
 """
 
 import contextlib
+import time
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
+from random import Random
 
 import pytest
 from tests.support import kafka, processes, soaking
 from tests.support.random_operator.clusters import CLUSTERS
-from tests.support.random_operator.machine import explore
-from tests.support.random_operator.model import Observer, Operator
+from tests.support.random_operator.machine import explore, possible_step
+from tests.support.random_operator.model import Observer, Operator, Step, parse
+from tests.support.random_operator.servers import Servers
 from tests.support.random_operator.system import System
 
 pytestmark = pytest.mark.slow
@@ -103,3 +107,68 @@ def test_random_sequences(cluster: str, tmp_path_factory: pytest.TempPathFactory
     explore(lambda root: CLUSTERS[cluster](root, System()), sequences, STEPS, finished=passed.append)
     for operator in passed if compared else ():
         compare_with_original(cluster, operator, tmp_path_factory.mktemp("apache"))
+
+
+ELECTION_STEPS = ("stop", "kill", "start", "outage", "boot", "write", "wipe", "restore")
+ELECTIONS = [
+    ("kafka-defaults", "outage; start 1; start 2; write"),
+    ("kafka-defaults", "stop 3; write; kill 2; start 3; kill 1; start 2; write"),
+    ("kafka-image", "stop 3; write; kill 1; kill 2; restore 3; start 3; start 2; write"),
+    ("kafka-image", "kill 3; write; kill 2; wipe 1; boot; write"),
+]
+FENCED_S = 12.0
+"""The time within which Apache's controller has fenced a dead broker. Ours needs a fraction of a second."""
+SERVES_S = 40.0
+"""The time for which Apache's servers are given to serve after a step."""
+
+
+def serves_all_records(operator: Operator) -> bool:
+    driver, records = operator.driver, {item for item in operator.acknowledged if item.startswith("item")}
+    return any(
+        driver.read(node, records) == dict.fromkeys(records, True) for node in filter(driver.running, driver.members)
+    )
+
+
+def compare_elections(cluster: str, steps: Callable[[Operator], Iterable[Step]], root: Path) -> None:
+    """Apply the steps to Apache's servers, and then to ours. Whenever they serve all records, ours must too."""
+    if reason := kafka.why_no_apache():
+        pytest.skip(reason)
+    served = []
+    with Observer(CLUSTERS[cluster](root / "apache", System(), apache=True)) as theirs:
+        assert isinstance(theirs.driver, Servers)
+        for step in steps(theirs):
+            theirs.apply(step)
+            time.sleep(FENCED_S if step.kind in ("kill", "wipe", "restore") else 0)
+            served.append(theirs.driver.wait(lambda: serves_all_records(theirs), SERVES_S))
+        with contextlib.suppress(AssertionError):
+            theirs.replay("repair")
+    print(cluster, *(f"{step}: {is_served};" for step, is_served in zip(theirs.steps, served, strict=False)))  # noqa: T201
+    with Operator(CLUSTERS[cluster](root / "ours", System())) as ours:
+        for step, is_served in zip(theirs.steps, served, strict=False):
+            ours.apply(step)
+            serves = not is_served or ours.driver.wait(lambda: serves_all_records(ours))
+            assert serves, f"only Apache's servers serve all records after: {ours.sequence}"
+        ours.replay("repair")
+    for our, their in zip(ours.repairs, theirs.repairs, strict=False):
+        assert not our.lost & their.served, f"Apache's servers keep more after: {ours.sequence}"
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize(("cluster", "sequence"), ELECTIONS)
+def test_elections_serve_whenever_apache_kafka_does(cluster: str, sequence: str, tmp_path: Path) -> None:
+    compare_elections(cluster, lambda _: parse(sequence), tmp_path)
+
+
+@pytest.mark.soak
+@pytest.mark.chaos
+@pytest.mark.parametrize("cluster", ["kafka-defaults", "kafka-image"])
+def test_random_elections(cluster: str, tmp_path_factory: pytest.TempPathFactory) -> None:
+    choice = Random(soaking.seed())
+
+    def steps(operator: Operator) -> Iterator[Step]:
+        for _ in range(STEPS):
+            yield possible_step([step for step in operator.possible() if step.kind in ELECTION_STEPS], choice)
+
+    for _ in range(soaking.rounds(1, 3 * SEQUENCE_S)):
+        compare_elections(cluster, steps, tmp_path_factory.mktemp("elections"))
