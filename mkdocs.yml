@@ -113,6 +113,7 @@ nav:
           - Sentinel: reference/sentinel.md
           - Service registry: reference/registry.md
           - Consul agent: reference/consul-agent.md
+          - Eureka: reference/eureka.md
           - Key-value store: reference/kv.md
       - Python API:
           - reference/api/index.md

@@ -13,6 +13,7 @@ from benchmarks.registry.servers import CONSUL, EUREKA
 SECTIONS = {
     "consul": (sections.consul, Section(CONSUL)),
     "eureka": (sections.eureka, Section(EUREKA)),
+    "eureka-in-consul": (sections.eureka_in_consul, Section(EUREKA)),
     "agents": (agents.compare, Section(CONSUL)),
 }
 

@@ -157,16 +157,21 @@ def consul(comparison: Comparison) -> Iterator[Sample]:
             yield Sample(kind, _watchers(server, comparison.size(WATCHERS)))
 
 
-def eureka(comparison: Comparison) -> Iterator[Sample]:
-    """Measure Eureka's API."""
+def eureka(comparison: Comparison, *, standalone: bool = True) -> Iterator[Sample]:
+    """Measure Eureka's API, of ``quorate eureka`` or else of a Consul server."""
     count, api = comparison.size(INSTANCES), EUREKA_API
-    with running(comparison, EUREKA) as servers:
+    with running(comparison, EUREKA, standalone=standalone) as servers:
         loads = _Loads(comparison, servers, api, 0 if comparison.quick else comparison.arguments.warm_up)
         yield from loads.steady(f"read a service of {WEB_INSTANCES} instances", ("GET", api.read))
         yield from loads.register(f"register {count:,}", api.register, count)
         yield from loads.steady(f"heartbeats of {count:,}", api.heartbeat, "--keys", count)
         yield from loads.steady(f"read all {count:,}", ("GET", "/eureka/apps"), "--clients", 4)
         yield from loads.memory(count)
+
+
+def eureka_in_consul(comparison: Comparison) -> Iterator[Sample]:
+    """Measure the Eureka server in a Consul server, which also copies each instance to the catalog."""
+    return eureka(comparison, standalone=False)
 
 
 def _watchers(server: Server, watchers: int) -> Figures:

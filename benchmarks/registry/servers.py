@@ -35,14 +35,20 @@ class Server(NamedTuple):
 
 
 @contextmanager
-def running(comparison: Comparison, original: str) -> Iterator[dict[str, Server]]:
-    """Run one node of each kind for the block. ``original`` is CONSUL or EUREKA."""
+def running(comparison: Comparison, original: str, *, standalone: bool = False) -> Iterator[dict[str, Server]]:
+    """Run one node of each kind for the block. ``original`` is CONSUL or EUREKA.
+
+    Quorate's node is a Consul server, or with ``standalone`` a Eureka server.
+    """
     limits = {"http_max_conns_per_client": resource.getrlimit(resource.RLIMIT_NOFILE)[0] - _RESERVED_FDS}
     with ExitStack() as stack:
         servers = {}
         for kind in comparison.kinds:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-registry-")))
-            if kind != ORIGINAL:
+            if kind != ORIGINAL and standalone:
+                ours = stack.enter_context(Eureka(folder, original=False, prefix=comparison.prefix(kind)))
+                servers[kind] = Server(ours.address, [ours.pid])
+            elif kind != ORIGINAL:
                 prefixes = [comparison.prefix(kind)]
                 nodes = stack.enter_context(RegistryNodes(folder, settings={"limits": limits}, prefixes=prefixes))
                 servers[kind] = Server(nodes.http[0], [nodes.nodes[0].process.pid])

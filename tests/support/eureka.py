@@ -1,8 +1,7 @@
-"""Runs a real Spring Cloud Eureka server, built by scripts/deps/eureka: standalone, with uncached reads and prompt
-expiry.
-"""
+"""Runs a Eureka server with uncached reads and prompt expiry: Spring Cloud's from scripts/deps/eureka, or Quorate's."""
 
 import subprocess
+import sys
 import time
 import urllib.error
 import urllib.request
@@ -34,15 +33,26 @@ def why_no_eureka() -> str:
 
 
 class Eureka:
-    """A Eureka server process at ``address`` ("host:port"). ``settings`` are added to STANDALONE and NO_DELAYS."""
+    """A Eureka server process at ``address`` ("host:port"). ``settings`` are added to STANDALONE and NO_DELAYS.
+
+    Without ``original``, it is ``quorate eureka``, whose command begins with ``prefix``.
+    """
 
     def __init__(
-        self, folder: Path, settings: Sequence[str] = (), port: int = 0, java_options: Sequence[str] = SMALL_JAVA
+        self,
+        folder: Path,
+        settings: Sequence[str] = (),
+        port: int = 0,
+        java_options: Sequence[str] = SMALL_JAVA,
+        *,
+        original: bool = True,
+        prefix: Sequence[str] = (),
     ) -> None:
         port = port or free_ports(1)[0]
         self.address = f"127.0.0.1:{port}"
-        self._log = folder / "log"
+        self._log = folder / f"{port}.log"
         command = ["java", *java_options, "-cp", f"{FOLDER}/classes:{FOLDER}/lib/*", "quorate.Server"]
+        command = command if original else [*prefix, sys.executable, "-m", "quorate", "eureka"]
         own = (f"--server.port={port}", "--server.address=127.0.0.1")
         with open(self._log, "wb") as log:
             self._process = subprocess.Popen(

@@ -14,6 +14,8 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.servers.consensus.paxos.members import Members, PaxosMember
 from quorate.servers.consul.acl.resolver import ACLS_DISABLED
 from quorate.servers.consul.config.model import AgentConfig, ZooKeeperConfig
+from quorate.servers.eureka.server import EurekaServer
+from quorate.servers.eureka.settings import EurekaSettings
 from quorate.servers.kv.protocol.wire import ADDRESS_NAMES
 from quorate.servers.node.consul.registry import RegistryComponent
 from quorate.servers.node.store.config import KvConfig
@@ -62,7 +64,9 @@ class Member:
         env = AsyncioEnvironment(asyncio.get_running_loop())
         self.store = StoreComponent(env, env, self._kv, Backlog(env), lambda role: None, self._volume.open)
         self._listener = env.listen(*self._kv.address("client"), self.store.kv_server.accept)
-        self.component = RegistryComponent(env, self.store, self._config, _describe, ACLS_DISABLED, Backlog(env))
+        backlog = Backlog(env)
+        eureka = EurekaServer(env, EurekaSettings(), backlog)
+        self.component = RegistryComponent(env, self.store, self._config, _describe, ACLS_DISABLED, backlog, eureka)
         self.registry: Registry = self.component.registry
         self.backend = self.component.catalog
 

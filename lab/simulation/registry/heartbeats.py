@@ -5,22 +5,21 @@ Only a restore may undo a heartbeat.
 
 Never too late: the leader proposes the expiry one TTL after it has applied the last heartbeat, even if it was a
 follower then, but not in its first 0.4 s as the leader. A member starts all TTLs again when it first becomes current,
-when it installs a snapshot, and after 2 s without a leader. A pause of its process may add up to one TTL. After
-any of these, a Eureka lease may last for five TTLs.
+when it installs a snapshot, and after 2 s without a leader. A pause of its process may add up to one TTL.
 """
 
 from functools import partial
 from typing import Final
 
 from lab.simulation.engine.scheduler import RandomStream
-from lab.simulation.registry.instances import register
+from lab.simulation.registry.instances import heartbeat, register
 from lab.simulation.registry.world import MemberProcess, World
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.servers.kv.protocol import commands
 from quorate.servers.kv.store.tables import RowChange
 from quorate.servers.registry.registry import UNKNOWN
 from quorate.servers.registry.state.hosts import node_name
-from quorate.servers.registry.state.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance, Record
+from quorate.servers.registry.state.records import CRITICAL, PASSING, TTL, Check, Instance, Record
 from quorate.servers.registry.state.rows import record_row
 
 _ELECTION_GRACE: Final = 400 * MILLISECOND
@@ -33,8 +32,8 @@ _NO_OP: Final = commands.pack_command(commands.CLOSE_SESSIONS, commands.numbers_
 class _Sender:
     """An instance, and what it was promised."""
 
-    def __init__(self, service: str, id_: str, ttl: int, remove_after_ms: int = NEVER) -> None:
-        check = Check(id_, status=PASSING, kind=TTL, ttl_ms=ttl // MILLISECOND, remove_after_ms=remove_after_ms)
+    def __init__(self, service: str, id_: str, ttl: int) -> None:
+        check = Check(id_, status=PASSING, kind=TTL, ttl_ms=ttl // MILLISECOND)
         self.instance = Instance(service, id_, node_name("10.1.0.1"), "10.1.0.1", 80, checks=(check,))
         self.registered = False
         self.promised = 0
@@ -67,7 +66,7 @@ class Heartbeats:
         self._stream = RandomStream(world.seed, "heartbeats")
         self._ttl: int = world.options["ttl"]
         senders = [_Sender("web", f"w{number}", self._ttl) for number in range(world.options["instances"])]
-        senders += [_Sender("job", "ttl", self._ttl), _Sender("job", "lease", self._ttl, 0)]
+        senders += [_Sender("job", id_, self._ttl) for id_ in ("first", "second")]
         self._senders = {record_row(sender.instance): sender for sender in senders}
         self._mortal = dict(list(self._senders.items())[-2:])
         self._members: dict[int, _Member] = {}
@@ -123,7 +122,7 @@ class Heartbeats:
                     world.scheduler.after(0, self._send_to_any, sender)
 
         if sender.registered and self._stream.chance(0.9):
-            registry.heartbeat(instance.key, instance.id, done)
+            heartbeat(registry, instance.key, instance.id, done)
         else:
             register(registry, instance, done)
 
@@ -173,8 +172,7 @@ class Heartbeats:
     def _due(self, member: _Member, name: bytes) -> int:
         """Return the time by which a member that still leads has proposed the expiry."""
         paused_until = self._world.machines[member.process.sid].paused_until
-        after_outage = self._ttl * (5 if self._senders[name].instance.id == "lease" else 1)
-        expiry = max(member.renewed.get(name, 0) + self._ttl, max(member.restarted, paused_until) + after_outage)
+        expiry = max(member.renewed.get(name, 0), member.restarted, paused_until) + self._ttl
         return max(expiry, member.leading_since + _ELECTION_GRACE) + _TOLERANCE
 
     def _poll(self) -> None:

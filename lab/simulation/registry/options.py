@@ -43,6 +43,7 @@ def draw(seed: int) -> dict[str, Any]:
         "enabled": nemesis.enabled(seed, FAULTS),
         "faults": stream.between(1, 20),
         "collisions": stream.chance(0.3),
+        "eureka": stream.chance(0.5),
     }
 
 
@@ -61,6 +62,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
         reductions.add("three members", members=3)
     reductions.add("one instance", instances=1)
     reductions.add("no Curator", curator=False)
+    reductions.add("no Eureka", eureka=False)
     reductions.add("no restores", restores=False)
     if options["requests"] > 1:
         reductions.add("half the requests", requests=options["requests"] // 2)

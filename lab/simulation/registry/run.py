@@ -1,8 +1,8 @@
 """One run of the registry: clients use any member under faults; then all members must agree.
 
-The invariants are in ``world``, ``heartbeats``, ``clients``, ``collisions``, ``restores`` and ``curator``. Those of the
-store are checked too. In the end, all members have the same catalog, and every blocking query has returned the last
-change.
+The invariants are in ``world``, ``heartbeats``, ``clients``, ``collisions``, ``restores``, ``curator`` and ``eureka``.
+Those of the store are checked too. In the end, all members have the same catalog, and every blocking query has returned
+the last change.
 """
 
 from functools import partial
@@ -15,6 +15,7 @@ from lab.simulation.registry import options as swarm
 from lab.simulation.registry.clients import Clients
 from lab.simulation.registry.collisions import CollidingClients
 from lab.simulation.registry.curator import Curator
+from lab.simulation.registry.eureka import EurekaClients
 from lab.simulation.registry.faults import Nemesis
 from lab.simulation.registry.heartbeats import Heartbeats
 from lab.simulation.registry.restores import Restores
@@ -59,17 +60,19 @@ class Run(run.Run[World]):
         self._clients = CollidingClients(world) if options["collisions"] else Clients(world)
         self._restores = Restores(world) if options["restores"] else None
         self._curator = Curator(world) if options["curator"] else None
+        self._eureka = EurekaClients(world) if options["eureka"] else None
+        self._workloads = self._heartbeats, self._clients, self._restores, self._curator, self._eureka
         self._readers = [BlockingReader(world, target) for target in _WATCHED]
         self._fresh: dict[BlockingReader, tuple[int, bytes]] = {}
         """For each reader, an index of the catalog, and the result of a query that was sent then and did not block."""
         self._nemesis = Nemesis(world, self._curator)
-        world.observers += filter(None, (self._heartbeats, self._restores, self._curator))
+        world.observers += filter(None, (self._heartbeats, self._restores, self._curator, self._eureka))
 
     def execute(self) -> Result:
         world = self.world
         for sid in world.servers:
             world.start(sid)
-        for part in (self._heartbeats, self._clients, self._restores, self._curator, *self._readers, self._nemesis):
+        for part in (*self._workloads, *self._readers, self._nemesis):
             if part is not None:
                 part.start()
         self.run_until(self.options["duration"])
@@ -87,7 +90,7 @@ class Run(run.Run[World]):
         healed = world.scheduler.now
         world.trace.note(healed, kinds.PHASE, "", text="faults end, all are up")
         self._nemesis.stop(world.servers)
-        for workload in (self._heartbeats, self._clients, self._restores, self._curator):
+        for workload in self._workloads:
             if workload is not None:
                 workload.active = False
         self.wait_until(lambda: not self._difference(), _CONVERGENCE, _POLL_INTERVAL, self._difference)
@@ -110,6 +113,8 @@ class Run(run.Run[World]):
         if difference := self._heartbeats.difference(leader):
             return difference
         if self._curator is not None and (difference := self._curator.difference(catalog)):
+            return difference
+        if self._eureka is not None and (difference := self._eureka.difference(catalog)):
             return difference
         for reader in self._readers:
             world.request(leader.sid, reader.target, None, partial(self._read, reader, catalog.index))

@@ -17,8 +17,10 @@ from quorate.common.net.backlog import Backlog
 from quorate.common.net.http.message import Pending, Request, Response
 from quorate.servers.consul.api import ConsulApi
 from quorate.servers.consul.catalog.backend import CatalogBackend
+from quorate.servers.consul.http.limits import EUREKA_PATH
 from quorate.servers.consul.kv.backend import KvBackend
 from quorate.servers.consul.kv.settings import ConsulSettings
+from quorate.servers.eureka.server import EurekaServer
 from quorate.servers.kv.server.forwarder import Forwarder
 from quorate.servers.kv.server.server import KvServer
 from quorate.servers.kv.store.tables import RowChange, Tables
@@ -43,6 +45,7 @@ class MemberProcess(store.HostIncarnation):
     """One process of a server.
 
     Attributes:
+        eureka: Its Eureka server. Only a run with the option ``eureka`` sets it.
         serving: Whether it accepts requests.
         requests: The unanswered requests.
         shown: The rows that the catalog shows.
@@ -52,6 +55,7 @@ class MemberProcess(store.HostIncarnation):
     world: "World"
     registry: Registry
     api: ConsulApi
+    eureka: EurekaServer
     shown: Tables
 
     def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
@@ -68,7 +72,7 @@ class MemberProcess(store.HostIncarnation):
 
     def route(self, request: Request) -> Response | Pending:
         """Handle an application's request."""
-        return self.api.router(request)
+        return self.eureka.route(request) if request.path.startswith(EUREKA_PATH) else self.api.router(request)
 
     def start_server(self) -> None:
         """Start the store member, and add what ``node.consul`` adds to it."""
@@ -176,7 +180,8 @@ class World(store.World):
         method, _, target = line.partition(" ")
         path, _, query = target.partition("?")
         data = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body).encode()
-        request = Request(method, path, parse_qsl(query, keep_blank_values=True), {}, data, ("127.0.0.1", 1))
+        headers = {"content-type": "application/json"}
+        request = Request(method, path, parse_qsl(query, keep_blank_values=True), headers, data, ("127.0.0.1", 1))
 
         def respond(response: Response) -> None:
             self.scheduler.after(0, process.requests.pop(number), response)

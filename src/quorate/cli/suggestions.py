@@ -18,7 +18,6 @@ SYNONYMS: Final = {
 _GUESSES: Final = {
     "up": ("start", "restart", "launch", "init"),
     "up --services redis": ("redis",),
-    "up --services eureka": ("eureka",),
     "down": ("stop", "shutdown"),
     "status": ("ps", "health"),
     "ui": ("console", "dashboard", "web"),

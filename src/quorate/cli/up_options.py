@@ -11,7 +11,7 @@ from typing import Any
 from quorate.cluster import security
 from quorate.cluster.data_dir import MAX_NODES, PORTS_SPANNED, USUAL_BASE
 from quorate.cluster.description import Producer
-from quorate.cluster.services import HOST, SERVICES, default_services
+from quorate.cluster.services import HOST, SERVICES, default_services, eureka
 from quorate.cluster.services.database import DATABASES
 from quorate.cluster.services.table import ANY_HOST
 from quorate.cluster.uniform.producer import UniformCluster
@@ -28,6 +28,7 @@ _SERVICE_GROUPS = {
     "mariadb": ("mysql",),
 }
 """Maps a name in ``--services`` to the services that it starts, including their dependencies."""
+_NAMES = [name for name in {**SERVICES, **_SERVICE_GROUPS} if name != eureka.NAME]
 _STANDARD_PORTS = {
     "kafka": 9092,
     "zookeeper": 2181,
@@ -236,7 +237,7 @@ def services(arguments: argparse.Namespace) -> dict[str, int | None]:
         name, separator, text = item.strip().partition("=")
         if name not in SERVICES and name not in _SERVICE_GROUPS:
             raise UsageError(
-                f"there is no service {name!r}; the services are: {', '.join({**SERVICES, **_SERVICE_GROUPS})}; "
+                f"there is no service {name!r}; the services are: {', '.join(_NAMES)}; "
                 f"the form is --services kafka=3,zookeeper{'' if re.search('[: ]', name) else _hint(name)}"
             )
         count = _number(f"--services {name}", text, MAX_NODES) if separator else None
@@ -246,6 +247,8 @@ def services(arguments: argparse.Namespace) -> dict[str, int | None]:
         named[service] = count or named.get(service)
         needed |= dict.fromkeys(others, count)
     found = {**needed, **named}
+    if eureka.NAME in found:
+        raise UsageError(f"--services: {eureka.NAME} comes only from a compose file; use eureka")
     if "http" in found and "http" not in proxied:
         raise UsageError("--services: http stands for a server of yours; name it with --upstream http=HOST:PORT")
     for name in proxied:
@@ -395,7 +398,7 @@ def _main_address() -> str:
 def _hint(name: str) -> str:
     from quorate.cli.suggestions import hint
 
-    return hint(name, [*SERVICES, *_SERVICE_GROUPS])
+    return hint(name, _NAMES)
 
 
 def _items(options: Iterable[str]) -> list[str]:

@@ -30,6 +30,7 @@ _SERVERS = {
     REDIS_PROXY: ("faults.injector", "faults.protocols.redis", "runtime.net.faults"),
     "zookeeper": ("servers.node.zookeeper.process",),
     "sentinel": ("servers.node.sentinel.process",),
+    "eureka": ("servers.node.eureka",),
     "serve": ("servers.node.store.process",),
     "consul": (
         *(f"servers.node.consul.{name}" for name in ("process", "server", "log_output")),

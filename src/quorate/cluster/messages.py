@@ -120,7 +120,7 @@ class ClearRequests(NamedTuple):
 
 
 class ResetCaches(NamedTuple):
-    """Clears the members' response caches."""
+    """Clears the members' response caches, and the instances of the Eureka servers that run by themselves."""
 
 
 class TestProcess(NamedTuple):

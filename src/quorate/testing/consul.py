@@ -1,9 +1,9 @@
-"""The Consul servers of a test cluster, which also serve Eureka's API."""
+"""The Consul servers of a test cluster, which also serve Eureka's API, and the Eureka servers of a compose file."""
 
 import json
-from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from http.client import HTTPConnection, HTTPSConnection
 from typing import Any, Final
@@ -11,14 +11,17 @@ from urllib.parse import quote
 
 from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError
+from quorate.cluster.services import eureka
 from quorate.common.address import split_host_port
 from quorate.common.time_units import SECOND
 from quorate.faults import HELPER
 from quorate.testing.blocking_client import TIMEOUT
-from quorate.testing.members import HostsService, wait_for
+from quorate.testing.members import HostsService, Service, wait_for
 
 _CONCURRENCY: Final = 32
 """The number of concurrent deregistrations, which share log entries."""
+_AS_EUREKA_PEER: Final = {"Accept": "application/json", "x-netflix-discovery-replication": "true"}
+"""With these headers, a server lists only the instances of Eureka's clients, and not from its cache."""
 
 
 class RegistryService(HostsService):
@@ -111,7 +114,7 @@ class RegistryService(HostsService):
         listed.pop("serfHealth", None)
         return listed == {one["CheckID"]: one["Status"] for one in local}
 
-    def _request(self, address: str, method: str, path: str, body: Any = None) -> Any:
+    def _request(self, address: str, method: str, path: str, body: Any = None, headers: Mapping[str, str] = {}) -> Any:
         """Send a request to the member with this address, and return its JSON. Raises ClusterError."""
         context = self.ssl_context()
         connection = (
@@ -119,7 +122,7 @@ class RegistryService(HostsService):
             if context
             else HTTPConnection(address, timeout=TIMEOUT / SECOND)
         )
-        headers = {"User-Agent": HELPER} | ({"X-Consul-Token": self.token} if self.token else {})
+        headers = {"User-Agent": HELPER, **headers} | ({"X-Consul-Token": self.token} if self.token else {})
         try:
             connection.request(method, path, None if body is None else json.dumps(body), headers)
             response = connection.getresponse()
@@ -146,21 +149,42 @@ class RegistryService(HostsService):
                 for kind in ("service", "check"):
                     paths = [f"/v1/agent/{kind}/deregister/{quote(id_)}" for id_ in agent("GET", f"/v1/agent/{kind}s")]
                     list(threads.map(partial(agent, "PUT"), paths))
+                _cancel_leases(agent)
             servers = {agent["Name"] for agent in leader("GET", "/v1/agent/members")}
             own = {("consul", node, "consul") for node in servers}
-            # Eureka instances in different services may share an ID, and each request removes only one of them.
-            instances = Counter(
-                (found["Node"], found["ServiceID"])
+            instances = [
+                {"Node": found["Node"], "ServiceID": found["ServiceID"]}
                 for service in leader("GET", "/v1/catalog/services")
                 for found in leader("GET", f"/v1/catalog/service/{quote(service)}")
                 if (service, found["Node"], found["ServiceID"]) not in own
-            )
-
-            def remove(instance: tuple[str, str]) -> None:
-                for _ in range(instances[instance]):
-                    leader("PUT", "/v1/catalog/deregister", {"Node": instance[0], "ServiceID": instance[1]})
-
-            list(threads.map(remove, instances))
+            ]
+            list(threads.map(partial(leader, "PUT", "/v1/catalog/deregister"), instances))
         for node in {node["Node"] for node in leader("GET", "/v1/catalog/nodes")} - servers:
             leader("PUT", "/v1/catalog/deregister", {"Node": node})
         self._control.send(messages.ResetCaches())
+
+
+class EurekaService(Service):
+    """Eureka servers that run by themselves. They have no leader and no fault rules."""
+
+    name = eureka.NAME
+
+    def env(self) -> dict[str, str]:
+        """Return ``EUREKA_CLIENT_SERVICEURL_DEFAULTZONE``. If the servers need a password, the URLs contain it."""
+        urls = [self._service_set.credentials[address]["url"] for address in self.addresses]
+        return {"EUREKA_CLIENT_SERVICEURL_DEFAULTZONE": ",".join(urls)}
+
+    def reset(self) -> None:
+        """Remove all instances."""
+        # A server may get an instance from a peer that has not been reset yet. The second round removes those.
+        for _ in range(2):
+            self._control.send(messages.ResetCaches())
+
+
+def _cancel_leases(agent: Callable[..., Any]) -> None:
+    """Cancel the leases of one Eureka server. The catalog and the other servers may not have all of them yet."""
+    for app in agent("GET", "/eureka/apps", headers=_AS_EUREKA_PEER)["applications"]["application"]:
+        for instance in app["instance"]:
+            names = (app["name"], instance.get("instanceId", instance["hostName"]))
+            with suppress(ClusterError):  # The lease has just ended.
+                agent("DELETE", "/".join(["/eureka/apps", *(quote(name, safe="") for name in names)]))

@@ -6,7 +6,7 @@ from typing import Final, TypeVar
 from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError, ControlClient
 from quorate.testing.blocking_client import BlockingClient
-from quorate.testing.consul import RegistryService
+from quorate.testing.consul import EurekaService, RegistryService
 from quorate.testing.http import HttpService
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Service
@@ -21,6 +21,7 @@ Part = TypeVar("Part", bound=Service)
 
 SERVICE_TYPES: Final[dict[str, type[Service]]] = {
     "registry": RegistryService,
+    EurekaService.name: EurekaService,
     "kv": KvService,
     "zookeeper": ZooKeeperService,
     "sentinel": SentinelService,

@@ -107,6 +107,10 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
             "run one Consul agent from its flags and configuration files",
             "consul agent -config-dir /etc/consul.d",
         ),
+        "eureka": (
+            "run one Eureka server from its application.yml",
+            "eureka application.yml --spring.profiles.active=peer1",
+        ),
         "serve": ("run one member of the key-value store from its node.toml", "serve node.toml"),
     },
     "operations": {
@@ -201,6 +205,10 @@ class _Parser(argparse.ArgumentParser):
         self._words = args
         self._check_order(args[0].partition("=")[0] if args else "")
         arguments, unknown = super().parse_known_args(args, namespace)
+        if self.get_default("properties") is not None:
+            # A command with this default takes any of Spring Boot's properties.
+            arguments.properties = [word for word in unknown if re.match(r"--[\w-]+\.[^=]+=", word)]
+            unknown = [word for word in unknown if word not in arguments.properties]
         if unknown == list(args) == ["help"]:
             self._help()
         if unknown:

@@ -19,7 +19,7 @@ from quorate.cli import output, running_cluster, tls
 from quorate.cluster import discovery
 from quorate.cluster.messages import MemberStatus
 from quorate.cluster.security import secured_probes
-from quorate.cluster.services import SERVICES, Service
+from quorate.cluster.services import SERVICES, Service, eureka
 from quorate.cluster.status import Prober
 from quorate.cluster.verdict import SERVING, UNREACHABLE, Verdict, verdict_of
 from quorate.common.address import join_host_port
@@ -159,7 +159,7 @@ def _table(members: "list[_Member]", service: Service, verdict: Verdict) -> str:
 
 
 def _parse_members(addresses: list[str]) -> "list[_Member]":
-    kinds = tuple(service for service in SERVICES.values() if not service.optional)
+    kinds = tuple(service for service in SERVICES.values() if not service.optional or service is eureka.SERVICE)
     return [_Member(*_address(part), kinds) for text in addresses for part in text.split(",") if part]
 
 
@@ -198,7 +198,7 @@ class _Member:
         self.responses = {service.name: [b""] * len(service.probes) for service in self.kinds}
         self.reason = ""
         self.warning = ""
-        """What the client probe could not test, or has found without counting it as a problem."""
+        """A note from the client probe that does not count as a problem, such as a request that it could not test."""
         self.found: tuple[str, ...] = ()
         self.awaited: set[tuple[str, int]] = set()
         """The service name and the index of each probe that has not ended."""

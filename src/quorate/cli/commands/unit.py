@@ -11,7 +11,13 @@ import sys
 from quorate.errors import UsageError
 from quorate.runtime.process import interpreter
 
-_SERVERS = {"zookeeper": "zoo.cfg", "kafka": "server.properties", "sentinel": "sentinel.conf", "serve": "node.toml"}
+_SERVERS = {
+    "zookeeper": "zoo.cfg",
+    "kafka": "server.properties",
+    "sentinel": "sentinel.conf",
+    "eureka": "application.yml",
+    "serve": "node.toml",
+}
 
 _UNIT = """\
 [Unit]

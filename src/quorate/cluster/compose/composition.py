@@ -14,6 +14,7 @@ from quorate.cluster.compose import addresses, images
 from quorate.cluster.compose.container import Build, Container, Instruction, build_of
 from quorate.cluster.compose.document import MALFORMED, Definition, Document
 from quorate.cluster.compose.files import Permission, Project, project_folder
+from quorate.cluster.compose.images.eureka import spring_build
 from quorate.cluster.compose.network import Network, ServiceReplica
 from quorate.cluster.compose.server import Home, NotAServerError, Server, Stage, dry_run_stage
 from quorate.cluster.compose.shell import Call, Shell
@@ -90,7 +91,7 @@ class Composition:
         self.report = list(self._report(servers, members))
         if not members and not replaced:
             reasons = "".join(f"; {line}" for line in self.report)
-            message = f"no service is a server of Kafka, ZooKeeper, Redis, Consul, PostgreSQL or MySQL{reasons}"
+            message = f"no service is a server of Kafka, ZooKeeper, Redis, Consul, Eureka, PostgreSQL or MySQL{reasons}"
             raise ConfigError(message, str(paths[0]), 1)
 
     def members(self, site: Site) -> list[MemberSpec]:
@@ -186,7 +187,7 @@ class Composition:
         definition = replica.definition
         with _refusing(definition):
             try:
-                build = build_of(definition, self._project)
+                build = spring_build(build_of(definition, self._project), definition, self._project)
             except ConfigError as error:
                 # Skip a service whose build cannot be read. It is usually an application, whose Dockerfile does not
                 # matter.

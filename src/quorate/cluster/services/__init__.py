@@ -4,12 +4,12 @@ A service that is added here is started, supervised and probed like the others. 
 imports no server code, so that a cluster starts quickly.
 """
 
-from quorate.cluster.services import consul, http, kafka, kv, mysql, postgres, redis, sentinel, zookeeper
+from quorate.cluster.services import consul, eureka, http, kafka, kv, mysql, postgres, redis, sentinel, zookeeper
 from quorate.cluster.services.table import HOST, ClusterOptions, MemberLayout, Service, StatusProbe
 
 SERVICES: dict[str, Service] = {
     module.SERVICE.name: module.SERVICE
-    for module in (zookeeper, kv, consul, sentinel, redis, kafka, postgres, mysql, http)
+    for module in (zookeeper, kv, consul, sentinel, redis, kafka, postgres, mysql, eureka, http)
 }
 """The services by name, in the order in which they are started and shown."""
 ALIASES = {"registry": "consul", "eureka": "consul", "mariadb": "mysql"}

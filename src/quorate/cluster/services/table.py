@@ -220,7 +220,7 @@ class Service(NamedTuple):
     """Returns what a client needs to authenticate, by name. ``cluster.discovery`` passes it to the commands.
 
     The names are ``mechanism``, ``user``, ``password``, ``token``, and the files ``ca``, ``certificate`` and ``key``.
-    A database server also has ``database``, and MySQL adds ``admin_password``.
+    A database server also has ``database``, and MySQL adds ``admin_password``. A Eureka server has only its ``url``.
     With ``unverified``, Quorate's clients accept any certificate of the member.
     """
     login: ProbeLogin | None = None

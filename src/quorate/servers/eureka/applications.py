@@ -1,4 +1,4 @@
-"""The catalog by application, as Eureka clients fetch it: in full, or as a delta with a hash code of the whole.
+"""The instances by application, as Eureka clients fetch it: in full, or as a delta with a hash code of the whole.
 
 Like Eureka's ``ResponseCache``, this module builds each response once for all clients until the next change. It also
 caches the encoding of each instance, and of each block of the full list and the delta (see ``listing``), until that
@@ -9,13 +9,14 @@ import json
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterator, Mapping
 from itertools import count
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from quorate.common.environment import Environment
 from quorate.common.net.backlog import Backlog
 from quorate.servers.eureka.instance_info import (
     DELETED,
     MODIFIED,
+    InstanceId,
     address_of,
     app_name,
     compact,
@@ -31,21 +32,22 @@ from quorate.servers.eureka.listing import (
     applications_body,
 )
 from quorate.servers.eureka.statuses import DOWN, SOURCE, status
+from quorate.servers.eureka.timings import DELTA_RETENTION
 from quorate.servers.eureka.xml_codec import element
-from quorate.servers.registry.state.catalog import Catalog
 from quorate.servers.registry.state.records import CRITICAL, UP, Instance, Key, Node
-from quorate.servers.registry.timings import DELTA_RETENTION
 
 _DROP_BATCH_SIZE: Final = 500
 """The number of old changes that are dropped in one time slice."""
 _FULL_VERSION: Final = 1
 _PARTIAL_VERSION: Final = -1
-
+_NO_NODE: Final = Node("")
 
 BodyCallback = Callable[[bytes], None]
+Name = TypeVar("Name")
+Index = dict[Name, dict[Key, None]]
 
 
-class _EncodedInstance:
+class ListedInstance:
     """An instance as a list shows it, with its cached encodings.
 
     If ``action`` is empty, the action type in the instance's record is used.
@@ -87,18 +89,22 @@ class _Change(NamedTuple):
 
 
 class Applications:
-    """Follows the catalog and builds the responses that list applications."""
+    """The instances that a server lists, and the responses that list them.
 
-    def __init__(self, env: Environment, catalog: Catalog, backlog: Backlog) -> None:
+    They are the server's *own* instances, and the *foreign* ones that the catalog has from other APIs.
+    """
+
+    def __init__(self, env: Environment, backlog: Backlog) -> None:
         self._env = env
         self._backlog = backlog
-        self._catalog = catalog
-        self._names: dict[str, dict[str, None]] = {}
-        """The services of each application. Their names may differ in case."""
-        self._encoded: dict[Key, _EncodedInstance] = {}
-        self._qualified: dict[str, list[Key]] = {}
-        """The instances whose Eureka ID includes the node and so differs from their own ID, keyed by Eureka ID."""
-        self._by_address: dict[tuple[str, str], set[Key]] = {}
+        self._encoded: dict[Key, ListedInstance] = {}
+        """All instances. The key of an own instance has no node."""
+        self._by_app: Index[str] = {}
+        self._by_id: Index[str] = {}
+        """The instances by their Eureka ID."""
+        self._names: dict[str, Counter[str]] = {}
+        """The number of instances in the services of each application. Their names may differ in case."""
+        self._by_address: Index[tuple[str, str]] = {}
         """The instances by (field name, VIP address)."""
         self._whole = Listing()
         self._delta = Listing()
@@ -113,59 +119,52 @@ class Applications:
         """The recent changes, oldest first."""
         self._responses: dict[tuple[object, Format], bytes | list[BodyCallback]] = {}
         """The cached bodies. A body that is still being built has a list of waiting callbacks instead."""
-        self._responses_version = -1
-        for key, instance in catalog.all().items():
-            self._changed(key, None, instance)
-        catalog.listeners.append(self._changed)
-        catalog.node_listeners.append(self._node_changed)
+        self._version = 0
 
     # ---- one instance
 
-    def find(self, app: str, id: str) -> Instance | None:
-        """Return the instance with this Eureka ID, or None. ``app`` is in upper case."""
-        return next((instance for instance in self._with_id(id) if app_name(instance.service) == app), None)
+    def find(self, id_: InstanceId) -> ListedInstance | None:
+        """Return the instance, or None."""
+        return next((entry for entry in self._with_id(id_[1]) if entry.app == id_[0]), None)
 
     def services(self, app: str) -> list[str]:
         """Return the services of an application. Their names differ only in case."""
         return list(self._names.get(app, ()))
 
-    def with_id(self, id: str) -> Instance | None:
+    def with_id(self, id: str) -> ListedInstance | None:
         """Return the instance with this Eureka ID in any application, or None."""
         return next(iter(self._with_id(id)), None)
 
-    def _with_id(self, id: str) -> list[Instance]:
-        found = [instance for instance in self._catalog.with_id(id) if instance.unique_id == id]
-        return found + [self._encoded[key].instance for key in self._qualified.get(id, ())]
+    def _with_id(self, id: str) -> list[ListedInstance]:
+        """Return the instances with this Eureka ID, the own ones first."""
+        return [self._encoded[key] for key in sorted(self._by_id.get(id, ()), key=lambda key: key.node)]
 
-    def fields(self, instance: Instance) -> dict[str, Any]:
-        """Return the ``InstanceInfo`` fields of an instance, even if it has since changed or been removed."""
-        known = self._encoded.get(instance.key)
-        if known is None or known.instance is not instance:
-            known = _EncodedInstance(instance, self._catalog.node_of(instance))
-        return known.fields()
-
-    def _write(self, key: Key, instance: Instance | None) -> None:
-        """Discard the instance's cached encodings, and update the full list, the status counts and the indexes."""
+    def _remove(self, key: Key) -> ListedInstance | None:
+        """Remove an instance from the full list, the counts and the indexes. Return it, or None."""
         old = self._encoded.pop(key, None)
         if old is not None:
             self._whole.remove((old.app, key))
             self._count(old.status, -1)
+            _discard(self._by_app, old.app, key)
+            _discard(self._by_id, old.instance.unique_id, key)
             for address in _addresses(old.instance):
-                self._by_address[address].remove(key)
-                if not self._by_address[address]:
-                    del self._by_address[address]
-            if (id := old.instance.unique_id) != key.id:
-                self._qualified[id].remove(key)
-                if not self._qualified[id]:
-                    del self._qualified[id]
-        if instance is not None:
-            new = self._encoded[key] = _EncodedInstance(instance, self._catalog.node_of(instance))
-            self._whole.add((new.app, key), new)
-            self._count(new.status, 1)
-            for address in _addresses(instance):
-                self._by_address.setdefault(address, set()).add(key)
-            if (id := instance.unique_id) != key.id:
-                self._qualified.setdefault(id, []).append(key)
+                _discard(self._by_address, address, key)
+            self._names[old.app] -= Counter([key.service])
+            if not self._names[old.app]:
+                del self._names[old.app]
+        return old
+
+    def _add(self, key: Key, new: ListedInstance) -> None:
+        self._encoded[key] = new
+        self._whole.add((new.app, key), new)
+        self._count(new.status, 1)
+        self._by_app.setdefault(new.app, {})[key] = None
+        self._by_id.setdefault(new.instance.unique_id, {})[key] = None
+        for address in _addresses(new.instance):
+            self._by_address.setdefault(address, {})[key] = None
+        if new.app not in self._names:
+            self._names[new.app] = Counter()
+        self._names[new.app][key.service] += 1
 
     def _count(self, status: str, change: int) -> None:
         self._statuses[status] = self._statuses.get(status, 0) + change
@@ -173,6 +172,14 @@ class Applications:
             del self._statuses[status]
 
     # ---- responses
+
+    def own_body(self, format: Format, callback: BodyCallback) -> None:
+        """Pass the body that lists only the server's own instances to ``callback``. A peer copies them."""
+
+        def write() -> Encoding:
+            return _partial_body([entry for key, entry in self._encoded.items() if not key.node], format)
+
+        self._cached("own", format, write, callback)
 
     def whole(self, format: Format, callback: BodyCallback) -> None:
         """Pass the body that lists all applications to ``callback``."""
@@ -182,8 +189,7 @@ class Applications:
         """Pass the body for one application to ``callback``. Return False if it does not exist."""
 
         def write() -> Encoding:
-            instances = [instance for name in self._names[app] for instance in self._catalog.instances(name)]
-            return application_body([self._encoded[instance.key] for instance in instances], format)
+            return application_body([self._encoded[key] for key in sorted(self._by_app[app])], format)
 
         if app in self._names:
             self._cached(("one", app), format._replace(gzip=False), write, callback)
@@ -194,9 +200,7 @@ class Applications:
         format, keys = format._replace(gzip=False), self._by_address.get((field, address), ())
 
         def write() -> Encoding:
-            entries = sorted([self._encoded[key] for key in sorted(keys)], key=lambda entry: entry.app)
-            hash_code = _hash_code(Counter([entry.status for entry in entries]))
-            return applications_body(entries, _PARTIAL_VERSION, hash_code, format)
+            return _partial_body([self._encoded[key] for key in sorted(keys)], format)
 
         # Unknown addresses share one body, so that clients cannot fill the cache.
         self._cached((field, address) if keys else None, format, write, callback)
@@ -204,12 +208,12 @@ class Applications:
     def changes(self, format: Format, callback: BodyCallback) -> None:
         """Pass the delta to ``callback``: each instance that changed in the last three minutes, and the hash code.
 
-        Its version is the catalog's index. A client that sees the same version again, from any member, skips the delta.
+        A client that sees the same version again, from any server, skips the delta. So the version is a timestamp.
         """
         if self._drop_old_changes():
             self._backlog.run(lambda: self.changes(format, callback))
             return
-        version = self._catalog.index
+        version = self._version
         self._cached("changes", format, lambda: self._delta.body(version, self.hash_code(), format), callback)
 
     def hash_code(self) -> str:
@@ -218,10 +222,6 @@ class Applications:
 
     def _cached(self, name: object, format: Format, write: Callable[[], Encoding], callback: BodyCallback) -> None:
         """Pass the cached body to ``callback``, or build it first, in time slices because it may be large."""
-        if self._responses_version != self._catalog.changes:
-            # Bodies that are still being built from older data go only to the clients that already wait.
-            self._responses = {}
-            self._responses_version = self._catalog.changes
         responses, key = self._responses, (name, format)
         found = responses.get(key)
         if isinstance(found, bytes):
@@ -239,30 +239,38 @@ class Applications:
 
             self._backlog.run_steps(make(write()))
 
-    # ---- updates from the catalog
+    # ---- updates
 
-    def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
-        app = app_name(key.service)
-        if after is not None:
-            self._names.setdefault(app, {})[key.service] = None
-        elif key.service not in self._catalog.services():
-            names = self._names.get(app, {})
-            names.pop(key.service, None)
-            if not names:
-                self._names.pop(app, None)
+    def set_own(self, id_: InstanceId, instance: Instance | None) -> None:
+        """Add, replace or remove one of the server's own instances."""
+        self._set(Key(id_[0].lower(), id_[1], ""), instance, _NO_NODE)
+
+    def set_foreign(self, key: Key, instance: Instance | None, node: Node = _NO_NODE) -> None:
+        """Add, replace or remove an instance of the catalog, which is on ``node``."""
+        self._set(key, instance, node)
+
+    def set_node(self, key: Key, node: Node) -> None:
+        """Replace the node of a foreign instance, which inherits its address and health."""
         old = self._encoded.get(key)
-        self._write(key, after)
-        if after is None:
+        if old is not None and (old.node.health, old.node.address) != (node.health, node.address):
+            self._set(key, old.instance, node)
+
+    def _set(self, key: Key, instance: Instance | None, node: Node) -> None:
+        # Bodies that are still being built from older data go only to the clients that already wait.
+        self._responses = {}
+        self._version = max(self._version + 1, self._env.wall_ms())
+        old = self._remove(key)
+        if instance is None:
             assert old is not None, "a change must have an old or a new record"
-            entry = _EncodedInstance(old.instance, old.node, DELETED, self._env.wall_ms())
-        elif before is None or SOURCE in after.extra:
-            # A record from Eureka stores its own action type, and a record from any other API is shown as added.
-            entry = self._encoded[key]
+            entry = ListedInstance(old.instance, old.node, DELETED, self._env.wall_ms())
         else:
-            entry = _EncodedInstance(after, self._encoded[key].node, MODIFIED)
+            self._add(key, entry := ListedInstance(instance, node))
+            # A record from Eureka stores its own action type.
+            if old is not None and SOURCE not in instance.extra:
+                entry = ListedInstance(instance, node, MODIFIED)
         if key in self._changes:
             self._delta.remove(self._changes.pop(key).position)
-        change = self._changes[key] = _Change(self._env.now() + DELTA_RETENTION, (app, next(self._sequence)))
+        change = self._changes[key] = _Change(self._env.now() + DELTA_RETENTION, (entry.app, next(self._sequence)))
         self._delta.add(change.position, entry)
         # Dropping two old changes for each new one is enough to keep up. A higher limit would slow down a log entry
         # that has many changes.
@@ -275,17 +283,19 @@ class Applications:
             if not self._changes or next(iter(self._changes.values())).until > now:
                 return False
             self._delta.remove(self._changes.popitem(last=False)[1].position)
-            self._responses_version = -1
+            self._responses = {}
         return True
 
-    def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
-        """Encode the node's instances again, because they inherit its address and health."""
-        for instance in self._catalog.on_node(name):
-            old, node = self._encoded.get(instance.key), self._catalog.node_of(instance)
-            if old is not None and (old.node.health, old.node.address) != (node.health, node.address):
-                # Add the change to the delta too. Otherwise, clients would see it only when a mismatch of the hash code
-                # makes them fetch the full list.
-                self._changed(instance.key, instance, instance)
+
+def _discard(index: Index[Name], name: Name, key: Key) -> None:
+    del index[name][key]
+    if not index[name]:
+        del index[name]
+
+
+def _partial_body(entries: list[ListedInstance], format: Format) -> Encoding:
+    hash_code = _hash_code(Counter([entry.status for entry in entries]))
+    return applications_body(sorted(entries, key=lambda entry: entry.app), _PARTIAL_VERSION, hash_code, format)
 
 
 def _addresses(instance: Instance) -> set[tuple[str, str]]:

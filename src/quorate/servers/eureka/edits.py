@@ -1,11 +1,10 @@
-"""The changes that Eureka's operations make to an instance's record, as edits for ``Registry.change``."""
+"""The changes that Eureka's operations make to an instance's record."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from quorate.servers.eureka.instance_info import MODIFIED, dirty_timestamp
 from quorate.servers.eureka.statuses import (
-    PEER,
     SOURCE,
     report_check_status,
     report_id,
@@ -13,52 +12,37 @@ from quorate.servers.eureka.statuses import (
     status,
     status_on_registration,
 )
-from quorate.servers.registry.registry import UNKNOWN, Edit, EditRejectedError
 from quorate.servers.registry.state.records import OUT_OF_SERVICE, UP, Check, Instance
 
+Edit = Callable[[Instance], Instance]
+"""Returns the changed record, or the same object if nothing changes."""
 _RECEIVED = ("registrationTimestamp", "serviceUpTimestamp")
-_OF_REGISTRY = ("owner", *Instance._fields[Instance._fields.index("created") :])
 
 
-def registration(new: Instance, member: str, now: int, replicated: bool) -> Edit:
-    """Return the edit that registers ``new``, unless the existing record has a newer dirty timestamp.
-
-    ``member`` becomes the owner of a new record. ``replicated`` is true if a peer sent the registration.
-    """
-
-    def edit(old: Instance | None) -> Instance:
-        known = dict(new.extra[SOURCE])
-        if replicated:
-            known[PEER] = True
-        override, reason, before, owner = new.override, "", "", member
-        if old is not None:
-            owner = old.owner or member
-            if old.override:
-                override, reason = old.override, old.reason
-            if SOURCE in old.extra:
-                if dirty_timestamp(old) > dirty_timestamp(new):
-                    return old
-                before = "" if replicated else status(old)
-                if "serviceUpTimestamp" in old.extra[SOURCE]:
-                    known["serviceUpTimestamp"] = old.extra[SOURCE]["serviceUpTimestamp"]
-        new_ = new._replace(override=override, reason=reason, owner=owner, extra={SOURCE: known})
-        result = _with_service_up_time(
-            _with_reported_status(new_, status_on_registration(known.get("status", UP), override, before)), now
-        )
-        return old if old is not None and _same(old, result) else result
-
-    return edit
+def registered(old: Instance | None, new: Instance, now: int, *, replicated: bool) -> Instance:
+    """Return the record after the registration of ``new``. It is ``old`` if that has a newer dirty timestamp."""
+    known = dict(new.extra[SOURCE])
+    override, before = new.override, ""
+    if old is not None:
+        if dirty_timestamp(old) > dirty_timestamp(new):
+            return old
+        override = old.override or override
+        before = "" if replicated else status(old)
+        if "serviceUpTimestamp" in old.extra[SOURCE]:
+            known["serviceUpTimestamp"] = old.extra[SOURCE]["serviceUpTimestamp"]
+    own = status_on_registration(known.get("status", UP), override, before)
+    result = _with_reported_status(new._replace(override=override, extra={SOURCE: known}), own)
+    result = _with_service_up_time(result, now)
+    return old if old is not None and _same(old, result) else result
 
 
 def _same(old: Instance, new: Instance) -> bool:
-    """Compare two records, ignoring the registration time: a peer sends each registration to every member."""
+    """Compare two records, ignoring the times at which the server received them."""
 
     def known(instance: Instance) -> dict[str, Any]:
-        found = {name: value for name, value in instance.extra.get(SOURCE, {}).items() if name not in _RECEIVED}
-        return found | {name: list(found[name]) for name in ("port", "securePort") if name in found}
+        return {name: value for name, value in instance.extra[SOURCE].items() if name not in _RECEIVED}
 
-    ours = {name: getattr(old, name) for name in _OF_REGISTRY}
-    return known(old) == known(new) and old._replace(extra={}) == new._replace(extra={}, **ours)
+    return known(old) == known(new) and old._replace(extra={}, modified_ms=0) == new._replace(extra={})
 
 
 def _with_service_up_time(instance: Instance, now: int) -> Instance:
@@ -81,30 +65,15 @@ def _with_reported_status(instance: Instance, own: str) -> Instance:
     return changed.with_check(Check(id, "Status of the instance", report_check_status(own, instance.override), own))
 
 
-def heard_from(replicated: bool) -> Edit:
-    """Return the edit that records whether the instance's client talks to a peer (``replicated``) or to a member."""
-
-    def edit(old: Instance | None) -> Instance | None:
-        if old is None or bool(old.extra.get(SOURCE, {}).get(PEER)) == replicated:
-            return old
-        known = {name: value for name, value in old.extra[SOURCE].items() if name != PEER}
-        return old._replace(extra={**old.extra, SOURCE: known | ({PEER: True} if replicated else {})})
-
-    return edit
-
-
 def status_update(value: str, dirty_ms: int, now: int) -> Edit:
     """Return the edit that overrides the status. ``dirty_ms`` is the request's dirty timestamp, or 0."""
 
-    def edit(old: Instance | None) -> Instance:
-        if old is None:
-            raise EditRejectedError(UNKNOWN)
+    def edit(old: Instance) -> Instance:
         if status(old) == value:
             return old
         new = old._replace(override=value, reason="")
         if SOURCE not in old.extra:
             return new
-        # The reported status applies again when another API removes the override.
         own = reported(old)
         return _with_service_up_time(
             _with_reported_status(_modified(new, dirty_ms), own if own in (UP, OUT_OF_SERVICE) else UP), now
@@ -116,9 +85,7 @@ def status_update(value: str, dirty_ms: int, now: int) -> Edit:
 def delete_status_override(value: str, dirty_ms: int) -> Edit:
     """Return the edit that removes the override. The status is ``value`` until the instance reports another."""
 
-    def edit(old: Instance | None) -> Instance:
-        if old is None:
-            raise EditRejectedError(UNKNOWN)
+    def edit(old: Instance) -> Instance:
         if not old.override:
             return old
         new = old._replace(override="", reason="")
@@ -135,9 +102,7 @@ def _modified(instance: Instance, dirty_ms: int) -> Instance:
 def metadata_update(added: Mapping[str, str]) -> Edit:
     """Return the edit that adds or replaces metadata entries."""
 
-    def edit(old: Instance | None) -> Instance:
-        if old is None:
-            raise EditRejectedError(UNKNOWN)
+    def edit(old: Instance) -> Instance:
         meta = {**old.meta, **added}
         if meta == old.meta:
             return old

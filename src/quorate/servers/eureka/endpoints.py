@@ -1,8 +1,4 @@
-"""The endpoints below ``/eureka/`` and ``/eureka/v2/``.
-
-Unlike in Eureka, changes are visible at once, because no cache delays them. A lease expires after its duration, not
-after twice that time. Both are safeguards, which test clusters turn off.
-"""
+"""The endpoints below ``/eureka/`` and ``/eureka/v2/``."""
 
 import json
 import logging
@@ -13,29 +9,25 @@ from http import HTTPStatus
 from typing import Any, Final, NamedTuple, TypeVar
 
 from quorate.common.environment import Environment
-from quorate.common.net.backlog import Backlog
 from quorate.common.net.http.message import Pending, Request, Response, error_response
-from quorate.common.time_units import MILLISECOND
-from quorate.servers.consul.acl.resolver import AclResolver, unauthorized
-from quorate.servers.consul.http.router import after_barrier
-from quorate.servers.eureka.applications import Applications
+from quorate.servers.consul.acl.resolver import unauthorized
+from quorate.servers.eureka.applications import Applications, ListedInstance
 from quorate.servers.eureka.bodies import acceptable, decode_body, encode_body, response_format
-from quorate.servers.eureka.leases import LeaseResult, Leases
+from quorate.servers.eureka.edits import Edit, delete_status_override, metadata_update, status_update
+from quorate.servers.eureka.instance_info import InstanceId, instance_info
 from quorate.servers.eureka.listing import JSON, XML, Format
-from quorate.servers.eureka.peers import Peers
+from quorate.servers.eureka.operations import NOT_FOUND, LeaseResult
+from quorate.servers.eureka.peers import IDENTITY, REPLICATED, Peers
 from quorate.servers.eureka.registrations import InvalidInstanceError, MalformedBodyError, vips
-from quorate.servers.eureka.replication import Batch
+from quorate.servers.eureka.replication import apply_batch
+from quorate.servers.eureka.replication_queue import Action
 from quorate.servers.eureka.response_cache import ResponseCache
-from quorate.servers.eureka.settings import EurekaSettings
 from quorate.servers.eureka.statuses import DOWN, STATUSES, UNKNOWN
-from quorate.servers.registry.registry import Registry
-from quorate.servers.registry.state.records import OUT_OF_SERVICE, Instance
-from quorate.servers.registry.timings import NO_DELTA_AFTER
+from quorate.servers.registry.state.records import OUT_OF_SERVICE, Key
 
 log = logging.getLogger(__name__)
 
 PREFIX: Final = "/eureka/"
-REPLICATED: Final = "x-netflix-discovery-replication"
 _CLASSES: Final = "com.netflix.eureka.cluster.protocol.ReplicationListResponse"
 _CLASS: Final = "com.netflix.eureka.cluster.protocol.ReplicationInstanceResponse"
 _MALFORMED: Final = "cannot parse request body"
@@ -52,7 +44,7 @@ class _Call(NamedTuple):
     """The path segments that match the route's wildcards."""
 
     @property
-    def instance(self) -> tuple[str, str]:
+    def instance(self) -> InstanceId:
         """The application in upper case, and the instance ID."""
         return self.names[0].upper(), self.names[1]
 
@@ -83,23 +75,22 @@ class _Call(NamedTuple):
 Result = Response | Pending
 Value = TypeVar("Value")
 Endpoint = Callable[[_Call], Result]
+ForeignChange = Callable[[Key, Edit | None, Callable[[HTTPStatus], None]], None]
+"""Edits an instance of another API, or removes it if the edit is None, and passes on the status of the response."""
 
 
 class EurekaEndpoints:
     """Serves the requests whose path starts with ``PREFIX``."""
 
-    def __init__(
-        self, env: Environment, registry: Registry, settings: EurekaSettings, backlog: Backlog, access: AclResolver
-    ) -> None:
-        """Create the endpoints. Large responses are built in time slices."""
+    change_foreign: ForeignChange
+    """Set by the bridge, without which there are no foreign instances."""
+
+    def __init__(self, env: Environment, peers: Peers, applications: Applications, cache: ResponseCache) -> None:
         self._env = env
-        self._registry = registry
-        self._authorized = access.protect(self._route)
-        self._applications = Applications(env, registry.catalog, backlog)
-        self._leases = Leases(env, registry, self._applications, settings.safeguards)
-        self._safeguards = settings.safeguards
-        self.cache = ResponseCache()
-        self._peers = Peers(env, registry, self._applications, self._leases, settings.peers)
+        self._operations = peers.operations
+        self._identity = peers.identity
+        self._applications = applications
+        self._cache = cache
         self._endpoints: Mapping[tuple[str, ...], Mapping[str, Endpoint]] = {
             ("apps",): {"GET": self._cached(self._all_applications)},
             ("apps", "delta"): {"GET": self._cached(self._changes)},
@@ -113,22 +104,8 @@ class EurekaEndpoints:
             ("peerreplication", "batch"): {"POST": self._replicate},
         }
 
-    def stop(self) -> None:
-        """Stop replicating to peers."""
-        self._peers.stop()
-
-    def __call__(self, request: Request) -> Result:
-        """Serve a request.
-
-        As in Eureka, a read uses this member's copy of the catalog even if it is stale. Any other request waits until
-        the copy is current.
-        """
-        if request.method in ("GET", "OPTIONS"):
-            return self._authorized(request)
-        failure = partial(self._error, request, 503)
-        return after_barrier(self._registry.barrier.wait, partial(self._authorized, request), failure)
-
-    def _route(self, request: Request) -> Result:
+    def route(self, request: Request) -> Result:
+        """Serve a request that has its ``authorizer``."""
         parts = tuple(part for part in request.path[len(PREFIX) :].split("/") if part)
         if parts[:1] == ("v2",):
             parts = parts[1:]
@@ -143,9 +120,8 @@ class EurekaEndpoints:
             return self._error(request, 405, allowed)
         if not acceptable(request):
             return self._error(request, 406)
-        if not self._registry.loaded:
-            # Status 503 makes the client try the next server.
-            return self._error(request, 503)
+        if request.headers.get(IDENTITY) == self._identity:
+            return self._error(request, HTTPStatus.LOOP_DETECTED)
         names = tuple(part for part, name in zip(parts, path, strict=True) if name == "*")
         if request.authorizer.restricted and not self._allowed(request, names):
             return unauthorized()
@@ -180,19 +156,20 @@ class EurekaEndpoints:
     # ---- reads
 
     def _cached(self, endpoint: Endpoint) -> Endpoint:
-        """Wrap the endpoint in the response cache, or return it unchanged if the safeguards are on."""
+        """Wrap the endpoint in the response cache. A peer bypasses it."""
 
         def cached(call: _Call) -> Result:
-            return self.cache.get(self._env.now(), (call.request.path, call.format), partial(endpoint, call))
+            if call.replicated:
+                return endpoint(call)
+            return self._cache.get(self._env.now(), (call.request.path, call.format), partial(endpoint, call))
 
-        return endpoint if self._safeguards else cached
+        return cached
 
     def _all_applications(self, call: _Call) -> Result:
-        return _pending(partial(self._applications.whole, call.format), partial(_list_response, call.format))
+        body = self._applications.own_body if call.replicated else self._applications.whole
+        return _pending(partial(body, call.format), partial(_list_response, call.format))
 
     def _changes(self, call: _Call) -> Result:
-        if self._registry.service.leaderless_ms >= NO_DELTA_AFTER // MILLISECOND:
-            return self._error(call.request, 403)
         return _pending(partial(self._applications.changes, call.format), partial(_list_response, call.format))
 
     def _application(self, call: _Call) -> Result:
@@ -203,23 +180,13 @@ class EurekaEndpoints:
         return pending if known else self._error(call.request, 404)
 
     def _instance(self, call: _Call) -> Result:
-        return self._instance_response(call, self._applications.find(*call.instance))
+        return self._instance_response(call, self._applications.find(call.instance))
 
     def _instance_by_id(self, call: _Call) -> Result:
         return self._instance_response(call, self._applications.with_id(call.names[0]))
 
-    def _instance_response(self, call: _Call, instance: Instance | None, status: int = 200) -> Response:
-        if instance is None:
-            return self._error(call.request, 404)
-        type = call.format.type
-        return Response(status, encode_body("instance", self._fields(instance, type), type), type)
-
-    def _fields(self, instance: Instance, type: str) -> dict[str, Any]:
-        """Return the fields of a single instance. XML uses the statuses of Eureka v1, which has no OUT_OF_SERVICE."""
-        fields = self._applications.fields(instance)
-        if type == XML and fields["status"] == OUT_OF_SERVICE:
-            fields["status"] = DOWN
-        return fields
+    def _instance_response(self, call: _Call, found: ListedInstance | None) -> Response:
+        return self._error(call.request, 404) if found is None else _single_response(200, found.fields(), call.format)
 
     def _with_vip(self, call: _Call) -> Result:
         return self._with_address("vipAddress", call)
@@ -245,73 +212,60 @@ class EurekaEndpoints:
             self._may_write(call.request, vip) for vip in vips(body["instance"])
         ):
             return unauthorized()
-        app = call.names[0].upper()
-        return self._respond_later(
-            call, lambda callback: self._leases.register(app, body["instance"], call.replicated, callback)
-        )
+        self._operations.register(call.names[0].upper(), body["instance"], replicated=call.replicated)
+        return Response(204)
 
     def _renew(self, call: _Call) -> Result:
-        dirty_ms = call.dirty_ms
-        return self._respond_later(
-            call, lambda callback: self._leases.renew(*call.instance, dirty_ms, call.replicated, callback)
-        )
+        return self._respond(call, self._operations.renew(call.instance, call.dirty_ms, replicated=call.replicated))
 
     def _cancel(self, call: _Call) -> Result:
-        return self._respond_later(call, lambda callback: self._leases.cancel(*call.instance, callback))
+        return self._or_foreign(call, self._operations.cancel(call.instance, replicated=call.replicated), None)
 
     def _override(self, call: _Call) -> Result:
-        value, dirty_ms = call.status(), call.dirty_ms or 0
-        return self._respond_later(
-            call, lambda callback: self._leases.override(*call.instance, value, dirty_ms, callback)
-        )
+        edit = status_update(call.status(), call.dirty_ms or 0, self._env.wall_ms())
+        return self._change(call, edit, Action.OVERRIDE)
 
     def _delete_override(self, call: _Call) -> Result:
-        value, dirty_ms = call.status(UNKNOWN), call.dirty_ms or 0
-        return self._respond_later(
-            call, lambda callback: self._leases.delete_override(*call.instance, value, dirty_ms, callback)
-        )
+        edit = delete_status_override(call.status(UNKNOWN), call.dirty_ms or 0)
+        return self._change(call, edit, Action.DELETE_OVERRIDE)
 
     def _update_metadata(self, call: _Call) -> Result:
         # The first value of a repeated parameter wins.
-        added = dict(reversed(call.request.query))
-        return self._respond_later(call, lambda callback: self._leases.update_metadata(*call.instance, added, callback))
+        return self._change(call, metadata_update(dict(reversed(call.request.query))), Action.REGISTER)
+
+    def _change(self, call: _Call, edit: Edit, action: Action) -> Result:
+        outcome = self._operations.change(call.instance, edit, action, replicated=call.replicated)
+        return self._or_foreign(call, outcome, edit)
+
+    def _or_foreign(self, call: _Call, outcome: LeaseResult, edit: Edit | None) -> Result:
+        """Respond with ``outcome``, unless the instance belongs to another API. Then it is changed in the catalog."""
+        foreign = self._applications.find(call.instance) if outcome == NOT_FOUND else None
+        if foreign is None:
+            return self._respond(call, outcome)
+        start = partial(self.change_foreign, foreign.instance.key, edit)
+        return _pending(start, lambda status: self._respond(call, LeaseResult(status)))
 
     def _replicate(self, call: _Call) -> Result:
         body = decode_body(call.request)
         if "replicationList" not in body:
             raise _StatusError(500)
-        batch = Batch(self._env, self._leases, body["replicationList"])
+        outcomes = apply_batch(self._operations, body["replicationList"], self._env.wall_ms())
+        found = [_replicated(outcome, call.format) for outcome in outcomes]
+        if call.format.type == JSON:
+            return Response(200, encode_body("responseList", found, JSON), JSON)
+        return Response(200, encode_body(_CLASSES, {"responseList": {_CLASS: found}}, XML), XML)
 
-        def respond(outcomes: list[LeaseResult]) -> Response:
-            found = [self._replicated(outcome, call.format.type) for outcome in outcomes]
-            if call.format.type == JSON:
-                return Response(200, encode_body("responseList", found, JSON), JSON)
-            return Response(200, encode_body(_CLASSES, {"responseList": {_CLASS: found}}, XML), XML)
-
-        return _pending(batch.run, respond)
-
-    def _replicated(self, outcome: LeaseResult, type: str) -> dict[str, Any]:
-        found: dict[str, Any] = {"statusCode": outcome.status}
+    def _respond(self, call: _Call, outcome: LeaseResult) -> Response:
         if outcome.instance is not None:
-            found["responseEntity"] = self._fields(outcome.instance, type)
-        return found
-
-    def _respond_later(self, call: _Call, start: Callable[[Callable[[LeaseResult], None]], None]) -> Pending:
-        def respond(outcome: LeaseResult) -> Response:
-            if outcome.instance is not None:
-                return self._instance_response(call, outcome.instance, outcome.status)
-            if outcome.status >= 300:
-                return self._error(call.request, outcome.status)
-            return Response(outcome.status)
-
-        return _pending(start, respond)
+            return _single_response(outcome.status, instance_info(outcome.instance, ""), call.format)
+        return Response(200) if outcome.status is HTTPStatus.OK else self._error(call.request, outcome.status)
 
     def _error(self, request: Request, status: int, headers: tuple[tuple[str, str], ...] = ()) -> Response:
         """Return an error response in Spring Boot's format."""
         when = datetime.fromtimestamp(self._env.wall_ms() / 1000, UTC).isoformat(timespec="milliseconds")
         fields = {
             "timestamp": when.replace("+00:00", "Z"),
-            "status": status,
+            "status": int(status),
             "error": HTTPStatus(status).phrase,
             "path": request.path,
         }
@@ -342,6 +296,22 @@ def _pending(start: Callable[[Callable[[Value], None]], None], respond: Callable
 
     start(callback)
     return pending
+
+
+def _single(fields: dict[str, Any], format: Format) -> dict[str, Any]:
+    """Adapt the fields of a single instance. XML uses the statuses of Eureka v1, which has no OUT_OF_SERVICE."""
+    return fields | {"status": DOWN} if format.type == XML and fields["status"] == OUT_OF_SERVICE else fields
+
+
+def _single_response(status: int, fields: dict[str, Any], format: Format) -> Response:
+    return Response(status, encode_body("instance", _single(fields, format), format.type), format.type)
+
+
+def _replicated(outcome: LeaseResult, format: Format) -> dict[str, Any]:
+    found: dict[str, Any] = {"statusCode": int(outcome.status)}
+    if outcome.instance is not None:
+        found["responseEntity"] = _single(instance_info(outcome.instance, ""), format)
+    return found
 
 
 def _list_response(format: Format, body: bytes) -> Response:

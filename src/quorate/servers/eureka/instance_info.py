@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from quorate.common.time_units import SECOND
 from quorate.servers.eureka.statuses import SOURCE, UNKNOWN, status
+from quorate.servers.eureka.timings import LEASE_DURATION, RENEWAL_INTERVAL
 from quorate.servers.eureka.xml_codec import CLASS, ENABLED, TEXT
 from quorate.servers.registry.state.records import Instance
-from quorate.servers.registry.timings import LEASE_DURATION, RENEWAL_INTERVAL
 
 LOCALHOST: Final = "127.0.0.1"
 
@@ -50,10 +50,28 @@ _COMPACT: Final = (
     "securePort",
 )
 
+InstanceId = tuple[str, str]
+"""An application's name in upper case, and the ID of one of its instances."""
+
 
 def app_name(service: str) -> str:
     """Return the application name of a service."""
     return service.upper()
+
+
+def instance_id(instance: Instance) -> InstanceId:
+    """Return the key by which Eureka's clients know the instance."""
+    return app_name(instance.service), instance.unique_id
+
+
+def renewal_interval(instance: Instance) -> int:
+    """Return the seconds between the instance's heartbeats."""
+    return int(instance.extra.get(SOURCE, {}).get("renewalIntervalInSecs", RENEWAL_INTERVAL // SECOND))
+
+
+def lease_duration(instance: Instance) -> int:
+    """Return the seconds for which a heartbeat keeps the instance listed."""
+    return int(instance.extra.get(SOURCE, {}).get("durationInSecs", LEASE_DURATION // SECOND))
 
 
 def dirty_timestamp(instance: Instance) -> int:
@@ -89,11 +107,11 @@ def instance_info(instance: Instance, address: str, action: str = "") -> dict[st
     result["securePort"] = {TEXT: secure_port[0], ENABLED: _boolean(secure_port[1])}
     result["countryId"] = known.get("countryId", 1)
     center = known.get("dataCenterInfo", _OWN_DATA_CENTER)
-    # Turn the class key back into a ``MarkupKey``, because the registry's JSON stores it as a plain string.
+    # Turn the class key into a ``MarkupKey``, because the record has it as a plain string.
     result["dataCenterInfo"] = {CLASS if key == CLASS else key: value for key, value in center.items()}
     result["leaseInfo"] = {
-        "renewalIntervalInSecs": known.get("renewalIntervalInSecs", RENEWAL_INTERVAL // SECOND),
-        "durationInSecs": known.get("durationInSecs", LEASE_DURATION // SECOND),
+        "renewalIntervalInSecs": renewal_interval(instance),
+        "durationInSecs": lease_duration(instance),
         "registrationTimestamp": since,
         "lastRenewalTimestamp": max(since, instance.modified_ms),
         "evictionTimestamp": 0,

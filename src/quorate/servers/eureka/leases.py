@@ -1,158 +1,81 @@
-"""Eureka's operations on one instance, requested by its client or replicated by a peer."""
+"""The instances that one Eureka server knows, and their leases. Mirrors Eureka's ``AbstractInstanceRegistry``.
+
+They are only in memory. After a restart, the server copies them from a peer. Without a peer, each client's next
+heartbeat gets status 404, and the client registers again. Each server ends the expired leases by itself.
+"""
 
 import logging
 from collections.abc import Callable, Mapping
-from functools import partial
-from typing import Final, NamedTuple
 
 from quorate.common.environment import Environment
-from quorate.servers.eureka.applications import Applications
-from quorate.servers.eureka.edits import (
-    delete_status_override,
-    heard_from,
-    metadata_update,
-    registration,
-    status_update,
-)
-from quorate.servers.eureka.instance_info import dirty_timestamp
-from quorate.servers.eureka.registrations import parse_instance
-from quorate.servers.eureka.statuses import PEER, SOURCE, UNKNOWN, lease_id, status
-from quorate.servers.registry.registry import OUTCOME_UNKNOWN, Done, Edit, Registry, Transaction
-from quorate.servers.registry.registry import UNAVAILABLE as UNREACHABLE
-from quorate.servers.registry.registry import UNKNOWN as ABSENT
-from quorate.servers.registry.state.records import Instance, Key
+from quorate.common.time_units import SECOND
+from quorate.servers.eureka.instance_info import InstanceId, instance_id, lease_duration
+from quorate.servers.eureka.registrations import check_size
+from quorate.servers.eureka.self_preservation import SelfPreservation
+from quorate.servers.eureka.settings import EurekaSettings
+from quorate.servers.eureka.timings import PRESERVED_INTERVAL
+from quorate.servers.registry.health.deadlines import Deadlines
+from quorate.servers.registry.state.records import Instance
 
 log = logging.getLogger(__name__)
 
-OK: Final = 200
-NO_CONTENT: Final = 204
-NOT_FOUND: Final = 404
-CONFLICT: Final = 409
-FAILED: Final = 500
-UNAVAILABLE: Final = 503
-
-
-class LeaseResult(NamedTuple):
-    """The result of an operation."""
-
-    status: int
-    """The HTTP status."""
-    instance: Instance | None = None
-    """With CONFLICT, the newer record for the peer."""
-
-
-LeaseCallback = Callable[[LeaseResult], None]
+Listener = Callable[[InstanceId, Instance | None], None]
+"""Receives an instance after each change, or None after its removal."""
 
 
 class Leases:
-    """The operations, like Eureka's ``LeaseManager``. Every ``app`` argument is in upper case.
+    """The instances by their application and ID."""
 
-    The caller must have passed the registry's read barrier.
-    """
-
-    def __init__(
-        self, env: Environment, registry: Registry, applications: Applications, safeguards: bool = True
-    ) -> None:
+    def __init__(self, env: Environment, settings: EurekaSettings) -> None:
         self._env = env
-        self._registry = registry
-        self._applications = applications
-        self._safeguards = safeguards
+        self._instances: dict[InstanceId, Instance] = {}
+        self.instances: Mapping[InstanceId, Instance] = self._instances
+        self.listeners: list[Listener] = []
+        self._deadlines: Deadlines[InstanceId] = Deadlines(env, self._expire)
+        # Eureka's ``Lease.renew`` adds the duration to the time of the heartbeat, and ``isExpired`` adds it again.
+        self._unit = SECOND if settings.safeguards else 2 * SECOND
+        self._preservation: SelfPreservation[InstanceId] | None = None
+        if settings.self_preservation:
+            self._preservation = SelfPreservation(env, settings.renewal_threshold)
 
-    def register(self, app: str, fields: object, replicated: bool, callback: LeaseCallback) -> None:
-        """Register an instance. Raises MalformedBodyError or InvalidInstanceError."""
-        now = self._env.wall_ms()
-        new = parse_instance(fields, app, now, self._safeguards)
-        old = self._applications.find(app, new.id)
-        if old is not None and old.id != new.id and replicated:
-            # Ignore the registration: the peer has sent back its copy of an instance that came from another API.
-            callback(LeaseResult(NO_CONTENT))
-            return
-        if old is not None and old.id == new.id:
-            new = new._replace(service=old.service)
+    def put(self, instance: Instance) -> None:
+        """Add or replace an instance, and renew its lease. Raises InvalidInstanceError if it is too large."""
+        id_ = instance_id(instance)
+        if instance is not self._instances.get(id_):
+            check_size(instance)
+            instance = self._instances[id_] = instance._replace(modified_ms=self._env.wall_ms())
+            for listener in self.listeners:
+                listener(id_, instance)
+        self.renew(id_)
+
+    def renew(self, id_: InstanceId) -> None:
+        """Start the lease of a known instance again."""
+        self._deadlines.set(id_, self._env.now() + lease_duration(self._instances[id_]) * self._unit)
+        if self._preservation is not None:
+            self._preservation.keep(id_)
+
+    def remove(self, id_: InstanceId) -> bool:
+        """Remove an instance, and return whether it was known."""
+        if self._instances.pop(id_, None) is None:
+            return False
+        self._deadlines.drop(id_)
+        if self._preservation is not None:
+            self._preservation.drop(id_)
+        for listener in self.listeners:
+            listener(id_, None)
+        return True
+
+    def age(self, duration: int) -> None:
+        """Make all leases ``duration`` nanoseconds older, because a test has advanced the clock."""
+        self._deadlines.age(duration)
+
+    def stop(self) -> None:
+        """Stop the timer."""
+        self._deadlines.clear()
+
+    def _expire(self, id_: InstanceId) -> None:
+        if self._preservation is None or self._preservation.may_end(id_):
+            log.info("the lease of %s/%s has expired", *id_)
+            self.remove(id_)
         else:
-            # Reuse the service's spelling if another API has registered this instance from the same host, under a name
-            # that differs in case.
-            names = self._applications.services(app)
-            known = (name for name in names if self._registry.catalog.instance(new.key._replace(service=name)))
-            new = new._replace(service=next(known, new.service))
-
-        def plan(transaction: Transaction) -> None:
-            before = transaction.with_id(new.key, SOURCE)
-            # An ID identifies one instance, so move the existing record to the new node if the address has changed.
-            moved = new if before is None else new._replace(service=before.service)
-            edit = registration(moved, self._registry.member, now, replicated)
-            if before is None:
-                after = self._registry.edit(transaction, new.key, edit)
-            elif (after := edit(before)) is not before:
-                transaction.set(moved.key, after)
-            # A repeated registration renews the lease, even if nothing else is written.
-            transaction.renew(after or new, lease_id(new.id))
-
-        self._registry.transact(plan, lambda error: callback(_outcome(error) if error else LeaseResult(NO_CONTENT)))
-
-    def renew(self, app: str, id: str, dirty_ms: int | None, replicated: bool, callback: LeaseCallback) -> None:
-        """Renew a lease. ``dirty_ms`` is the caller's dirty timestamp. NOT_FOUND makes the caller register again."""
-
-        def renewed(instance: Instance, error: str | None) -> None:
-            if error:
-                callback(_outcome(error))
-            elif (
-                dirty_ms is None
-                or dirty_ms == dirty_timestamp(instance)
-                or (dirty_ms < dirty_timestamp(instance) and not replicated)
-            ):
-                callback(LeaseResult(OK))
-            elif dirty_ms < dirty_timestamp(instance):
-                callback(LeaseResult(CONFLICT, instance))
-            else:
-                callback(LeaseResult(NOT_FOUND))
-
-        instance = self._applications.find(app, id)
-        # An instance from another API has no lease, so its Eureka client must register.
-        if instance is None or SOURCE not in instance.extra or status(instance) == UNKNOWN:
-            callback(LeaseResult(NOT_FOUND))
-        else:
-            if bool(instance.extra[SOURCE].get(PEER)) != replicated:
-                self._registry.change(instance.key, heard_from(replicated), lambda _: None)
-            self._registry.heartbeat(instance.key, lease_id(instance.id), partial(renewed, instance))
-
-    def cancel(self, app: str, id: str, callback: LeaseCallback) -> None:
-        """Cancel a lease and remove its instance."""
-        self._write(app, id, self._registry.deregister, callback)
-
-    def override(self, app: str, id: str, value: str, dirty_ms: int, callback: LeaseCallback) -> None:
-        """Override the status. ``dirty_ms`` is the request's dirty timestamp, or 0."""
-        self._edit(app, id, status_update(value, dirty_ms, self._env.wall_ms()), callback)
-
-    def delete_override(self, app: str, id: str, value: str, dirty_ms: int, callback: LeaseCallback) -> None:
-        """Remove the override. The status is ``value`` until the instance reports another."""
-        self._edit(app, id, delete_status_override(value, dirty_ms), callback)
-
-    def update_metadata(self, app: str, id: str, added: Mapping[str, str], callback: LeaseCallback) -> None:
-        """Add or replace metadata entries."""
-        self._edit(app, id, metadata_update(added), callback)
-
-    def _edit(self, app: str, id: str, edit: Edit, callback: LeaseCallback) -> None:
-        self._write(app, id, lambda key, done: self._registry.change(key, edit, done), callback)
-
-    def _write(self, app: str, id: str, write: Callable[[Key, Done], None], callback: LeaseCallback) -> None:
-        def done(error: str | None) -> None:
-            if error == ABSENT:
-                # The instance may have moved to another node.
-                self._write(app, id, write, callback)
-            else:
-                callback(_outcome(error))
-
-        instance = self._applications.find(app, id)
-        if instance is None:
-            callback(LeaseResult(NOT_FOUND))
-        else:
-            write(instance.key, done)
-
-
-def _outcome(error: str | None) -> LeaseResult:
-    if error not in (None, ABSENT, UNREACHABLE):
-        log.debug("a Eureka request failed: %s", error)
-    return LeaseResult(
-        {None: OK, ABSENT: NOT_FOUND, UNREACHABLE: UNAVAILABLE, OUTCOME_UNKNOWN: UNAVAILABLE}.get(error, FAILED)
-    )
+            self._deadlines.set(id_, self._env.now() + PRESERVED_INTERVAL)

@@ -1,238 +1,192 @@
-"""Replicates changes to peer Eureka servers, so that clients can use Eureka or Quorate during a rolling migration.
+"""Replication to the other Eureka servers, which may be Quorate's or Netflix's. Mirrors ``PeerEurekaNodes``.
 
-The member that owns an instance sends the instance's changes, and sends heartbeats while the instance is alive. Changes
-from a peer are not sent back. For that purpose, an instance is marked when its client talks to a peer, and the mark is
-removed when the client talks to a member.
-
-If a peer is unreachable or a member fails, the missed changes are soon repaired. The response to a heartbeat shows that
-the peer's copy is missing or outdated, and a registration follows.
+A server sends the operations of its own clients to every peer, and no peer passes them on. If a peer has missed an
+operation, the response to a later heartbeat shows that. With status 404, the peer's copy is missing or older, and a
+registration follows. With status 409, the peer's copy is newer, and replaces ours. The newer copy is the one with the
+higher ``lastDirtyTimestamp``, which the instance's client sets.
 """
 
 import json
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping
+from functools import partial
+from http import HTTPStatus
 from typing import Any, Final
-from zlib import crc32
 
 from quorate.common.environment import Environment, Timer
 from quorate.common.net.http.client import Exchange, ResponseCallback
-from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.servers.eureka.applications import Applications
-from quorate.servers.eureka.instance_info import app_name, dirty_timestamp
-from quorate.servers.eureka.leases import CONFLICT, NOT_FOUND, Leases
+from quorate.common.net.time_slicing import in_steps
+from quorate.servers.eureka.instance_info import InstanceId
+from quorate.servers.eureka.leases import Leases
+from quorate.servers.eureka.listing import JSON
+from quorate.servers.eureka.operations import Operations
 from quorate.servers.eureka.registrations import InvalidInstanceError, MalformedBodyError
+from quorate.servers.eureka.replication_queue import BATCH_MAX, Action, ReplicationQueue, Tasks
 from quorate.servers.eureka.settings import Peer
-from quorate.servers.eureka.statuses import PEER, SOURCE
-from quorate.servers.registry.registry import Registry
-from quorate.servers.registry.state.records import Instance, Key
-from quorate.servers.registry.timings import RENEWAL_INTERVAL
+from quorate.servers.eureka.timings import BATCH_DELAY, PEER_TIMEOUT, RETRY_DELAY
 
 log = logging.getLogger(__name__)
 
-_TICK: Final = 1 * SECOND
-_BATCH_DELAY: Final = 50 * MILLISECOND
-_RETRY_DELAY: Final = 1 * SECOND
-_TIMEOUT: Final = 5 * SECOND
-_BATCH_MAX: Final = 250
-"""The maximum number of items per request, as in Netflix's server."""
+REPLICATED: Final = "x-netflix-discovery-replication"
+IDENTITY: Final = "discoveryidentity-id"
+"""The header that names the sender. A server's list of peers usually includes the server itself."""
 _RESPONSE_MAX: Final = 64 << 20
-_JSON: Final = (("Content-Type", "application/json"), ("Accept", "application/json"))
-
-_REGISTER: Final = "Register"
-_HEARTBEAT: Final = "Heartbeat"
-_CANCEL: Final = "Cancel"
-_OVERRIDE: Final = "StatusUpdate"
-_DELETE_OVERRIDE: Final = "DeleteStatusOverride"
+_MALFORMED: Final = (ValueError, TypeError, KeyError, RecursionError, AttributeError)
 
 
 class Peers:
-    """Replicates to all peers, like Eureka's ``PeerEurekaNodes``."""
+    """All peers of a server.
 
-    def __init__(
-        self, env: Environment, registry: Registry, applications: Applications, leases: Leases, peers: Sequence[Peer]
-    ) -> None:
-        self._env = env
-        self._registry = registry
-        self._applications = applications
-        self._servers = [_PeerNode(env, registry, applications, leases, peer) for peer in peers]
-        self._timer: Timer | None = None
-        self._ticks = 0
-        if peers:
-            registry.catalog.listeners.append(self._changed)
-            self._heartbeat()
+    Attributes:
+        operations: The operations on ``leases``, which replicate to these peers.
+        identity: The value of ``IDENTITY`` in this server's requests.
+    """
 
-    def stop(self) -> None:
-        """Stop replicating."""
-        if self._timer is not None:
-            self._timer.cancel()
-        for server in self._servers:
-            server.stop()
+    def __init__(self, env: Environment, leases: Leases) -> None:
+        self._leases = leases
+        self._nodes: dict[Peer, _PeerNode] = {}
+        self.operations = Operations(env, leases, self.replicate)
+        self.identity = env.secret(8).hex()
 
-    def _is_ours(self, instance: Instance) -> bool:
-        return not instance.extra.get(SOURCE, {}).get(PEER) and self._registry.members.mine(instance)
+    def update(self, peers: Mapping[Peer, Environment]) -> None:
+        """Set the peers, each with the environment that connects to it. The instances of a new peer are copied."""
+        for peer in [peer for peer in self._nodes if peer not in peers]:
+            self._nodes.pop(peer).stop()
+        for peer, env in peers.items():
+            if peer not in self._nodes:
+                self._nodes[peer] = _PeerNode(env, peer, self._leases, self.operations, self.identity)
 
-    def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
-        instance = after or before
-        # Send nothing before the first read barrier, because the member is still replaying old changes from its
-        # journal.
-        if instance is None or not self._registry.barrier.passed or not self._is_ours(instance):
-            return
-        actions = [_REGISTER]
-        if after is None:
-            actions = [_CANCEL]
-        elif before is not None and before.override != after.override:
-            actions = [_OVERRIDE if after.override else _DELETE_OVERRIDE]
-        for server in self._servers:
-            server.enqueue(instance, actions)
+    def replicate(self, id_: InstanceId, action: Action) -> None:
+        """Queue an action for all peers."""
+        for node in self._nodes.values():
+            node.add(id_, action)
 
-    def _heartbeat(self) -> None:
-        """Queue the heartbeats that are due this second, at the renewal interval of each instance's client."""
-        self._timer = self._env.call_at(self._env.now() + _TICK, self._heartbeat)
-        if not self._registry.loaded:
-            return
-        self._ticks += 1
-        for key, instance in self._registry.catalog.all().items():
-            every = instance.extra.get(SOURCE, {}).get("renewalIntervalInSecs", RENEWAL_INTERVAL // SECOND)
-            if (self._ticks + crc32(key.id.encode())) % every == 0 and self._is_ours(instance):
-                for server in self._servers:
-                    server.enqueue(instance, [_HEARTBEAT])
+    @property
+    def copying(self) -> bool:
+        """Whether the server still waits for its first copy of a peer's instances."""
+        nodes = self._nodes.values()
+        return any(node.fetching for node in nodes) and not any(node.has_copied for node in nodes)
+
+    def errors(self) -> dict[Peer, str]:
+        """Return the error of the last request to each other server. It is empty after a success."""
+        return {peer: node.error for peer, node in self._nodes.items() if not node.stopped}
 
 
 class _PeerNode:
-    """The replication queue of one peer. It holds at most one action of each type per instance, in order."""
+    """The requests to one peer, one at a time. The first one fetches its instances."""
 
-    def __init__(
-        self, env: Environment, registry: Registry, applications: Applications, leases: Leases, peer: Peer
-    ) -> None:
+    def __init__(self, env: Environment, peer: Peer, leases: Leases, operations: Operations, identity: str) -> None:
         self._env = env
-        self._registry = registry
-        self._applications = applications
-        self._leases = leases
         self._peer = peer
-        self._headers = (*_JSON, ("Authorization", peer.authorization)) if peer.authorization else _JSON
-        self._waiting: dict[tuple[Key, str], Instance] = {}
+        self._instances = leases.instances
+        self._operations = operations
+        self._headers = [("Content-Type", JSON), ("Accept", JSON), (REPLICATED, "true"), (IDENTITY, identity)]
+        if peer.authorization:
+            self._headers.append(("Authorization", peer.authorization))
+        self._queue = ReplicationQueue(env, leases)
+        self._batch_size = BATCH_MAX
         self._timer: Timer | None = None
-        self._exchange: Exchange | None = None
-        self._healthy = True
-        self._fetch()
+        self._batches: Exchange | None = None
+        self._next_batch_at = 0
+        self._in_flight = True
+        self.fetching = True
+        self.has_copied = False
+        self.stopped = False
+        self.error = ""
+        self._fetch = self._request("GET", "apps/", b"", self._fetched)
 
     def stop(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        if self._exchange is not None:
-            self._exchange.cancel()
+        self.stopped, self.fetching = True, False
+        for pending in (self._timer, self._fetch, self._batches):
+            if pending is not None:
+                pending.cancel()
 
-    def enqueue(self, instance: Instance, actions: list[str]) -> None:
-        """Queue actions for an instance. A registration or cancellation replaces its earlier actions."""
-        for action in actions:
-            if action in (_REGISTER, _CANCEL):
-                for other in (_REGISTER, _HEARTBEAT, _CANCEL, _OVERRIDE, _DELETE_OVERRIDE):
-                    self._waiting.pop((instance.key, other), None)
-            # The latest action goes last.
-            self._waiting.pop((instance.key, action), None)
-            self._waiting[instance.key, action] = instance
-        self._soon(_BATCH_DELAY)
+    def _request(self, method: str, path: str, body: bytes, callback: ResponseCallback) -> Exchange:
+        address, target = (self._peer.host, self._peer.port), self._peer.path + path
+        keep = method == "POST"
+        return Exchange(
+            self._env, address, method, target, self._headers, body, PEER_TIMEOUT, callback, _RESPONSE_MAX, keep=keep
+        )
 
-    def _soon(self, pause: int) -> None:
-        if self._timer is None and self._exchange is None:
-            self._timer = self._env.call_at(self._env.now() + pause, self._send)
+    def _handle(self, status: int, content: bytes, read: Callable[[Any], None]) -> bool:
+        """Pass the JSON of a response to ``read``, schedule the next batch, and return whether the peer accepted."""
+        if status == HTTPStatus.LOOP_DETECTED:
+            self.stop()
+            return False
+        error = f"status {status}" if status else content.decode("utf-8", "replace")
+        if status == HTTPStatus.OK:
+            try:
+                read(json.loads(content))
+                error = ""
+            except _MALFORMED as reason:
+                error = f"an invalid response: {reason!r}"
+        if error and not self.error:
+            log.warning("cannot replicate to Eureka server %s: %s", self._peer, error)
+        elif self.error and not error:
+            log.info("replication to Eureka server %s has resumed", self._peer)
+        self.error, self._in_flight = error, False
+        if error:
+            self._next_batch_at = self._env.now() + RETRY_DELAY
+        self._schedule()
+        return not error
 
     # ---- to the peer
 
+    def add(self, id_: InstanceId, action: Action) -> None:
+        if not self.stopped:
+            self._queue.add(id_, action)
+            self._schedule()
+
+    def _schedule(self) -> None:
+        # After an error, even an empty batch is sent, to notice when the peer is back.
+        if self._timer is None and not self._in_flight and (self._queue or self.error):
+            is_full = len(self._queue) >= self._batch_size and not self.error
+            self._timer = self._env.call_at(max(self._env.now(), 0 if is_full else self._next_batch_at), self._send)
+
     def _send(self) -> None:
-        self._timer = None
-        if not self._waiting:
-            return
-        if not self._registry.loaded:
-            # Wait for the catalog to load, because an instance's status depends on its node, which may still be
-            # missing.
-            self._soon(_BATCH_DELAY)
-            return
-        sent = dict(list(self._waiting.items())[:_BATCH_MAX])
-        for task_key in sent:
-            del self._waiting[task_key]
-        items = [self._item(instance, action) for (_, action), instance in sent.items()]
-        body = json.dumps({"replicationList": items}, separators=(",", ":")).encode()
+        self._timer, self._in_flight = None, True
+        self._next_batch_at = self._env.now() + BATCH_DELAY
+        tasks = self._queue.take(self._batch_size)
+        body = json.dumps({"replicationList": list(map(self._queue.item, tasks))}, separators=(",", ":")).encode()
+        callback = partial(self._sent, tasks)
+        if self._batches is None or not self._batches.resend(body, callback):
+            self._batches = self._request("POST", "peerreplication/batch/", body, callback)
 
-        def callback(status: int, content: bytes) -> None:
-            self._exchange = None
-            if status == 200:
-                self._log_health(None)
-                self._on_batch_response(list(sent.items()), content)
-                self._soon(_BATCH_DELAY if self._waiting else _RETRY_DELAY)
-            else:
-                self._log_health(f"status {status}" if status else content.decode("utf-8", "replace"))
-                self._waiting = sent | self._waiting
-                self._soon(_RETRY_DELAY)
+    def _sent(self, tasks: Tasks, status: int, content: bytes) -> None:
+        if self._handle(status, content, partial(self._read_outcomes, tasks)):
+            self._batch_size = min(2 * self._batch_size, BATCH_MAX)
+        else:
+            # The batch may have been too large for the peer, or for a slow link.
+            self._batch_size = max(len(tasks) // 2, 1)
+            self._queue.put_back(tasks)
 
-        self._exchange = self._request("POST", "peerreplication/batch/", body, callback)
-
-    def _request(self, method: str, path: str, body: bytes, callback: ResponseCallback) -> Exchange:
-        address = (self._peer.host, self._peer.port)
-        path = self._peer.path + path
-        return Exchange(self._env, address, method, path, self._headers, body, _TIMEOUT, callback, _RESPONSE_MAX)
-
-    def _log_health(self, error: str | None) -> None:
-        """Log when the peer becomes unreachable or reachable."""
-        if error and self._healthy:
-            log.warning("cannot replicate to Eureka server %s: %s", self._peer, error)
-        elif not error and not self._healthy:
-            log.info("replication to Eureka server %s has resumed", self._peer)
-        self._healthy = not error
-
-    def _item(self, instance: Instance, action: str) -> dict[str, Any]:
-        item: dict[str, Any] = {"appName": app_name(instance.service), "id": instance.unique_id, "action": action}
-        if action == _CANCEL:
-            return item
-        fields = self._applications.fields(instance)
-        item |= {"lastDirtyTimestamp": dirty_timestamp(instance), "status": fields["status"]}
-        if action == _REGISTER:
-            item |= {"overriddenStatus": fields["overriddenStatus"], "instanceInfo": fields}
-        return item
-
-    def _on_batch_response(self, sent: list[tuple[tuple[Key, str], Instance]], content: bytes) -> None:
-        try:
-            outcomes = json.loads(content)["responseList"]
-            for ((key, action), _), outcome in zip(sent, outcomes, strict=False):
-                now = self._registry.catalog.instance(key)
-                if action == _CANCEL or now is None:
-                    continue
-                if outcome["statusCode"] == NOT_FOUND:
-                    self.enqueue(now, [_REGISTER])
-                elif outcome["statusCode"] == CONFLICT and "responseEntity" in outcome:
-                    self._import(app_name(key.service), outcome["responseEntity"])
-        except (ValueError, TypeError, KeyError, RecursionError) as error:
-            log.warning("Eureka server %s sent an invalid response: %r", self._peer, error)
+    def _read_outcomes(self, tasks: Tasks, response: Any) -> None:
+        for (id_, action), outcome in zip(tasks, response["responseList"], strict=False):
+            if action is not Action.HEARTBEAT or id_ not in self._instances:
+                continue
+            if outcome["statusCode"] == HTTPStatus.NOT_FOUND:
+                self._queue.add(id_, Action.REGISTER)
+            elif outcome["statusCode"] == HTTPStatus.CONFLICT and "responseEntity" in outcome:
+                self._copy(id_[0], outcome["responseEntity"])
 
     # ---- from the peer
 
-    def _fetch(self) -> None:
-        """Fetch the peer's registry once. The peer replicates all later changes itself."""
+    def _fetched(self, status: int, content: bytes) -> None:
+        if not self._handle(status, content, self._read_applications):
+            self.fetching = False
 
-        def callback(status: int, content: bytes) -> None:
-            self._exchange = None
-            if status != 200:
-                self._log_health(f"status {status}" if status else content.decode("utf-8", "replace"))
-                self._timer = self._env.call_at(self._env.now() + _RETRY_DELAY, self._fetch)
-                return
-            self._log_health(None)
-            try:
-                for app in json.loads(content)["applications"]["application"]:
-                    for fields in app["instance"]:
-                        if self._applications.find(app["name"], fields.get("instanceId", fields["hostName"])) is None:
-                            self._import(app["name"], fields)
-            except (ValueError, TypeError, KeyError, RecursionError, AttributeError) as error:
-                log.warning("Eureka server %s sent an invalid list of applications: %r", self._peer, error)
-            self._soon(_BATCH_DELAY)
+    def _read_applications(self, response: Any) -> None:
+        listed = response["applications"]["application"]
+        rows = [(app["name"].upper(), fields) for app in listed for fields in app["instance"]]
+        steps: list[Callable[[], None]] = [partial(self._copy, *row) for row in rows]
 
-        self._timer = None
-        if self._registry.loaded:
-            self._exchange = self._request("GET", "apps/", b"", callback)
-        else:
-            self._timer = self._env.call_at(self._env.now() + _RETRY_DELAY, self._fetch)
+        def finish() -> None:
+            self.fetching, self.has_copied = False, bool(rows)
 
-    def _import(self, app: str, fields: Mapping[str, Any]) -> None:
+        in_steps(self._env, [*steps, finish], lambda step: step())
+
+    def _copy(self, app: str, fields: object) -> None:
         try:
-            self._leases.register(app, dict(fields), True, lambda _: None)
+            self._operations.register(app, fields, replicated=True)
         except (InvalidInstanceError, MalformedBodyError):
             log.warning("Eureka server %s has an invalid instance of %s", self._peer, app)

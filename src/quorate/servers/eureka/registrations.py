@@ -6,9 +6,9 @@ from typing import Any, Final
 from quorate.common.time_units import SECOND
 from quorate.servers.eureka.instance_info import ADDRESSES, DATA_CENTER_CLASS
 from quorate.servers.eureka.statuses import SOURCE, STATUSES, UNKNOWN, lease_id
+from quorate.servers.eureka.timings import LEASE_DURATION, RENEWAL_INTERVAL
 from quorate.servers.registry.state.hosts import node_name
-from quorate.servers.registry.state.records import PASSING, SECURE_TAG, TTL, UP, Check, Instance
-from quorate.servers.registry.timings import LEASE_DURATION, RENEWAL_INTERVAL
+from quorate.servers.registry.state.records import PASSING, RECORD_MAX, SECURE_TAG, TTL, UP, Check, Instance, pack
 
 PORT: Final = 7001
 SECURE_PORT: Final = 7002
@@ -17,6 +17,8 @@ _AMAZON: Final = "Amazon"
 _AMAZON_CLASS: Final = "com.netflix.appinfo.AmazonInfo"
 _CLASSES: Final = (_AMAZON_CLASS, DATA_CENTER_CLASS, "com.netflix.appinfo.MyDataCenterInfo")
 _DATA_CENTERS: Final = ("Netflix", _AMAZON, "MyOwn")
+_LEASE_CHECK: Final = {"type": TTL}
+"""Consul's clients see the lease as a TTL check. It has no ``kind``, so that the catalog does not expire it."""
 
 
 class MalformedBodyError(Exception):
@@ -24,17 +26,16 @@ class MalformedBodyError(Exception):
 
 
 class InvalidInstanceError(Exception):
-    """An instance lacks a required field, or names another application. The text is Eureka's."""
+    """An instance lacks a required field, names another application, or is too large."""
 
 
-def parse_instance(fields: object, app: str, now: int, safeguards: bool = True) -> Instance:
+def parse_instance(fields: object, app: str, now: int) -> Instance:
     """Return the instance that ``fields`` describes.
 
     Args:
         fields: The decoded ``InstanceInfo``.
         app: The application in the request's path, in upper case.
         now: The current time, in milliseconds since the Unix epoch.
-        safeguards: False if the lease lasts twice its duration, as after Eureka's ``Lease.renew``.
 
     Raises:
         MalformedBodyError: A field has the wrong form.
@@ -78,9 +79,6 @@ def parse_instance(fields: object, app: str, now: int, safeguards: bool = True) 
     known["lastDirtyTimestamp"] = number(present.get("lastDirtyTimestamp"), now)
     known["registrationTimestamp"] = now
     overridden = _status(present, "overriddenStatus", _status(present, "overriddenstatus", UNKNOWN))
-    ttl = known.get("durationInSecs", LEASE_DURATION // SECOND) * 1000
-    if not safeguards:
-        ttl *= 2
     return Instance(
         service=app.lower(),
         id=id,
@@ -90,11 +88,17 @@ def parse_instance(fields: object, app: str, now: int, safeguards: bool = True) 
         port=secure_port[0] if secure_port[1] else port[0],
         tags=(SECURE_TAG,) if secure_port[1] else (),
         meta=_metadata(present.get("metadata")),
-        checks=(Check(lease_id(id), "Eureka lease", PASSING, kind=TTL, ttl_ms=ttl, remove_after_ms=0),),
+        checks=(Check(lease_id(id), "Eureka lease", PASSING, definition=_LEASE_CHECK),),
         override="" if overridden == UNKNOWN else overridden,
         source=SOURCE,
         extra={SOURCE: known},
     )
+
+
+def check_size(instance: Instance) -> None:
+    """Raise InvalidInstanceError if the instance is larger than a record of the catalog may be."""
+    if (size := len(pack(instance))) > RECORD_MAX:
+        raise InvalidInstanceError(f"The instance is too large: {size} bytes, expected at most {RECORD_MAX}")
 
 
 def vips(fields: object) -> set[str]:

@@ -1,98 +1,54 @@
-"""Applies the replication batches of peer Eureka servers, like Eureka's ``PeerReplicationResource``.
+"""Applies the replication batches of peer Eureka servers, like Eureka's ``PeerReplicationResource``."""
 
-A Netflix server that lists a member as its peer replicates its clients' operations to it. All members share one
-catalog, so nothing is forwarded.
-"""
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import Any, Final
 
-from collections import deque
-from collections.abc import Callable, Mapping
-from typing import Any, Final, NamedTuple
-
-from quorate.common.environment import Environment
-from quorate.servers.eureka.leases import LeaseResult, Leases
+from quorate.servers.eureka.edits import delete_status_override, status_update
+from quorate.servers.eureka.operations import OK, LeaseResult, Operations
 from quorate.servers.eureka.registrations import InvalidInstanceError, MalformedBodyError, number, text
+from quorate.servers.eureka.replication_queue import Action
 from quorate.servers.eureka.statuses import STATUSES, UNKNOWN
 
-ITEMS_MAX: Final = 10_000
+ITEMS_MAX: Final = 2_500
 """The maximum number of items in a batch. Netflix's server sends at most 250."""
-_ACTIONS: Final = ("Register", "Heartbeat", "Cancel", "StatusUpdate", "DeleteStatusOverride")
-_FAILED: Final = LeaseResult(500)
+_FAILED: Final = LeaseResult(HTTPStatus.INTERNAL_SERVER_ERROR)
 
 
-class _Item(NamedTuple):
-    action: str
-    app: str
-    id: str
-    fields: Mapping[str, Any]
+def apply_batch(operations: Operations, items: object, now: int) -> list[LeaseResult]:
+    """Apply a batch's ``replicationList`` in order, and return the outcomes.
 
-
-class Batch:
-    """One batch. The items of one instance run in order, and those of different instances run concurrently."""
-
-    def __init__(self, env: Environment, leases: Leases, listed: object) -> None:
-        """Parse ``listed``, the batch's ``replicationList``. Raises MalformedBodyError."""
-        if not isinstance(listed, list) or len(listed) > ITEMS_MAX:
-            raise MalformedBodyError
-        self._env = env
-        self._leases = leases
-        self._items = [_item(fields) for fields in listed]
-        self._outcomes: list[LeaseResult] = [_FAILED] * len(listed)
-        self._left = len(listed)
-        self._callback: Callable[[list[LeaseResult]], None] | None = None
-
-    def run(self, callback: Callable[[list[LeaseResult]], None]) -> None:
-        """Apply the items, and pass their results to ``callback`` in the order of the batch."""
-        self._callback = callback
-        if not self._items:
-            callback([])
-        waiting: dict[tuple[str, str], deque[int]] = {}
-        for index, item in enumerate(self._items):
-            waiting.setdefault((item.app, item.id), deque()).append(index)
-        for indexes in waiting.values():
-            self._next(indexes)
-
-    def _next(self, indexes: deque[int]) -> None:
-        if not indexes:
-            return
-        index = indexes.popleft()
-
-        def callback(outcome: LeaseResult) -> None:
-            self._outcomes[index] = outcome
-            self._left -= 1
-            if not self._left and self._callback is not None:
-                self._callback(self._outcomes)
-            self._env.call_soon(lambda: self._next(indexes))
-
-        item = self._items[index]
+    ``now`` is in milliseconds since the Unix epoch. Raises MalformedBodyError before any item is applied.
+    """
+    if not isinstance(items, list) or len(items) > ITEMS_MAX:
+        raise MalformedBodyError
+    if not all(isinstance(fields, dict) and fields.get("action") in tuple(Action) for fields in items):
+        raise MalformedBodyError
+    outcomes = []
+    for fields in items:
         try:
-            self._call(item, callback)
+            outcomes.append(_apply(operations, fields, now))
         except (InvalidInstanceError, MalformedBodyError):
             # Eureka reports success for a replicated registration that it rejects.
-            callback(LeaseResult(200 if item.action == "Register" else 500))
-
-    def _call(self, item: _Item, callback: Callable[[LeaseResult], None]) -> None:
-        leases, (action, app, id, fields) = self._leases, item
-        value = text(fields, "status") or UNKNOWN
-        dirty_ms = number(fields.get("lastDirtyTimestamp"), 0)
-        if not app or not id or value not in STATUSES:
-            callback(_FAILED)
-        elif action == "Register":
-            leases.register(app, fields.get("instanceInfo"), True, lambda outcome: callback(_registered(outcome)))
-        elif action == "Heartbeat":
-            leases.renew(app, id, dirty_ms if "lastDirtyTimestamp" in fields else None, True, callback)
-        elif action == "Cancel":
-            leases.cancel(app, id, callback)
-        elif action == "StatusUpdate":
-            leases.override(app, id, value, dirty_ms, callback)
-        else:
-            leases.delete_override(app, id, value, dirty_ms, callback)
+            outcomes.append(OK if fields["action"] == Action.REGISTER else _FAILED)
+    return outcomes
 
 
-def _registered(outcome: LeaseResult) -> LeaseResult:
-    return LeaseResult(200) if outcome.status < 300 else outcome
-
-
-def _item(fields: object) -> _Item:
-    if not isinstance(fields, dict) or fields.get("action") not in _ACTIONS:
-        raise MalformedBodyError
-    return _Item(fields["action"], text(fields, "appName").upper(), text(fields, "id"), fields)
+def _apply(operations: Operations, fields: Mapping[str, Any], now: int) -> LeaseResult:
+    action, id_ = Action(fields["action"]), (text(fields, "appName").upper(), text(fields, "id"))
+    value = text(fields, "status") or UNKNOWN
+    dirty_ms = number(fields.get("lastDirtyTimestamp"), 0)
+    if not all(id_) or value not in STATUSES:
+        return _FAILED
+    match action:
+        case Action.REGISTER:
+            operations.register(id_[0], fields.get("instanceInfo"), replicated=True)
+            return OK
+        case Action.HEARTBEAT:
+            return operations.renew(id_, dirty_ms if "lastDirtyTimestamp" in fields else None, replicated=True)
+        case Action.CANCEL:
+            return operations.cancel(id_, replicated=True)
+        case Action.OVERRIDE:
+            return operations.change(id_, status_update(value, dirty_ms, now), action, replicated=True)
+        case Action.DELETE_OVERRIDE:
+            return operations.change(id_, delete_status_override(value, dirty_ms), action, replicated=True)

@@ -1,15 +1,12 @@
-"""Eureka's read-only response cache, which makes lists stale. Only a server without safeguards uses it."""
+"""Eureka's read-only response cache, which makes lists stale."""
 
 from collections.abc import Callable
 from http import HTTPStatus
 from typing import Final
 
 from quorate.common.net.http.message import Pending, Response
-from quorate.common.time_units import SECOND
 from quorate.servers.eureka.listing import Format
 
-UPDATE_INTERVAL: Final = 1 * SECOND
-"""Eureka's ``responseCacheUpdateIntervalMs`` is 30 s, which is too long for a test that polls."""
 BYTES_MAX: Final = 16 << 20
 _ENTRY_BYTES: Final = 1024
 """The estimated size of an entry without its path and its body."""
@@ -25,7 +22,9 @@ class ResponseCache:
     cached, so it is always current.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, interval: int) -> None:
+        """``interval`` is in nanoseconds. With 0, nothing is cached."""
+        self._interval = interval
         self._responses: dict[_Key, Response] = {}
         self._bytes = 0
         self._expires_at = 0
@@ -40,9 +39,11 @@ class ResponseCache:
 
     def get(self, now: int, key: _Key, read: Callable[[], Response | Pending]) -> Response | Pending:
         """Return the cached response, or else the result of ``read``."""
+        if not self._interval:
+            return read()
         if not self._responses or now >= self._expires_at:
             self.clear()
-            self._expires_at = now + UPDATE_INTERVAL
+            self._expires_at = now + self._interval
         # A response that is still being built must not enter the cache of a later interval.
         responses = self._responses
         if key in responses:

@@ -1,7 +1,6 @@
-"""The settings of Eureka's API, from the ``eureka`` block of a server's configuration."""
+"""The settings of a Eureka server, whether it runs by itself or in a Consul server."""
 
 from base64 import b64encode
-from collections.abc import Sequence
 from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
@@ -15,22 +14,35 @@ class Peer(NamedTuple):
     """The base path, with a trailing slash."""
     authorization: str = ""
     """The value of the Authorization header, or empty."""
+    secure: bool = False
 
     def __str__(self) -> str:
-        return f"http://{self.host}:{self.port}{self.path}"
+        return f"{'https' if self.secure else 'http'}://{self.host}:{self.port}{self.path}"
 
 
 class EurekaSettings(NamedTuple):
     """The settings of one server."""
 
-    peers: Sequence[Peer] = ()
     safeguards: bool = True
-    """False if lists are cached and leases last twice their duration, as in Eureka (docs/internals/safeguards.md)."""
+    """False if leases last twice their duration, as in Eureka (docs/internals/safeguards.md)."""
+    cache_interval: int = 0
+    """The nanoseconds for which a list is cached, or 0."""
+    self_preservation: bool = False
+    renewal_threshold: float = 0.85
+    """Self-preservation begins when a smaller share of the leases is renewed in time."""
+
+
+def basic_authorization(user: str, password: str) -> str:
+    """Return the value of the Authorization header (RFC 7617)."""
+    return "Basic " + b64encode(f"{user}:{password}".encode()).decode()
 
 
 def peer_of(text: str) -> Peer:
-    """Return the peer at a URL that ``consul.config`` has validated."""
+    """Return the peer at a URL. Raises ValueError."""
     url = urlsplit(text)
-    known = f"{unquote(url.username or '')}:{unquote(url.password or '')}"
-    authorization = f"Basic {b64encode(known.encode()).decode()}" if url.username else ""
-    return Peer(url.hostname or "", url.port or 80, url.path.rstrip("/") + "/", authorization)
+    is_plain = text.isascii() and text.isprintable() and " " not in text
+    if url.scheme not in ("http", "https") or not url.hostname or not is_plain:
+        raise ValueError("expected an HTTP URL")
+    authorization = basic_authorization(unquote(url.username), unquote(url.password or "")) if url.username else ""
+    secure = url.scheme == "https"
+    return Peer(url.hostname, url.port or (443 if secure else 80), url.path.rstrip("/") + "/", authorization, secure)

@@ -17,12 +17,10 @@ _OVERRIDABLE: Final = (UP, OUT_OF_SERVICE)
 
 SOURCE: Final = "eureka"
 """The source of Eureka's instances, and the key of Eureka's data in ``Instance.extra``."""
-PEER: Final = "peer"
-"""The key in Eureka's data that marks an instance whose client talks to a peer Eureka server."""
 
 
 def lease_id(id: str) -> str:
-    """Return the ID of the check that heartbeats renew."""
+    """Return the ID of the check that stands for the lease in other APIs."""
     return f"lease:{id}"
 
 

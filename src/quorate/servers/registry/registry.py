@@ -1,4 +1,4 @@
-"""The registry's interface for the Consul and Eureka APIs: read from ``catalog``, and write through the methods.
+"""The registry's interface for Consul's API and the bridges: read from ``catalog``, and write through the methods.
 
 Every change is one entry in the log of the store. ``done`` is called once. It receives None
 when the change is committed and visible in this member's catalog, and otherwise ``UNKNOWN``, ``UNAVAILABLE`` or another
@@ -17,11 +17,12 @@ from quorate.servers.registry.health.monitor import HealthMonitor
 from quorate.servers.registry.state.hosts import unless_implied
 from quorate.servers.registry.state.members import Members, Reachable
 from quorate.servers.registry.state.records import (
-    PASSING,
+    CURATOR,
     Instance,
     Key,
     Node,
     Record,
+    is_copy,
     is_imported,
     node_key,
     without_check,
@@ -41,6 +42,12 @@ It may be called more than once, and may raise EditRejectedError.
 """
 
 
+def unchangeable(copy: Instance) -> EditRejectedError:
+    """Return the error for a change of a copy (``is_copy``)."""
+    client = f"a {copy.source.capitalize()} client"
+    return EditRejectedError(f"{copy.id} was registered by {client}, and only that API can change it")
+
+
 def _ignore(_: str | None) -> None:
     """Ignore a failed write. The next leader tries again."""
 
@@ -54,12 +61,11 @@ class Registry:
         forwarder: Carries commands to its leader.
         member: This member's name.
         reachable: Returns the members to which this one has a connection.
-        self_preservation: Enables Eureka's self-preservation.
 
     Attributes:
         transact: Commits any transaction; see ``CatalogReplica.commit``.
         begin: Returns a transaction that is only used for its reads.
-        remove_imported: Removes the instance of a Curator client. The bridge sets it, and deletes the znodes too.
+        removers: By source, the function of a bridge that removes a copy (``is_copy``) together with its original.
     """
 
     def __init__(
@@ -69,7 +75,6 @@ class Registry:
         forwarder: Forwarder,
         member: str,
         reachable: Reachable,
-        self_preservation: bool = False,
     ) -> None:
         self.env = env
         self.member = member
@@ -81,9 +86,9 @@ class Registry:
         self.transact = replica.commit
         self.begin = replica.begin
         self.reload_listeners = replica.reload_listeners
-        self.remove_imported: Callable[[Key, Done], None] | None = None
+        self.removers: dict[str, Callable[[Key, Done], None]] = {}
         self.members = Members(replica, member, reachable)
-        self.health = HealthMonitor(replica, self_preservation)
+        self.health = HealthMonitor(replica)
         service.role_listeners.append(self._drop_imported)
         replica.reload_listeners.append(self._drop_imported)
 
@@ -123,13 +128,13 @@ class Registry:
     def edit(self, transaction: Transaction, key: Key, edit: Edit) -> Instance | None:
         """Apply ``edit`` in a transaction, and return its result. Raises EditRejectedError.
 
-        The instance of a Curator client can be hidden by a registration through another API, but not changed.
+        A copy (``is_copy``) can be hidden by a registration through another API, but not changed.
         """
         before = transaction.instance(key)
         after = edit(before)
-        if before is not None and is_imported(before) and after != before:
-            if after is None or is_imported(after):
-                raise EditRejectedError(f"{key.id} was registered by a Curator client, and only it can change it")
+        if before is not None and is_copy(before) and after != before:
+            if after is None or is_copy(after):
+                raise unchangeable(before)
             after = edit(None)
         transaction.set(key, after)
         return after
@@ -154,37 +159,21 @@ class Registry:
             transaction.set(key, None)
 
         known = self.catalog.instance(key)
-        if known is not None and is_imported(known) and self.remove_imported is not None:
-            self.remove_imported(key, done)
+        if known is not None and known.source in self.removers:
+            self.removers[known.source](key, done)
         else:
             self.transact(plan, done)
 
     def deregister_node(self, name: str, done: Done) -> None:
         """Remove a node with its instances and sessions."""
-        imported = next(filter(is_imported, self.catalog.on_node(name)), None)
-        if imported is None or self.remove_imported is None:
+        copy = next((one for one in self.catalog.on_node(name) if one.source in self.removers), None)
+        if copy is None:
             self.transact(lambda transaction: transaction.deregister_node(name), done)
         else:
-            self.remove_imported(imported.key, lambda error: done(error) if error else self.deregister_node(name, done))
+            self.deregister(copy.key, lambda error: done(error) if error else self.deregister_node(name, done))
 
     def _drop_imported(self) -> None:
         """On a leader without the bridge, remove the Curator clients' instances, because nothing updates them."""
-        if self.service.leading and self.remove_imported is None:
+        if self.service.leading and CURATOR not in self.removers:
             for instance in filter(is_imported, list(self.catalog.all().values())):
                 self.deregister(instance.key, _ignore)
-
-    # ---- checks
-
-    def heartbeat(self, key: Key, check: str, done: Done) -> None:
-        """Restart the TTL of an instance's check. ``done`` receives ``UNKNOWN`` if there is no such check."""
-
-        def plan(transaction: Transaction) -> None:
-            record = transaction.record(key)
-            found = None if record is None else record.check(check)
-            if record is None or found is None:
-                raise EditRejectedError(UNKNOWN)
-            if (found.status, found.output) != (PASSING, ""):
-                transaction.set(key, record.with_check(found._replace(status=PASSING, output="")))
-            transaction.renew(record, check)
-
-        self.transact(plan, done, repeatable=True)

@@ -1,22 +1,20 @@
-"""The fixed timings of the registry and its Eureka API. Clients choose the TTLs and the intervals of their checks.
+"""The fixed timings of the registry. Clients choose the TTLs and the intervals of their checks.
 
-The comment after a value names its source in Consul or Eureka, or gives the reason for our own choice (decision 48).
+The comment after a value names its source in Consul, or gives the reason for our own choice (decision 48).
 """
 
 from typing import Final
 
-from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 
 ELECTION_GRACE: Final = 400 * MILLISECOND  # Several of the store's 50 ms retries of a held request.
 """A new leader expires nothing for this time, so that heartbeats delayed by the election can arrive."""
 OUTAGE: Final = 2 * SECOND  # Four election timeouts, so that an ordinary election does not count as an outage.
 """After this time without a leader, clients may have given up a heartbeat, so all TTLs start again."""
 EXPIRY_RETRY_DELAY: Final = 200 * MILLISECOND  # The delay after a failed write of an expiry. Far below a TTL.
-PRESERVED_INTERVAL: Final = 1 * SECOND  # The unit in which Eureka's leases are given.
-"""The interval between checks of an overdue lease that self-preservation has kept."""
 MEMBER_POLL_INTERVAL: Final = 500 * MILLISECOND  # A quarter of MEMBER_FAILED_AFTER.
 MEMBER_FAILED_AFTER: Final = 2 * SECOND  # Four times the longest pause before Paxos dials a member again.
-"""If a member has no connection to the leader for this time, other members take over its records."""
+"""If a member has no connection to the leader for this time, it counts as failed."""
 CATCH_UP_TIMEOUT: Final = 100 * MILLISECOND  # Far above the round trip in which the entry normally arrives.
 """The time after which a member that lacks a committed entry asks the leader."""
 START_TIMEOUT: Final = 2 * SECOND  # Four election timeouts.
@@ -25,14 +23,3 @@ CHECK_TIMEOUT: Final = 10 * SECOND  # Consul's default for HTTP and TCP checks.
 """The timeout of a check that specifies none."""
 QUERY_WAIT: Final = 30 * SECOND  # Far below Consul's default of five minutes.
 """The wait time of our client's blocking queries. It bounds how long a hung member goes unnoticed."""
-
-# Eureka
-RENEWAL_INTERVAL: Final = 30 * SECOND  # Eureka's DEFAULT_LEASE_RENEWAL_INTERVAL.
-LEASE_DURATION: Final = 90 * SECOND  # Eureka's DEFAULT_LEASE_DURATION.
-DELTA_RETENTION: Final = 3 * MINUTE  # Eureka's retentionTimeInMSInDeltaQueue.
-"""The time for which a change stays in the delta."""
-NO_DELTA_AFTER: Final = 2 * SECOND  # Like OUTAGE, longer than an ordinary election.
-"""After this time without a leader, a member responds like a Eureka server whose deltas are disabled.
-
-Clients then fetch the whole registry. Without this, py-eureka-client 0.13.3 can hang after an outage.
-"""

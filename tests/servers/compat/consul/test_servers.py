@@ -12,6 +12,7 @@ import threading
 import time
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from http.client import HTTPConnection, HTTPException
 from itertools import count
 from pathlib import Path
@@ -500,7 +501,7 @@ def test_agents_serve_eureka_and_the_console(agents: Agents) -> None:
         assert send(agent, "POST", app, body).status == 204
         assert send(agent, "PUT", f"{app}/i").status == 200
         assert send(agent, "GET", f"{app}/i").json["instance"]["ipAddr"] == "10.0.0.3"
-        assert len(agent.get(f"/v1/catalog/service/app-{agent.name}")) == 1
+        wait_until(partial(agent.get, f"/v1/catalog/service/app-{agent.name}"), TIMEOUT_S, "the catalog has it")
         # Consul's endpoints do not accept a body of this size.
         batch = {"replicationList": [], "padding": " " * (1 << 20)}
         assert send(agent, "POST", "/eureka/peerreplication/batch", batch).status == 200

@@ -26,7 +26,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
     ours = {"eureka": {"peers": [f"http://127.0.0.1:{port}/eureka/"]}}
     nodes = RegistryNodes(tmp_path_factory.mktemp("ours"), 2, settings=ours)
     # Eureka ignores a peer that has its own host name, whatever the port.
-    zone = f"http://localhost:{nodes.http[0].rpartition(':')[2]}/eureka/"
+    zone = ",".join(f"http://localhost:{address.rpartition(':')[2]}/eureka/" for address in nodes.http)
     settings = (f"--eureka.client.service-url.defaultZone={zone}", "--eureka.instance.hostname=127.0.0.1")
     with Eureka(tmp_path_factory.mktemp("theirs"), settings, port) as eureka:
         # This instance is registered before the Quorate members start.

@@ -53,6 +53,6 @@ def test_no_request_body_breaks_reads(connection: http.client.HTTPConnection) ->
 
 def test_oversized_instance_is_rejected(connection: http.client.HTTPConnection) -> None:
     large = INSTANCE | {"instanceId": "large", "metadata": {"a": "b" * LARGE}}
-    assert send(connection, "POST", "apps/FUZZ", json.dumps({"instance": large}))[0] == 500
+    assert send(connection, "POST", "apps/FUZZ", json.dumps({"instance": large}))[0] == 400
     assert send(connection, "POST", "apps/FUZZ", json.dumps({"instance": INSTANCE | {"instanceId": "ok"}}))[0] == 204
     assert send(connection, "DELETE", "apps/FUZZ/ok")[0] == 200

@@ -16,7 +16,7 @@ from tests.support.ensembles import OURS
 from tests.support.limits import TIMEOUT_S
 from tests.support.registry import call, eventually, run
 
-from lab.simulation.registry.instances import register
+from lab.simulation.registry.instances import heartbeat, register
 from quorate.clients.zookeeper import Client, requests
 from quorate.servers.registry.curator import bridge
 from quorate.servers.registry.registry import Registry
@@ -82,7 +82,7 @@ def test_healthy_instances_are_exported(ensemble: str) -> None:
         )
         assert await call(register, two, WEB._replace(checks=(WEB.checks[0]._replace(status=CRITICAL),))) is None
         await until(client, "/services/web/n1:w1", lambda found: found is None)
-        assert await call(one.heartbeat, WEB.key, "c") is None
+        assert await call(heartbeat, one, WEB.key, "c") is None
         await until(client, "/services/web/n1:w1", bool)
         assert await call(register, one, WEB._replace(port=81)) is None
         await until(client, "/services/web/n1:w1", lambda found: found["port"] == 81)
@@ -116,7 +116,7 @@ def test_curator_instances_are_imported(ensemble: str) -> None:
         assert two.catalog.index_of("db") == index
 
         refusal = await call(two.change, CURATOR_KEY, lambda found: found._replace(override="DOWN"))
-        assert "only it can change it" in refusal
+        assert "only that API can change it" in refusal
         client.stop()
         await eventually(lambda: not two.catalog.instances("db"))
         (marker,) = two.catalog.on_node(CURATOR_KEY.node)
@@ -171,7 +171,7 @@ def test_id_registered_by_both_is_one_instance(ensemble: str) -> None:
             await call(client.send, requests.delete("/services/web/w1"))
         await settle(client, two)
         assert [instance.source for instance in two.catalog.instances("web")] == ["eureka"]
-        assert await call(one.deregister, WEB.key) is None
+        assert await call(one.transact, lambda transaction: transaction.set(WEB.key, None)) is None
         await eventually(lambda: [instance.source for instance in two.catalog.instances("web")] == ["curator"])
         client.stop()
 

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 from tests.support.registry import Member, call, eventually, fresh, run, run_members
 
-from lab.simulation.registry.instances import register
+from lab.simulation.registry.instances import heartbeat, register
 from quorate.common.time_units import MILLISECOND
 from quorate.servers.registry.registry import Registry
-from quorate.servers.registry.state.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance
+from quorate.servers.registry.state.records import CRITICAL, PASSING, TTL, Check, Instance
 
 LEASE = Check("lease", status=PASSING, kind=TTL, ttl_ms=3_600_000)
 WEB = Instance("web", "w1", "n1", checks=(LEASE,))
@@ -32,15 +32,6 @@ def test_expired_check_turns_critical_and_the_instance_is_removed() -> None:
     run(main)
 
 
-def test_expired_lease_removes_the_instance_in_any_status() -> None:
-    async def main(one: Registry, two: Registry) -> None:
-        check = LEASE._replace(ttl_ms=100, remove_after_ms=0, status=CRITICAL)
-        assert await call(register, two, WEB._replace(checks=(check,))) is None
-        await eventually(lambda: not two.catalog.instances("web"))
-
-    run(main)
-
-
 def test_all_checks_of_a_record_expire() -> None:
     async def main(one: Registry, two: Registry) -> None:
         checks = tuple(LEASE._replace(id=f"c{number}", ttl_ms=100) for number in range(8))
@@ -57,7 +48,7 @@ def test_heartbeats_at_any_member_keep_an_instance_and_its_index() -> None:
         for receiver in (two, two, two, one, one, one):
             for registry in (one, two):
                 registry.health.age(WHOLE_TTL // 2)
-            assert await call(receiver.heartbeat, WEB.key, "lease") is None
+            assert await call(heartbeat, receiver, WEB.key, "lease") is None
             await fresh(one)
             await fresh(two)
         assert (two.catalog.index, two.catalog.instances("web")[0].health) == (index, PASSING)
@@ -72,32 +63,27 @@ def test_another_member_takes_over_from_a_stopped_one() -> None:
         one, two = first.registry, second.registry
         assert await call(register, one, WEB) is None
         await fresh(two)
-        assert two.members.owner(two.catalog.instances("web")[0]) == one.member
         await first.stop()
         await eventually(lambda: one.member not in two.members.alive)
-        assert two.members.owner(two.catalog.instances("web")[0]) in two.members.alive
         leader.registry.health.age(WHOLE_TTL)
         await eventually(lambda: two.catalog.instances("web")[0].health == CRITICAL)
 
     run_members(main, 3)
 
 
-@pytest.mark.parametrize("remove_after_ms", [NEVER, 0], ids=["check", "lease"])
 @pytest.mark.parametrize("recreated", [False, True], ids=["heartbeat", "new record"])
-def test_in_flight_expiry_does_not_undo_a_later_write(remove_after_ms: int, recreated: bool) -> None:
-    instance = WEB._replace(checks=(LEASE._replace(remove_after_ms=remove_after_ms),))
-
+def test_in_flight_expiry_does_not_undo_a_later_write(recreated: bool) -> None:
     async def main(leader: Member, follower: Member) -> None:
         one, two = leader.registry, follower.registry
-        assert await call(register, one, instance) is None
+        assert await call(register, one, WEB) is None
         held = leader.hold_write()
         one.health.age(WHOLE_TTL)
         release = await held
         if recreated:
             assert await call(two.deregister, WEB.key) is None
-            assert await call(register, two, instance) is None
+            assert await call(register, two, WEB) is None
         else:
-            assert await call(two.heartbeat, WEB.key, "lease") is None
+            assert await call(heartbeat, two, WEB.key, "lease") is None
         (alive,) = two.catalog.instances("web")
         release()
         # This write follows the expiry in the log.

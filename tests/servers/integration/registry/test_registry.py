@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 from tests.support.registry import Member, call, eventually, fresh, run, run_members
 
-from lab.simulation.registry.instances import register
+from lab.simulation.registry.instances import heartbeat, register
 from quorate.servers.registry.registry import UNKNOWN, Registry
 from quorate.servers.registry.state.records import CRITICAL, PASSING, Check, Instance, Key, Node
 
@@ -19,18 +19,18 @@ def test_all_members_see_registration_update_and_deregistration() -> None:
         assert await call(register, one, WEB) is None
         instance = one.catalog.instance(WEB.key)
         assert instance is not None
-        assert (instance.address, instance.health, instance.owner) == ("10.0.0.5", CRITICAL, one.member)
+        assert (instance.address, instance.health) == ("10.0.0.5", CRITICAL)
         await fresh(two)
         assert two.catalog.instances("web") == (instance,)
         assert one.catalog.index == two.catalog.index == instance.modified
 
-        assert await call(one.heartbeat, WEB.key, "c") is None
+        assert await call(heartbeat, one, WEB.key, "c") is None
         await eventually(lambda: two.catalog.instances("web")[0].health == PASSING)
         index = two.catalog.index_of("web")
         assert index > instance.modified
 
         # Repeating the heartbeat changes nothing.
-        assert await call(two.heartbeat, WEB.key, "c") is None
+        assert await call(heartbeat, two, WEB.key, "c") is None
         assert two.catalog.index_of("web") == index
         assert two.catalog.instances("web")[0].health == PASSING
 

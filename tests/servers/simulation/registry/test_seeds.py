@@ -1,4 +1,4 @@
-"""The registry under faults: TTLs, linearizable locks, keys and registrations, restores, and the Curator bridge."""
+"""The registry under faults: TTLs, linearizable locks, keys and registrations, restores, Curator and Eureka."""
 
 import pytest
 from tests.support.matrices import few_or_many
@@ -40,6 +40,12 @@ def test_restores_are_atomic_while_leaders_fail() -> None:
     totals = passed("registry", range(1, 4), 0.0, **faults, members=3, requests=10, curator=False, restores=True)
     assert {"restored", "leader disturbed during a restore", "snapshot has a staged restore"} <= set(totals.probes)
     assert "history of register: unknown" not in totals.probes
+
+
+def test_eureka_stays_writable_and_converges() -> None:
+    faults = {"enabled": ["partition", "oneway", "server_cut", "crash"], "faults": 20, "eureka": True}
+    totals = passed("registry", range(1, 4), 0.0, **faults, members=3, requests=10, curator=False, restores=False)
+    assert {"registered with a leader", "registered without a leader"} <= set(totals.probes)
 
 
 @pytest.mark.soak

@@ -75,7 +75,7 @@ def test_a_change_reaches_only_the_queries_of_its_node_and_service() -> None:
         of_node = [make(f"n{number}") for make in (topics.node, topics.node_checks)]
         for topic in (*of_node, *topics.of_service(f"s{number}")):
             watches.add([topic], lambda topic=topic: woken.append(topic))  # type: ignore[misc]
-    put(catalog, Node("n7", checks=(Check("alive", status=PASSING),), owner="other", modified=5))
+    put(catalog, Node("n7", checks=(Check("alive", status=PASSING),), modified=5))
     assert woken == topics.of_service("s7")[:1]
     put(catalog, Node("n7", checks=(Check("alive", status=CRITICAL),), modified=6))
     assert set(woken) == {topics.node_checks("n7"), topics.of_service("s7")[0]}

@@ -15,12 +15,12 @@ from tests.support.kafka_logs import VirtualTime
 from lab.simulation.engine.scheduler import Scheduler
 from quorate.common.net.backlog import Backlog
 from quorate.servers.eureka import listing
-from quorate.servers.eureka.applications import Applications, _EncodedInstance
+from quorate.servers.eureka.applications import Applications, ListedInstance
 from quorate.servers.eureka.listing import JSON, XML, Format
+from quorate.servers.eureka.timings import DELTA_RETENTION
 from quorate.servers.eureka.xml_codec import parse
 from quorate.servers.registry.state.catalog import Catalog
 from quorate.servers.registry.state.records import OUT_OF_SERVICE, Instance, Key
-from quorate.servers.registry.timings import DELTA_RETENTION
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +38,8 @@ class Bench:
         self.work: list[Callable[[], None]] = []
         backlog = Backlog(env)
         backlog.run = self.work.append  # type: ignore[method-assign, assignment]
-        self.applications = Applications(env, self.catalog, backlog)
+        self.applications = Applications(env, backlog)
+        self.catalog.listeners.append(lambda key, before, after: self.applications.set_foreign(key, after))
 
     def run(self, steps: int = -1) -> None:
         while self.work and steps:
@@ -130,7 +131,7 @@ def test_one_change_encodes_and_compresses_only_its_blocks(services: int, monkey
 
         return call
 
-    monkeypatch.setattr(_EncodedInstance, "text", counted("text", _EncodedInstance.text))
+    monkeypatch.setattr(ListedInstance, "text", counted("text", ListedInstance.text))
     monkeypatch.setattr(zlib, "compressobj", counted("gzip", zlib.compressobj))
     bodies: list[bytes] = []
     for number in range(1001):
@@ -160,33 +161,31 @@ def test_many_old_changes_are_dropped_in_steps_before_the_delta() -> None:
 
 
 def test_old_changes_are_dropped_without_a_delta_request() -> None:
-    scheduler, catalog = Scheduler(), Catalog(lambda table: 1)
-    env = VirtualTime(scheduler, 1)
-    applications = Applications(env, catalog, Backlog(env))
+    bench = Bench()
+    applications, catalog = bench.applications, bench.catalog
     for number in range(10):
         instance = Instance("web", f"web-{number}")
         catalog.set(instance.key, instance, number)
         catalog.set(instance.key, None, number)
-        scheduler.at(scheduler.now + DELTA_RETENTION // 2, lambda: None)
-        scheduler.step()
+        bench.advance(DELTA_RETENTION // 2)
     assert [key.id for key in applications._changes] == ["web-8", "web-9"]
 
 
 def test_lookup_by_id_agrees_with_a_search_of_all_instances() -> None:
-    env, catalog, random = VirtualTime(Scheduler(), 1), Catalog(lambda table: 1), Random(1)
-    applications = Applications(env, catalog, Backlog(env))
+    bench, random = Bench(), Random(1)
+    applications, catalog = bench.applications, bench.catalog
     for index in range(300):
         service, id_, node = map(random.choice, (("web", "Web", "db"), ("c", "b:c", "a:b:c"), ("a", "a:b")))
-        instance = Instance(service, id_, node, source=random.choice(("consul", "eureka")))
+        instance = Instance(service, id_, node, source=random.choice(("consul", "curator")))
         catalog.set(instance.key, random.choice((instance, None, None)), index)
         for app, eureka_id in product(("WEB", "DB"), ("c", "a:c", "b:c", "a:b:c")):
             anywhere = [one for one in catalog.all().values() if one.unique_id == eureka_id]
             in_app = [one for one in anywhere if one.service.upper() == app]
             for found, expected in (
                 (applications.with_id(eureka_id), anywhere),
-                (applications.find(app, eureka_id), in_app),
+                (applications.find((app, eureka_id)), in_app),
             ):
-                assert (found in expected) if expected else found is None
+                assert found.instance in expected if found else not expected
     for key in list(catalog.all()):
         catalog.set(key, None, 300)
-    assert not applications._qualified
+    assert (applications._by_id, applications._by_app, applications._names) == ({}, {}, {})

@@ -6,14 +6,8 @@ import pytest
 from tests.support.virtual_consul import MEMBERS
 from tests.support.virtual_servers import VirtualServers
 
-from lab.simulation.registry.instances import register
-from quorate.common.net.backlog import Backlog
+from lab.simulation.registry.instances import heartbeat, register
 from quorate.common.time_units import SECOND
-from quorate.servers.consul.acl.resolver import ACLS_DISABLED
-from quorate.servers.consul.acl.rights import PER_RESOURCE
-from quorate.servers.consul.http.router import Endpoint, Router
-from quorate.servers.eureka.endpoints import EurekaEndpoints
-from quorate.servers.eureka.settings import EurekaSettings
 from quorate.servers.registry.state.records import CRITICAL, PASSING, TTL, Check, Instance
 
 TTL_S = 10
@@ -43,14 +37,14 @@ def test_a_heartbeat_changes_no_index(servers: VirtualServers) -> None:
     index = servers.request(1, "GET", "/v1/health/service/web").index
     for sid in MEMBERS * 2:
         servers.advance(TTL_S - 1)
-        write(servers, sid, servers.registries[sid].heartbeat, WEB.key, "ttl")
+        write(servers, sid, heartbeat, servers.registries[sid], WEB.key, "ttl")
     assert servers.request(1, "GET", "/v1/health/service/web").index == index
 
 
 def test_a_new_leader_keeps_the_deadline_of_the_last_heartbeat(servers: VirtualServers) -> None:
     leader, follower = servers.leader, servers.followers[0]
     servers.advance(3)
-    write(servers, leader, servers.registries[leader].heartbeat, WEB.key, "ttl")
+    write(servers, leader, heartbeat, servers.registries[leader], WEB.key, "ttl")
     deadline = servers.now + TTL_S
     servers.advance(3)
     servers.world.kill(leader, powered=True, reason="the test")
@@ -68,41 +62,6 @@ def test_nothing_expires_because_the_servers_had_no_leader(servers: VirtualServe
     assert health(servers, leader) == "passing"
     servers.advance(2)
     assert health(servers, leader) == "critical"
-
-
-@pytest.mark.parametrize("fault", ["cut off", "restarted", "paused"])
-def test_a_lease_outlasts_the_backoff_of_its_client_after_an_outage(servers: VirtualServers, fault: str) -> None:
-    lease = Check("lease", status=PASSING, kind=TTL, ttl_ms=2000, remove_after_ms=0)
-    instance = Instance("app", "app", "node", checks=(lease,))
-    servers.world.enter(1, register, servers.registries[1], instance, lambda error: None)
-    servers.advance(0.5)
-    for sid in MEMBERS:
-        if fault == "cut off":
-            servers.cut_off(sid)
-        elif fault == "paused":
-            servers.world.machines[sid].pause(servers.world.scheduler.now + 12 * SECOND)
-        else:
-            servers.restart(sid)
-    servers.advance(0 if fault == "restarted" else 12)
-    servers.world.network.heal()
-    catalog = servers.registries[servers.leader].catalog
-    servers.advance(1)
-    # The client has given this heartbeat up.
-    servers.world.enter(1, servers.registries[1].heartbeat, instance.key, "lease", lambda error: None)
-    servers.advance(8)
-    assert catalog.instances("app")
-    servers.until(lambda: not catalog.instances("app"), "the lease expires", 4)
-
-
-def test_a_member_without_a_leader_serves_eureka_clients_everything_but_deltas(servers: VirtualServers) -> None:
-    registry = servers.registries[1]
-    eureka = EurekaEndpoints(registry.env, registry, EurekaSettings(), Backlog(registry.env), ACLS_DISABLED)
-    servers.routers[1] = Router({"/eureka/": Endpoint("GET", lambda request, _: eureka(request), PER_RESOURCE)})
-    servers.until(lambda: registry.loaded, "the member has been current", 5)
-    assert servers.request(1, "GET", "/eureka/apps/delta").status == 200
-    servers.cut_off(1)
-    servers.advance(6)
-    assert [servers.request(1, "GET", f"/eureka/{path}").status for path in ("apps", "apps/delta")] == [200, 403]
 
 
 def test_a_pause_only_postpones_the_removal_of_a_critical_instance(servers: VirtualServers) -> None:

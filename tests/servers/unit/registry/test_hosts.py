@@ -35,7 +35,7 @@ def test_only_the_name_of_a_host_implies_an_address(name: str, address: str, kin
 
 def test_a_node_is_stored_only_if_it_adds_to_what_its_name_implies() -> None:
     implied = implied_node("addr-10-0-0-5")
-    assert [unless_implied(node) for node in (None, implied, implied._replace(owner="a", created=2))] == [None] * 3
+    assert [unless_implied(node) for node in (None, implied, implied._replace(created=2))] == [None] * 3
     others = [
         implied._replace(checks=(Check("c"),)),
         implied._replace(agent=True),

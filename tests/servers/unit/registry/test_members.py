@@ -1,11 +1,9 @@
 """The leader records the live members, and all members agree on the owner of each record."""
 
-import pytest
 from tests.servers.unit.registry.replica_bench import Bench
 
 from quorate.servers.kv.protocol import wire
 from quorate.servers.registry.state.members import Members
-from quorate.servers.registry.state.records import Instance, Node, Record
 
 ADDRESSES = {"a": "10.0.0.1:8500", "b": "127.0.0.2:8500", "c": "[2001:db8:0::1]:8500"}
 
@@ -68,17 +66,3 @@ def test_one_write_is_in_flight_at_a_time_and_a_failed_one_is_repeated() -> None
     leader.respond(wire.UNAVAILABLE)
     assert not leader.submitted
     assert leader.alive_after(500) == "abcd"
-
-
-@pytest.mark.parametrize(
-    "records", [[Instance("web", str(at), "n") for at in range(20)], [Node(str(at)) for at in range(20)]]
-)
-def test_the_records_of_a_failed_member_are_spread_over_the_others(records: list[Record]) -> None:
-    members = Leader().members
-    assert {members.owner(one._replace(owner="b")) for one in records} == {"b"}
-    orphans = [one._replace(owner="failed") for one in records]
-    assert {(members.owner(one), members.mine(one)) for one in orphans} == {("a", True), ("b", False), ("c", False)}
-
-
-def test_without_live_members_no_record_has_an_owner() -> None:
-    assert Members(Bench().replica, "a", dict).owner(Node("n", owner="a")) == ""

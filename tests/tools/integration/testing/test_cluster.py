@@ -408,7 +408,8 @@ def test_expire_rejects_invalid_session(words: tuple[str, str], capsys: pytest.C
 
 def test_every_service_has_a_testing_class() -> None:
     assert {part.name for part in SERVICE_TYPES.values()} == set(SERVICES)
-    assert all(hasattr(Cluster, name) for name in SERVICE_TYPES if name != "http")  # That one is always upstream.
+    # One of these is always upstream, and the other comes only from a compose file.
+    assert {name for name in SERVICE_TYPES if not hasattr(Cluster, name)} == {"http", "eureka-server"}
 
 
 def test_faults_from_the_command_line(cluster: Cluster) -> None:

@@ -8,6 +8,7 @@ import re
 from typing import Final, NamedTuple
 
 from quorate.cluster.compose.images.consul import Consul
+from quorate.cluster.compose.images.eureka import Eureka
 from quorate.cluster.compose.images.kafka import Kafka
 from quorate.cluster.compose.images.mysql import MySql
 from quorate.cluster.compose.images.postgres import Postgres
@@ -32,6 +33,7 @@ IMAGES: Final = (
     Image(r"(redis|valkey)(-sentinel)?", Redis),
     Image(r"redis-stack(-server)?", Redis, "the installed Redis runs, without the modules of Redis Stack"),
     Image(r"consul", Consul),
+    Image(r"eureka(-?server)?", Eureka),
     Image(r"postgres(ql)?", Postgres),
     Image(r"postgis|pgvector|timescaledb(-ha)?", Postgres, "the installed PostgreSQL runs, with its own extensions"),
     Image(r"mysql(-server)?|mariadb", MySql),

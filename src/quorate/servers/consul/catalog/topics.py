@@ -156,7 +156,7 @@ def _check_topics(node_name: str, changed: list[Check]) -> list[Topic]:
 
 def _definition(found: _Record) -> _Record:
     """Return the record without its checks, and without the fields that every write changes."""
-    return found._replace(checks=(), owner="", modified=0, modified_ms=0)
+    return found._replace(checks=(), modified=0, modified_ms=0)
 
 
 def _changed_checks(before: Iterable[Check], after: Iterable[Check]) -> list[Check]:

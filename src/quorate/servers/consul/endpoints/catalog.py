@@ -24,7 +24,7 @@ from quorate.servers.consul.catalog.response_cache import InstanceList
 from quorate.servers.consul.http.responses import json_response
 from quorate.servers.consul.protocol.errors import HttpError
 from quorate.servers.registry.registry import UNKNOWN, Transaction
-from quorate.servers.registry.state.records import Instance, Key, Node, Record, find_check, is_imported, node_key
+from quorate.servers.registry.state.records import Instance, Key, Node, Record, find_check, is_copy, node_key
 
 
 def _tags_by_service(entries: list[tuple[str, Iterable[str]]]) -> bytes:
@@ -235,7 +235,7 @@ class CatalogEndpoints:
         found = find(registry.begin())
         if not service and not check:
             return self._backend.write(partial(registry.deregister_node, node), respond)
-        if service and isinstance(found, Instance) and is_imported(found):
+        if service and isinstance(found, Instance) and is_copy(found):
             key = found.key
             return self._backend.write(
                 lambda done: registry.deregister(key, lambda error: done("" if error == UNKNOWN else error)), respond

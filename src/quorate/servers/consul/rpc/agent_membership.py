@@ -203,9 +203,7 @@ class AgentMembership:
         log.info("agent %s joins from %s", member.name, member.address)
         is_own = member_of(before) == member and has_secret(before, secret)
         extra = before.extra if is_own else {**before.extra, AGENT: {"member": list(member), "digest": _digest(secret)}}
-        return before._replace(
-            id=member.id, address=member.address, agent=True, extra=extra, owner=self._registry.member
-        )
+        return before._replace(id=member.id, address=member.address, agent=True, extra=extra)
 
     def create_cluster(self, done: Done) -> None:
         """Give the cluster an ID, unless it has one."""

@@ -22,6 +22,7 @@ class Channel(IntEnum):
     DISCOVERY = 0xA0
     PAXOS = 0xA1
     FORWARDING = 0xA2
+    EUREKA = 0xA3
 
 
 class Route(NamedTuple):

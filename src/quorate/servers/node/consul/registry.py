@@ -1,4 +1,4 @@
-"""The service registry on a server's store, with the APIs of Consul and Eureka, the console and the Curator bridge."""
+"""The service registry on a server's store, with Consul's API, the console, and the bridges to Eureka and Curator."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
@@ -21,9 +21,9 @@ from quorate.servers.consul.http.limits import EUREKA_BODY_MAX
 from quorate.servers.consul.http.router import Endpoint
 from quorate.servers.consul.kv.backend import KvBackend
 from quorate.servers.consul.kv.settings import ConsulSettings
+from quorate.servers.eureka.bridge import CatalogBridge
 from quorate.servers.eureka.endpoints import PREFIX as EUREKA
-from quorate.servers.eureka.endpoints import EurekaEndpoints
-from quorate.servers.eureka.settings import EurekaSettings, peer_of
+from quorate.servers.eureka.server import EurekaServer
 from quorate.servers.kv.server.forwarder import Forwarder
 from quorate.servers.node.consul.local_catalog import LocalCatalog
 from quorate.servers.node.store.process import StoreComponent
@@ -45,6 +45,7 @@ class RegistryComponent:
         describe_member: Returns the node name and the agent port's address of a store member, or None if unknown.
         access: Resolves the tokens of HTTP clients.
         backlog: The queue in which large responses are built.
+        eureka: The Eureka server in this process.
     """
 
     def __init__(
@@ -55,6 +56,7 @@ class RegistryComponent:
         describe_member: Callable[[PaxosMember], tuple[str, str] | None],
         access: AclResolver,
         backlog: Backlog,
+        eureka: EurekaServer,
     ) -> None:
         host = store.host
         assert host is not None
@@ -68,19 +70,15 @@ class RegistryComponent:
 
         self.forwarder = Forwarder(store.members_env, store.kv_server.service, client_addresses)
         keys = KvBackend(env, store.kv_server, self.forwarder, config.datacenter)
-        registry = self.registry = Registry(
-            env, keys.service, keys.forwarder, config.node_name, reachable, config.eureka.self_preservation
-        )
-        peers = [peer_of(url) for url in config.eureka.peers]
-        eureka = EurekaSettings(peers, config.eureka.safeguards)
-        self._eureka = EurekaEndpoints(env, registry, eureka, backlog, access)
+        registry = self.registry = Registry(env, keys.service, keys.forwarder, config.node_name, reachable)
+        self._eureka_bridge = CatalogBridge(eureka, registry)
         self.catalog = CatalogBackend(env, registry, backlog, config.datacenter)
         ttl_min, limits = int(config.session_ttl_min * SECOND), config.limits
         settings = ConsulSettings(ttl_min, limits.kv_max_value_size, limits.txn_max_req_len)
         api = self.api = ConsulApi(keys, settings, self.catalog, access)
-        # This entry only sets the body limit. ``route`` handles Eureka's requests before Consul's router sees them.
+        # This entry only sets the body limit. Eureka's requests never reach Consul's router.
         api.endpoints[EUREKA] = Endpoint(
-            "GET,POST,PUT,DELETE", lambda request, _: self._eureka(request), PER_RESOURCE, EUREKA_BODY_MAX
+            "GET,POST,PUT,DELETE", lambda request, _: eureka.route(request), PER_RESOURCE, EUREKA_BODY_MAX
         )
         self._console = access.protect(Console(Sources(env, {}, LocalCatalog(registry), on_node=True)).route, _sees_all)
         self._bridge: CuratorBridge | None = None
@@ -92,21 +90,18 @@ class RegistryComponent:
             path = zookeeper.curator_path or _CURATOR_PATH
             self._bridge = bridge.CuratorBridge(registry, servers, path, zookeeper.credentials, zookeeper.spring)
         registry.start()
-        env.advanced += [registry.health.age, self._eureka.cache.age]
-        env.cache_resets.append(self._eureka.cache.clear)
+        env.advanced.append(registry.health.age)
 
     def route(self, request: Request) -> Response | Pending:
         """Handle a request that an agent has forwarded for its client."""
         if request.path.startswith("/v1/"):
             return self.api.router(request)
-        if request.path.startswith(EUREKA):
-            return self._eureka(request)
         return self._console(request) if request.path.startswith(ROOT) else not_found()
 
     def stop(self, stopped: Callable[[], None]) -> None:
         self.forwarder.close()
-        self._eureka.stop()
         self.registry.stop()
+        self._eureka_bridge.stop()
         if self._bridge is None:
             stopped()
         else:

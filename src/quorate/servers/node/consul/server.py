@@ -1,4 +1,4 @@
-"""The server of ``quorate consul agent -server``: a member of the store with the registry.
+"""The server of ``quorate consul agent -server``: a member of the store with the registry, and a Eureka server.
 
 It has two ports. The server port carries all traffic between servers. The agent port serves the HTTP API to agents.
 The store has no client port here, because its client protocol has no ACL tokens.
@@ -17,6 +17,7 @@ from quorate.common.environment import Listener, Timer
 from quorate.common.health import Health
 from quorate.common.net.backlog import Backlog
 from quorate.common.net.http.message import Pending, Request, Response
+from quorate.common.net.http.server import HttpServer
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import CorruptionError, QuorateError, UsageError
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
@@ -28,6 +29,7 @@ from quorate.servers.consensus.paxos.members import PaxosMember
 from quorate.servers.consul.acl.resolver import AclResolver
 from quorate.servers.consul.acl.rights import PUBLIC
 from quorate.servers.consul.config import AgentConfig
+from quorate.servers.consul.http.limits import EUREKA_BODY_MAX, EUREKA_PATH
 from quorate.servers.consul.http.router import Endpoint, Router, after_barrier
 from quorate.servers.consul.protocol.errors import NO_LEADER, HttpError
 from quorate.servers.consul.rpc.authentication import with_key
@@ -39,6 +41,9 @@ from quorate.servers.consul.server.multiplexer import Channel, Multiplexer, Rout
 from quorate.servers.consul.server.operator import FORCE_LEAVE, STATUS_LEADER, OperatorEndpoints
 from quorate.servers.consul.server.server_membership import ServerMembership
 from quorate.servers.consul.server.state import Contact, State, Status, Voter
+from quorate.servers.eureka.server import EurekaServer
+from quorate.servers.eureka.settings import EurekaSettings, Peer, peer_of
+from quorate.servers.eureka.timings import TEST_CACHE_INTERVAL
 from quorate.servers.node.consul.recovery import RAFT, Recovery
 from quorate.servers.node.consul.registry import RegistryComponent
 from quorate.servers.node.consul.telemetry import Gauge
@@ -130,7 +135,13 @@ class ServerComponent:
         self._servers_env = with_key(tls.servers, config.encrypt)
         self._multiplexer = Multiplexer(self._servers_env)
         self._members_env = self._multiplexer.environment(self._route_to_member)
+        self._eureka_env = self._multiplexer.environment(
+            lambda host, port: Route(join_host_port(host, port), Channel.EUREKA)
+        )
         self._listeners: list[Listener] = []
+        safeguards, self_preservation = config.eureka.safeguards, config.eureka.self_preservation
+        eureka = EurekaSettings(safeguards, 0 if safeguards else TEST_CACHE_INTERVAL, self_preservation)
+        self._eureka = EurekaServer(env, eureka, backlog, self.access)
         self._registry: RegistryComponent | None = None
         self._store: StoreComponent | None = None
         self._autopilot: Autopilot | None = None
@@ -177,6 +188,7 @@ class ServerComponent:
         accept = self._multiplexer.accept
         self._listeners.append(self._servers_env.listen(config.bind_addr, config.server_port, accept, members=True))
         open_ports.warn(unprotected_ports(config))
+        self._start_eureka()
         self._start_components()
         self._enter(_Phase.RUNNING)
         self._membership.start([*config.start_join, *config.retry_join])
@@ -196,6 +208,8 @@ class ServerComponent:
         return self._serve(request)
 
     def _serve(self, request: Request) -> Response | Pending:
+        if request.path.startswith(EUREKA_PATH) and (self._is_loaded() or not self.access.enabled):
+            return self._eureka.route(request)
         if self._registry is None or not self._serving:
             return self._leaderless(request)
         if request.path.startswith(AGENTS):
@@ -204,6 +218,9 @@ class ServerComponent:
             # The anonymous token's rules are not known yet.
             return self._leaderless(request)
         return self._registry.route(request)
+
+    def _is_loaded(self) -> bool:
+        return self._registry is not None and self._registry.registry.loaded
 
     @property
     def _serving(self) -> bool:
@@ -316,6 +333,7 @@ class ServerComponent:
         self._enter(_Phase.STOPPED)
         for listener in self._listeners:
             listener.close()
+        self._eureka.stop()
         if started:
             self._membership.stop()
             self._recovery.stop()
@@ -383,6 +401,7 @@ class ServerComponent:
             log.warning("this server is no member of the cluster any more, and will join it again")
             self._enter(_Phase.RETIRING)
             self._env.call_at(self._env.now() + _RETIRE_AFTER, self._retire)
+        self._update_eureka_peers()
         try:
             self._recovery.step(self._membership)
             self._start_components()
@@ -422,7 +441,7 @@ class ServerComponent:
             self._listeners.pop().close()
             self._store.stop()
             self._registry.stop(lambda: None)
-            self._env.advanced.clear()
+            self._env.advanced.remove(self._registry.registry.health.age)
             self._store = self._registry = self._autopilot = None
         self._enter(_Phase.RUNNING)
         self._membership.rejoin()
@@ -437,6 +456,25 @@ class ServerComponent:
             log.error("%s", reason)
             self._env.end(1)
 
+    # ---- Eureka
+
+    def _start_eureka(self) -> None:
+        """Serve the other servers' Eureka replication on the server port, which has authenticated them."""
+        env, eureka = self._env, self._eureka
+        http = HttpServer(env, eureka.route_trusted, max_body=EUREKA_BODY_MAX, backlog=self._backlog)
+        self._listeners.append(self._eureka_env.listen("", Channel.EUREKA, http.accept))
+        env.advanced.append(eureka.age)
+        env.cache_resets.append(eureka.cache.clear)
+        self._update_eureka_peers()
+        eureka.start(self._is_loaded)
+
+    def _update_eureka_peers(self) -> None:
+        """Replicate to the cluster's other servers, and to the Eureka servers in ``eureka.peers``."""
+        state, contacts = self._membership.state, self._membership.contacts()
+        others = [contacts[voter.id] for voter in state.voters if voter.id != state.id and voter.id in contacts]
+        members = {Peer(*split_host_port(other.address), EUREKA_PATH): self._eureka_env for other in others}
+        self._eureka.peers.update({peer_of(url): self._env for url in self._config.eureka.peers} | members)
+
     # ---- the store
 
     def _start_components(self) -> None:
@@ -446,7 +484,9 @@ class ServerComponent:
         settings = self._store_config(state)
         store = StoreComponent(env, self._members_env, settings, self._backlog, self._update_soon, self._open_disk)
         try:
-            component = RegistryComponent(env, store, config, self._describe_member, self.access, self._backlog)
+            component = RegistryComponent(
+                env, store, config, self._describe_member, self.access, self._backlog, self._eureka
+            )
         except BaseException:
             store.stop()
             raise

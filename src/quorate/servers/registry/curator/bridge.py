@@ -142,7 +142,7 @@ class CuratorBridge:
         catalog.listeners.append(self._changed)
         catalog.node_listeners.append(self._node_changed)
         registry.service.role_listeners.append(self._settle_all)
-        registry.remove_imported = self._remove
+        registry.removers[CURATOR] = self._remove
         for instance in catalog.all().values():
             self._changed(instance.key, None, instance)
         self._ensemble.client.start()

@@ -5,7 +5,7 @@ The leader writes an expiry on the condition that no further heartbeat reaches t
 is therefore valid for a whole TTL (decision 48).
 
 An agent runs and expires the checks of its node. This module expires only each agent's ``serfHealth`` check, and the
-TTL checks on nodes without an agent, such as Eureka's leases.
+TTL checks on nodes without an agent.
 """
 
 import logging
@@ -16,7 +16,6 @@ from typing import Final, NamedTuple
 from quorate.common.net.time_slicing import in_steps
 from quorate.common.time_units import MILLISECOND
 from quorate.servers.registry.health.deadlines import Deadlines
-from quorate.servers.registry.health.self_preservation import SelfPreservation
 from quorate.servers.registry.state.records import (
     CRITICAL,
     SERF_HEALTH,
@@ -30,27 +29,19 @@ from quorate.servers.registry.state.records import (
 )
 from quorate.servers.registry.state.replica import CatalogReplica
 from quorate.servers.registry.state.transaction import Transaction
-from quorate.servers.registry.timings import ELECTION_GRACE, EXPIRY_RETRY_DELAY, OUTAGE, PRESERVED_INTERVAL
+from quorate.servers.registry.timings import ELECTION_GRACE, EXPIRY_RETRY_DELAY, OUTAGE
 
 log = logging.getLogger(__name__)
 
 EXPIRED: Final = "TTL expired"
 _AGENT_FAILED: Final = "Agent not live or unreachable"
 """Consul's output for a critical ``serfHealth``."""
-_BACKOFF_LEASES: Final = 4
-"""After an outage, a Eureka lease is extended by the outage's length, but by at most this many lease durations.
-
-Netflix's client doubles its delay after each heartbeat that times out, up to ten renewal intervals. That is at most
-five lease durations, if a lease lasts at least two renewal intervals.
-"""
-_UNKNOWN_OUTAGE: Final = 1 << 62
-"""The assumed length of the outage at start-up, when a member cannot know how long the others had no leader."""
 _IN_FLIGHT_MAX: Final = 500
 
 
 def expires(check: Check) -> bool:
     """Return whether the check has a running TTL."""
-    return check.kind == TTL and (check.status != CRITICAL or check.remove_after_ms == 0)
+    return check.kind == TTL and check.status != CRITICAL
 
 
 class _Timeout(NamedTuple):
@@ -63,7 +54,7 @@ class _Timeout(NamedTuple):
 class HealthMonitor:
     """Tracks the TTLs and removal deadlines of all checks, from ``start`` to ``stop``."""
 
-    def __init__(self, replica: CatalogReplica, self_preservation: bool) -> None:
+    def __init__(self, replica: CatalogReplica) -> None:
         env = self._env = replica.env
         self._replica = replica
         self._catalog = catalog = replica.catalog
@@ -71,18 +62,12 @@ class HealthMonitor:
         self._deadlines: Deadlines[_Timeout] = Deadlines(env, self._due, partial(self._resumed, removals=False))
         self._timeouts: dict[Key, list[_Timeout]] = {}
         """The timeouts of each record."""
-        self._extended: dict[_Timeout, int] = {}
-        """The earliest end of each lease after an outage.
-
-        A heartbeat does not shorten it, because a delayed heartbeat may arrive while its client is backing off.
-        """
         self._overdue: set[_Timeout] = set()
         self._queue: OrderedDict[_Timeout, None] = OrderedDict()
         """The overdue timeouts that wait for their write, or for this member to lead."""
         self._in_flight = 0
         self._leaderless_since: int | None = None
         self._grace_until = 0
-        self._preservation: SelfPreservation[_Timeout] | None = SelfPreservation(env) if self_preservation else None
         catalog.listeners.append(self._changed)
         catalog.node_listeners.append(self._node_changed)
         replica.renewal_listeners.append(lambda key, check: self._renew(_Timeout(key, check)))
@@ -97,13 +82,12 @@ class HealthMonitor:
     def stop(self) -> None:
         """Stop all timers."""
         self._running = False
-        for known in (self._timeouts, self._extended, self._overdue, self._queue, self._deadlines):
+        for known in (self._timeouts, self._overdue, self._queue, self._deadlines):
             known.clear()
 
     def age(self, duration: int) -> None:
         """Move all deadlines ``duration`` nanoseconds earlier, except those for the heartbeats of agents."""
         self._deadlines.age(duration)
-        self._extended = {timeout: end - duration for timeout, end in self._extended.items()}
         for name in self._catalog.nodes():
             self._renew(_Timeout(node_key(name), SERF_HEALTH))
 
@@ -139,7 +123,7 @@ class HealthMonitor:
             # A change of output alone does not restart the TTL, because output may be written minutes late.
             same = was is not None and check is not None and was._replace(output=check.output) == check
             if timeout not in old or not (same or timeout.removal):
-                self._renew(timeout, _UNKNOWN_OUTAGE if before is after else 0)
+                self._renew(timeout)
 
     def _monitored(self, key: Key, record: Record | None) -> list[Check]:
         """Return the record's checks that are expired by the members instead of by an agent."""
@@ -153,25 +137,20 @@ class HealthMonitor:
         record = self._catalog.record(timeout.key)
         return None if record is None else record.check(timeout.check)
 
-    def _renew(self, timeout: _Timeout, outage: int = 0) -> None:
+    def _renew(self, timeout: _Timeout) -> None:
         check = self._check(timeout)
         if check is None or timeout not in self._timeouts.get(timeout.key, ()):
             return
         self._overdue.discard(timeout)
         self._queue.pop(timeout, None)
-        if self._preservation is not None and check.remove_after_ms == 0:
-            self._preservation.keep(timeout)
         duration = (check.remove_after_ms if timeout.removal else check.ttl_ms) * MILLISECOND
-        deadline = self._env.now() + duration
-        if outage and check.remove_after_ms == 0:
-            self._extended[timeout] = deadline + min(outage, _BACKOFF_LEASES * duration)
-        self._deadlines.set(timeout, max(deadline, self._extended.get(timeout, 0)))
+        self._deadlines.set(timeout, self._env.now() + duration)
 
-    def _renew_all(self, outage: int = 0, removals: bool = True) -> None:
+    def _renew_all(self, removals: bool = True) -> None:
         for timeouts in self._timeouts.values():
             for timeout in timeouts:
                 if removals or not timeout.removal:
-                    self._renew(timeout, outage)
+                    self._renew(timeout)
 
     def _resumed(self, outage: int, removals: bool = True) -> None:
         """Start all TTLs again if this member was paused or had no leader for long.
@@ -180,13 +159,10 @@ class HealthMonitor:
         deadlines, because they may be days away and repeated pauses would keep restarting them.
         """
         if outage >= OUTAGE:
-            self._renew_all(outage, removals)
+            self._renew_all(removals)
 
     def _forget(self, timeout: _Timeout) -> None:
-        if self._preservation is not None:
-            self._preservation.drop(timeout)
         self._deadlines.drop(timeout)
-        self._extended.pop(timeout, None)
         self._overdue.discard(timeout)
         self._queue.pop(timeout, None)
 
@@ -205,14 +181,9 @@ class HealthMonitor:
     # ---- expiry and removal
 
     def _due(self, timeout: _Timeout) -> None:
-        check = self._check(timeout)
-        is_lease = check is not None and check.remove_after_ms == 0
-        if self._preservation is not None and is_lease and not self._preservation.may_end(timeout):
-            self._deadlines.set(timeout, self._env.now() + PRESERVED_INTERVAL)
-        else:
-            self._overdue.add(timeout)
-            self._queue[timeout] = None
-            self._write_queued()
+        self._overdue.add(timeout)
+        self._queue[timeout] = None
+        self._write_queued()
 
     def _write_queued(self) -> None:
         leads = self._replica.service.leading and self._env.now() >= self._grace_until
@@ -233,7 +204,7 @@ class HealthMonitor:
         if record is None or check is None or timeout not in self._overdue or not self._replica.service.leading:
             return
         log.info("%s: check %s has expired", "/".join(filter(None, key)), check.id)
-        if timeout.removal or check.remove_after_ms == 0:
+        if timeout.removal:
             if not isinstance(record, Instance):
                 self._forget(timeout)
                 return

@@ -1,15 +1,9 @@
-"""The live members of the registry, and the owner of each record.
-
-The leader records which members of the Paxos group it reaches. The owner of a record is the member that accepted the
-registration, or a successor while that member is down. All members choose the same successor by rendezvous hashing.
-"""
+"""The live members of the registry. The leader records which members of the Paxos group it reaches."""
 
 import logging
 from collections.abc import Callable, Mapping
-from hashlib import blake2b
 
 from quorate.common.environment import Timer
-from quorate.servers.registry.state.records import Instance, Record
 from quorate.servers.registry.state.replica import CatalogReplica
 from quorate.servers.registry.state.rows import MEMBERS
 from quorate.servers.registry.state.transaction import Transaction
@@ -34,17 +28,6 @@ class Members:
         self._writing = False
         self._timer: Timer | None = None
         replica.service.role_listeners.append(self.poll)
-
-    def owner(self, record: Record) -> str:
-        """Return the name of the record's current owner, or an empty string if no member is alive."""
-        if record.owner in self.alive or not self.alive:
-            return record.owner if self.alive else ""
-        what = "/".join(record.key) if isinstance(record, Instance) else record.name
-        return max(self.alive, key=lambda name: (blake2b(f"{name}/{what}".encode(), digest_size=8).digest(), name))
-
-    def mine(self, record: Record) -> bool:
-        """Return whether this member owns the record."""
-        return self.owner(record) == self.name
 
     def poll(self) -> None:
         """While this member leads, record the members that have arrived or failed."""

@@ -76,7 +76,7 @@ class Check(NamedTuple):
     interval_ms: int = 0
     timeout_ms: int = 0
     remove_after_ms: int = NEVER
-    """The instance is removed after the check has been critical this long. 0 removes it on expiry, as in Eureka."""
+    """The instance is removed after the check has been critical this long."""
     passing_after: int = 0
     """The number of consecutive successes before the check passes."""
     critical_after: int = 0
@@ -113,8 +113,6 @@ class Instance(NamedTuple):
     """The API that registered the instance: "consul", "eureka" or "curator"."""
     extra: Mapping[str, Any] = {}
     """API-specific data, by API name."""
-    owner: str = ""
-    """The member that runs the checks and is the first to expire them. The registry sets it."""
     created: int = 0
     """The revision of the creation, or 0 if the record is not stored. This and the later fields come from the row."""
     modified: int = 0
@@ -161,7 +159,6 @@ class Node(NamedTuple):
     meta: Mapping[str, str] = {}
     checks: tuple[Check, ...] = ()
     extra: Mapping[str, Any] = {}
-    owner: str = ""
     agent: bool = False
     """True if an agent runs the checks of the node and its services. Members then only expire ``SERF_HEALTH``."""
     created: int = 0
@@ -200,6 +197,11 @@ def node_key(name: str) -> Key:
 def is_imported(instance: Instance) -> bool:
     """Return whether the instance is the bridge's copy of a Curator client's znode."""
     return instance.source == CURATOR
+
+
+def is_copy(instance: Instance) -> bool:
+    """Return whether a bridge keeps the record equal to its original, which is a znode or a Eureka server's lease."""
+    return instance.source in (CURATOR, EUREKA)
 
 
 def without_check(before: _Record, check: str) -> _Record:

@@ -13,7 +13,7 @@ from quorate.servers.consul.catalog.json import JsonObject, check_json, checks_o
 from quorate.servers.consul.catalog.register_request import RegisterRequest, parse_check, parse_instance, parse_node_id
 from quorate.servers.consul.protocol.errors import HttpError
 from quorate.servers.consul.protocol.go_json import Fields
-from quorate.servers.registry.registry import EditRejectedError, Transaction
+from quorate.servers.registry.registry import Transaction, unchangeable
 from quorate.servers.registry.state.hosts import canonical_node, unless_implied
 from quorate.servers.registry.state.records import (
     SERF_HEALTH,
@@ -22,7 +22,7 @@ from quorate.servers.registry.state.records import (
     Key,
     Node,
     find_check,
-    is_imported,
+    is_copy,
     without_check,
 )
 
@@ -155,8 +155,8 @@ class CatalogTxn:
                 transaction.service(operation.node, operation.service)
         for key, instance in self.instances.items():
             before = transaction.instance(key) if instance is not None else self._backend.catalog.instance(key)
-            if before is not None and is_imported(before) and instance is not before:
-                raise EditRejectedError(f"{key.id} was registered by a Curator client, and only it can change it")
+            if before is not None and is_copy(before) and instance is not before:
+                raise unchangeable(before)
         for name in self._deregistered:
             transaction.deregister_node(name)
         for name, node in self.nodes.items():

@@ -1,16 +1,14 @@
 """Eureka's self-preservation: if many leases expire at once, a network fault is more likely than dead instances.
 
 When it is enabled, leases are evicted only while the overdue leases and those evicted in the last minute make up at
-most 15 % of all leases. A registry with few leases therefore evicts none, as in Eureka.
+most 15 % of all leases, by default. A registry with few leases therefore evicts none, as in Eureka.
 """
 
 from collections.abc import Hashable
-from typing import Final, Generic, TypeVar
+from typing import Generic, TypeVar
 
 from quorate.common.environment import Environment
 from quorate.common.time_units import MINUTE
-
-_PERCENT: Final = 15
 
 Lease = TypeVar("Lease", bound=Hashable)
 
@@ -18,8 +16,10 @@ Lease = TypeVar("Lease", bound=Hashable)
 class SelfPreservation(Generic[Lease]):
     """Counts overdue and evicted leases, and decides whether another may be evicted."""
 
-    def __init__(self, env: Environment) -> None:
+    def __init__(self, env: Environment, threshold: float) -> None:
+        """``threshold`` is the share of the leases that must be renewed in time, from 0 to 1."""
         self._env = env
+        self._percent = round(100 * (1 - threshold))
         self._leases: dict[Lease, bool] = {}
         """All leases, each with whether it is overdue."""
         self._overdue = 0
@@ -46,4 +46,4 @@ class SelfPreservation(Generic[Lease]):
         while self._ended and (oldest := next(iter(self._ended.items())))[1] <= now - MINUTE:
             del self._ended[oldest[0]]
         ended = len(self._ended)
-        return (self._overdue + ended) * 100 <= (len(self._leases) + ended) * _PERCENT
+        return (self._overdue + ended) * 100 <= (len(self._leases) + ended) * self._percent

@@ -1,7 +1,7 @@
 """Self-preservation limits how many leases may expire when heartbeats stop."""
 
 from quorate.common.time_units import SECOND
-from quorate.servers.registry.health.self_preservation import SelfPreservation
+from quorate.servers.eureka.self_preservation import SelfPreservation
 
 
 class Clock:
@@ -13,7 +13,7 @@ class Clock:
 
 def test_few_leases_expire_but_mass_expiry_is_blocked() -> None:
     clock = Clock()
-    leases: SelfPreservation[int] = SelfPreservation(clock)  # type: ignore[arg-type]
+    leases: SelfPreservation[int] = SelfPreservation(clock, 0.85)  # type: ignore[arg-type]
     for number in range(20):
         leases.keep(number)
     for number in range(3):
@@ -29,7 +29,7 @@ def test_few_leases_expire_but_mass_expiry_is_blocked() -> None:
 
 
 def test_no_lease_expires_in_a_small_registry() -> None:
-    leases: SelfPreservation[int] = SelfPreservation(Clock())  # type: ignore[arg-type]
+    leases: SelfPreservation[int] = SelfPreservation(Clock(), 0.85)  # type: ignore[arg-type]
     leases.keep(1)
     leases.keep(2)
     assert not leases.may_end(1)

@@ -1,0 +1,243 @@
+"""The configuration of ``quorate eureka``, from the properties of a Spring Cloud Eureka server."""
+
+import os
+import re
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from quorate.common.security.tls_settings import (
+    JKS,
+    NONE,
+    OPTIONAL,
+    PKCS12,
+    PROTOCOLS,
+    REQUIRED,
+    PemFiles,
+    StoreFile,
+    TlsSettings,
+)
+from quorate.common.settings import IgnoredSettings, Setting
+from quorate.common.time_units import MILLISECOND
+from quorate.errors import ConfigError
+from quorate.servers.eureka.settings import EurekaSettings, Peer, peer_of
+from quorate.servers.eureka.spring import Properties, canonical
+from quorate.servers.eureka.timings import CACHE_INTERVAL, TEST_CACHE_INTERVAL
+
+PORT: Final = 8761
+ADDRESS: Final = "server.address"
+SAFEGUARDS: Final = "quorate.safeguards"
+_ZONE: Final = "eureka.client.service-url."
+_BOOLEANS: Final = dict.fromkeys(("true", "on", "yes", "1"), True) | dict.fromkeys(("false", "off", "no", "0"), False)
+_CLIENT_AUTH: Final = {"none": NONE, "want": OPTIONAL, "need": REQUIRED}
+_HARMLESS: Final = {canonical(key) for key in ("spring.application.name", "eureka.client.fetch-registry")}
+"""The properties that describe what the server does anyway."""
+_REASONS: Final = {
+    canonical("eureka.server.eviction-interval-timer-in-ms"): "an expired lease ends at once",
+    canonical("spring.config.import"): "imported settings are not read; put them into this file",
+}
+
+
+class EurekaConfig(NamedTuple):
+    """The settings of a server that runs by itself."""
+
+    address: str
+    port: int
+    context_path: str
+    """The path before ``/eureka/``. It is empty, or starts with a slash."""
+    host_names: Sequence[str]
+    """The names by which clients may reach the server."""
+    login: tuple[str, str] | None
+    """The user and the password that requests must have, if any."""
+    tls: TlsSettings | None
+    peers: Sequence[Peer]
+    peer_tls: TlsSettings
+    settings: EurekaSettings
+    effective: Sequence[Setting]
+    """The properties that have an effect, without placeholders. They give the same configuration again."""
+    warnings: Sequence[str]
+
+
+def build(properties: Properties, locate: Callable[[str], str], strict: bool = False) -> EurekaConfig:
+    """Return the configuration.
+
+    Args:
+        properties: The application's properties.
+        locate: Returns the path of a resource, such as ``classpath:keys.p12``. See ``resource_path``.
+        strict: Whether a property without effect is an error.
+
+    Raises:
+        ConfigError: A value is invalid, or a property is not safe to ignore.
+    """
+    values, ignored = _Values(properties, locate), IgnoredSettings(strict)
+    port, host_name = values.number("server.port", PORT, 1, 65535), values.host_name()
+    listed = _peers(values)
+    peers = [peer for peer in listed if (peer.host, peer.port) != (host_name.lower(), port)]
+    context_path = values.text("server.servlet.context-path").strip("/")
+    config = EurekaConfig(
+        values.text(ADDRESS),
+        port,
+        context_path and f"/{context_path}",
+        [host_name, *(peer.host for peer in listed)],
+        _login(values),
+        _tls(values),
+        list(dict.fromkeys(peers)),
+        _peer_tls(values),
+        _settings(values),
+        list(values.effective.values()),
+        ignored.warnings,
+    )
+    registers = properties.get("eureka.client.register-with-eureka")
+    if registers is not None and _BOOLEANS.get(registers.value.lower()) is not False:
+        ignored.add(registers, "no effect: the server does not list itself as an instance")
+    for setting in properties.unused():
+        key = canonical(setting.key)
+        if key.startswith("springsecurityoauth2"):
+            raise setting.error("is not supported, expected spring.security.user.password")
+        if key not in _HARMLESS:
+            ignored.add(setting, ": ".join(filter(None, ("no effect", _REASONS.get(key)))))
+    return config
+
+
+def resource_path(resource: str, classpath: str) -> str:
+    """Return the path of a Spring resource. ``classpath`` is the folder of the application's own resources."""
+    if resource.startswith("classpath:"):
+        return os.path.join(classpath, resource.removeprefix("classpath:").lstrip("/"))
+    return re.sub(r"^file:(//)?", "", resource)
+
+
+class _Values:
+    """Reads typed values, and notes the properties that they come from."""
+
+    def __init__(self, properties: Properties, locate: Callable[[str], str]) -> None:
+        self._properties = properties
+        self._locate = locate
+        self.effective: dict[str, Setting] = {}
+
+    def get(self, key: str) -> Setting | None:
+        found = self._properties.get(key)
+        if found is None or not found.value:
+            return None
+        self.effective[key] = found
+        return found
+
+    def text(self, key: str, default: str = "") -> str:
+        found = self.get(key)
+        return default if found is None else found.value
+
+    def host_name(self) -> str:
+        # The value often has a placeholder that only Spring Cloud can fill, and the server can do without it.
+        with suppress(ConfigError):
+            return self.text("eureka.instance.hostname", "localhost")
+        return "localhost"
+
+    def boolean(self, key: str, default: bool) -> bool:
+        if (found := self.get(key)) is None:
+            return default
+        if found.value.lower() not in _BOOLEANS:
+            raise found.error(f"expected true or false, found {found.value!r}")
+        return _BOOLEANS[found.value.lower()]
+
+    def number(self, key: str, default: int, lowest: int, highest: int) -> int:
+        if (found := self.get(key)) is None:
+            return default
+        if not (re.fullmatch(r"[0-9]{1,18}", found.value) and lowest <= int(found.value) <= highest):
+            raise found.error(f"expected a number from {lowest} to {highest}, found {found.value!r}")
+        return int(found.value)
+
+    def fraction(self, key: str, default: float) -> float:
+        if (found := self.get(key)) is None:
+            return default
+        if not re.fullmatch(r"0?\.[0-9]+|0|1(\.0*)?", found.value):
+            raise found.error(f"expected a number from 0 to 1, found {found.value!r}")
+        return float(found.value)
+
+    def path(self, key: str) -> str:
+        if (found := self.get(key)) is None:
+            return ""
+        self.effective[key] = found._replace(value=self._locate(found.value))
+        return self.effective[key].value
+
+    def store(self, key: str, key_password: str = "") -> StoreFile | None:
+        """Return the key store or trust store that ``key`` names, or None."""
+        if not (path := self.path(key)):
+            return None
+        kind = self.text(f"{key}-type", JKS if path.endswith(".jks") else PKCS12).upper()
+        if kind not in (JKS, PKCS12):
+            raise self.effective[f"{key}-type"].error(f"expected {JKS} or {PKCS12}, found {kind!r}")
+        return StoreFile(path, kind, self.text(f"{key}-password"), key_password=key_password)
+
+
+def _settings(values: _Values) -> EurekaSettings:
+    safeguards = values.boolean(SAFEGUARDS, True)
+    interval_ms = 0
+    if values.boolean("eureka.server.use-read-only-response-cache", not safeguards):
+        usual_ms = (CACHE_INTERVAL if safeguards else TEST_CACHE_INTERVAL) // MILLISECOND
+        interval_ms = values.number("eureka.server.response-cache-update-interval-ms", usual_ms, 1, 1 << 31)
+    settings = EurekaSettings(safeguards, interval_ms * MILLISECOND)
+    if not values.boolean("eureka.server.enable-self-preservation", not safeguards):
+        return settings
+    threshold = values.fraction("eureka.server.renewal-percent-threshold", settings.renewal_threshold)
+    return settings._replace(self_preservation=True, renewal_threshold=threshold)
+
+
+def _peers(values: _Values) -> list[Peer]:
+    """Return the servers of all zones in this server's region, including this one."""
+    region = values.text("eureka.client.region", "us-east-1")
+    zones = values.text(f"eureka.client.availability-zones.{region}", "defaultZone").split(",")
+    peers = []
+    for zone in zones:
+        found = values.get(_ZONE + zone.strip()) or values.get(f"{_ZONE}defaultZone")
+        if found is None:
+            continue
+        try:
+            peers += [peer_of(url.strip()) for url in found.value.split(",") if url.strip()]
+        except ValueError:
+            # The message omits the value, which may have a password.
+            raise found.error("expected URLs such as http://host:8761/eureka/, separated by commas") from None
+    return peers
+
+
+def _login(values: _Values) -> tuple[str, str] | None:
+    user, password = values.get("spring.security.user.name"), values.get("spring.security.user.password")
+    if password is None:
+        if user is not None:
+            raise user.error("needs spring.security.user.password")
+        return None
+    secret = password.value.removeprefix("{noop}")
+    if re.match(r"\{\w+\}", secret):
+        raise password.error("an encoded password is not supported, expected it in plain text")
+    return "user" if user is None else user.value, secret
+
+
+def _tls(values: _Values) -> TlsSettings | None:
+    enabled = values.get("server.ssl.enabled")
+    if not values.boolean("server.ssl.enabled", True):
+        return None
+    if bundle := values.get("server.ssl.bundle"):
+        raise bundle.error("is not supported, expected server.ssl.key-store or server.ssl.certificate")
+    keys: StoreFile | PemFiles | None = values.store("server.ssl.key-store", values.text("server.ssl.key-password"))
+    if certificate := values.path("server.ssl.certificate"):
+        key, authority = values.path("server.ssl.certificate-private-key"), values.path("server.ssl.trust-certificate")
+        keys = PemFiles(certificate, key or certificate, authority)
+    if keys is None:
+        if enabled is not None:
+            raise enabled.error("needs server.ssl.key-store or server.ssl.certificate")
+        return None
+    client_auth = values.text("server.ssl.client-auth", "none").lower()
+    if client_auth not in _CLIENT_AUTH:
+        raise values.effective["server.ssl.client-auth"].error(f"expected none, want or need, found {client_auth!r}")
+    allowed = values.text("server.ssl.enabled-protocols", ",".join(PROTOCOLS))
+    protocols = tuple(name for name in PROTOCOLS if name in allowed)
+    if not protocols:
+        raise values.effective["server.ssl.enabled-protocols"].error(f"expected {' or '.join(PROTOCOLS)}")
+    suites = tuple(re.findall(r"\w+", values.text("server.ssl.ciphers")))
+    return TlsSettings(keys, values.store("server.ssl.trust-store"), _CLIENT_AUTH[client_auth], protocols, suites)
+
+
+def _peer_tls(values: _Values) -> TlsSettings:
+    if not values.boolean("eureka.client.tls.enabled", False):
+        return TlsSettings(None, server_names=True, system_authorities=True)
+    keys = values.store("eureka.client.tls.key-store", values.text("eureka.client.tls.key-password"))
+    trusted = values.store("eureka.client.tls.trust-store")
+    return TlsSettings(keys, trusted, server_names=True, system_authorities=trusted is None)

@@ -1,0 +1,183 @@
+"""Spring Boot's configuration properties: their files, profiles, variables, arguments and ``${…}`` placeholders.
+
+Source: "Externalized Configuration" in Spring Boot's reference.
+"""
+
+import json
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Any, Final
+
+import yaml
+
+from quorate.common.settings import JAVA_OPTIONS, Setting, from_properties
+from quorate.errors import ConfigError
+
+EXTENSIONS: Final = (".yaml", ".yml", ".properties")
+"""The endings of the files in one folder. A later file overrides an earlier one."""
+_JSON: Final = "SPRING_APPLICATION_JSON"
+_OWN_VARIABLE: Final = re.compile(r"(?i)(eureka[._](server|client|instance)|server[._]ssl)[._]")
+"""Matches the variables that can only be meant for this server."""
+_PLACEHOLDER: Final = re.compile(r"\$\{([^{}:]*)(?::((?:[^{}]|\{(?:[^{}]|\{[^{}]*\})*\})*))?\}")
+_MAVEN_TOKEN: Final = re.compile(r"(?m)(?<=[:-] )(@[\w.-]+@.*?)[ \t]*$")
+"""A value that Maven replaces during the build. Until then it is not valid YAML."""
+_VALUES_MAX: Final = 10_000
+"""The bound on the values of a document, and on the placeholders of a value. Both can grow exponentially."""
+
+Document = dict[str, Setting]
+"""Settings by their ``canonical`` key."""
+
+
+def canonical(key: str) -> str:
+    """Return what all spellings of a key have in common, such as ``service-url``, ``serviceUrl`` and ``SERVICEURL``."""
+    return re.sub(r"[._-]", "", key).lower()
+
+
+class Properties:
+    """The properties of one application. The constructor and all methods raise ConfigError.
+
+    Args:
+        paths: The files without a profile in their name. A later one overrides an earlier one.
+        read: Returns the text of a file, or None if it does not exist.
+        arguments: The words of the command line. Only ``--KEY=VALUE`` and ``-DKEY=VALUE`` count.
+        variables: The environment variables.
+    """
+
+    def __init__(
+        self,
+        paths: Sequence[str],
+        read: Callable[[str], str | None],
+        arguments: Sequence[str],
+        variables: Mapping[str, str],
+    ) -> None:
+        self._used = {canonical(key) for key in ("spring.config.activate.on-profile", "spring.profiles")}
+        self._variables = _document(Setting(name, value, name) for name, value in variables.items())
+        self._overrides = _document(_overrides(arguments, variables))
+        documents = [document for path in paths for document in _documents(read(path), path)]
+        self._files = _merged(documents, ())
+        listed = [self.get("spring.profiles.include"), self.get("spring.profiles.active")]
+        profiles = [name for setting in listed if setting for name in re.findall(r"[\w.-]+", setting.value)]
+        profiles = profiles or ["default"]
+        for stem in dict.fromkeys(path.rpartition(".")[0] for path in paths):
+            for path in [f"{stem}-{profile}{extension}" for profile in profiles for extension in EXTENSIONS]:
+                documents += _documents(read(path), path)
+        self._files = _merged(documents, profiles)
+
+    def get(self, key: str) -> Setting | None:
+        """Return a property with its placeholders replaced, or None."""
+        found = self._find(key)
+        return None if found is None else found._replace(key=key, value=self._resolve(found))
+
+    def unused(self) -> list[Setting]:
+        """Return the properties that nothing has asked for."""
+        variables = {key: found for key, found in self._variables.items() if _OWN_VARIABLE.match(found.key)}
+        return [found for key, found in (self._files | variables | self._overrides).items() if key not in self._used]
+
+    def _find(self, key: str) -> Setting | None:
+        self._used.add(key := canonical(key))
+        return self._overrides.get(key) or self._variables.get(key) or self._files.get(key)
+
+    def _resolve(self, setting: Setting) -> str:
+        value = setting.value
+        for _ in range(_VALUES_MAX):
+            if (match := _PLACEHOLDER.search(value)) is None:
+                return value.strip()
+            found = self._find(match[1])
+            if found is None and match[2] is None:
+                raise setting.error(f"${{{match[1]}}} has no value, expected a property, a variable or a default")
+            value = value[: match.start()] + (match[2] if found is None else found.value) + value[match.end() :]
+            if len(value) > _VALUES_MAX:
+                break
+        raise setting.error("a placeholder refers to itself, or expands to a value that is too long")
+
+
+def _document(settings: Iterable[Setting]) -> Document:
+    return {canonical(setting.key): setting for setting in settings}
+
+
+def _overrides(arguments: Sequence[str], variables: Mapping[str, str]) -> Iterator[Setting]:
+    """Yield the properties that take precedence over variables and files, the strongest last."""
+    options = [(name, word) for name in JAVA_OPTIONS[:2] for word in variables.get(name, "").split()]
+    options += [(word.partition("=")[0], word) for word in arguments]
+    yield from _options(options, "-D")
+    if text := variables.get(_JSON):
+        try:
+            # JSON allows tabs between its tokens, and YAML does not.
+            (document,) = _yaml_documents(json.dumps(json.loads(text)), _JSON)
+        except ValueError:
+            raise ConfigError("expected a JSON object", _JSON) from None
+        yield from (setting._replace(line=None) for setting in document.values())
+    yield from _options(options, "--")
+
+
+def _options(words: Iterable[tuple[str, str]], prefix: str) -> Iterator[Setting]:
+    for source, word in words:
+        key, separator, value = word.removeprefix(prefix).partition("=")
+        if word.startswith(prefix) and separator:
+            yield Setting(key, value, source)
+
+
+def _merged(documents: Iterable[Document], profiles: Sequence[str]) -> Document:
+    """Merge the documents that apply while these profiles are active."""
+    merged: Document = {}
+    for document in documents:
+        keys = map(canonical, ("spring.config.activate.on-profile", "spring.profiles"))
+        condition = next(filter(None, map(document.get, keys)), None)
+        if condition is None or (profiles and _matches(condition, profiles)):
+            merged |= document
+    return merged
+
+
+def _matches(condition: Setting, profiles: Sequence[str]) -> bool:
+    """Evaluate a profile expression such as ``a, b``, ``a | b`` or ``a & !b``."""
+    if "(" in condition.value:
+        raise condition.error("parentheses are not supported, expected profiles with !, & and |")
+
+    def holds(term: str) -> bool:
+        return term[1:].strip() not in profiles if term.startswith("!") else term in profiles
+
+    return any(all(holds(term.strip()) for term in part.split("&")) for part in re.split("[,|]", condition.value))
+
+
+def _documents(text: str | None, path: str) -> list[Document]:
+    if text is None:
+        return []
+    if not path.endswith(".properties"):
+        return _yaml_documents(_MAVEN_TOKEN.sub(lambda token: json.dumps(token[1]), text), path)
+    documents, lines = [], 0
+    for part in re.split(r"(?m)^[#!]---\r?$", text):
+        documents.append(_document(from_properties("\n" * lines + part, path)))
+        lines += part.count("\n")
+    return documents
+
+
+def _yaml_documents(text: str, path: str) -> list[Document]:
+    documents = []
+    try:
+        loader = yaml.SafeLoader(text)
+        while loader.check_node():
+            settings = list(islice(_flatten(loader, loader.get_node(), "", path), _VALUES_MAX + 1))
+            if len(settings) > _VALUES_MAX:
+                raise ConfigError(f"a document has more than {_VALUES_MAX} values", path)
+            if any(setting.value and not setting.key for setting in settings):
+                raise ConfigError("expected keys with values, such as `server.port: 8761`", path)
+            documents.append(_document(setting for setting in settings if setting.key))
+    except yaml.YAMLError as error:
+        line = error.problem_mark.line + 1 if hasattr(error, "problem_mark") else None
+        raise ConfigError(f"invalid YAML: {getattr(error, 'problem', error)}", path, line) from None
+    except RecursionError:
+        raise ConfigError("invalid YAML: a value contains itself", path) from None
+    return documents
+
+
+def _flatten(loader: Any, node: Any, key: str, path: str) -> Iterator[Setting]:
+    """Yield the values below a YAML node. A list of scalars is one value, with commas."""
+    if isinstance(node, yaml.MappingNode) and node.value:
+        loader.flatten_mapping(node)
+        for name, item in node.value:
+            yield from _flatten(loader, item, f"{key}.{name.value}".removeprefix("."), path)
+        return
+    items = node.value if isinstance(node.value, list) else [node]
+    scalars = [item.value for item in items if isinstance(item, yaml.ScalarNode) and not item.tag.endswith(":null")]
+    yield Setting(key, ",".join(scalars), path, node.start_mark.line + 1)

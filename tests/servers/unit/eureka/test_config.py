@@ -1,0 +1,110 @@
+"""The configuration of ``quorate eureka``, from Spring Boot's files, variables and arguments."""
+
+from collections.abc import Mapping, Sequence
+
+import pytest
+
+from quorate.common.time_units import SECOND
+from quorate.errors import ConfigError
+from quorate.servers.eureka.config import EurekaConfig, build
+from quorate.servers.eureka.settings import EurekaSettings, Peer
+from quorate.servers.eureka.spring import Properties
+
+PEERS = """\
+spring.application.name: @project.artifactId@
+eureka:
+  client:
+    serviceUrl:
+      defaultZone: ${ZONE:http://peer1:${PORT:8761}/eureka/,http://me:secret@peer2:8762/eureka}
+---
+spring.config.activate.on-profile: peer1
+eureka.instance.hostname: peer1
+---
+spring:
+  profiles: peer2 & !cloud
+server.port: 8762
+eureka.instance.hostname: peer2
+"""
+FIRST, SECOND_PEER = Peer("peer1", 8761, "/eureka/"), Peer("peer2", 8762, "/eureka/", "Basic bWU6c2VjcmV0")
+
+
+def load(
+    text: str, arguments: Sequence[str] = (), variables: Mapping[str, str] = {}, others: Mapping[str, str] = {}
+) -> EurekaConfig:
+    files = {"application.yml": text, **others}
+    return build(Properties(["application.yml"], files.get, arguments, variables), str)
+
+
+def test_profile_selects_the_port_and_the_other_servers() -> None:
+    first, second = (
+        load(PEERS, ["--spring.profiles.active=peer1"]),
+        load(PEERS, [], {"SPRING_PROFILES_ACTIVE": "peer2"}),
+    )
+    assert (first.port, first.peers, first.warnings) == (8761, [SECOND_PEER], [])
+    assert (second.port, second.peers) == (8762, [FIRST])
+    assert load(PEERS, ["--spring.profiles.active=peer2,cloud"]).port == 8761
+
+
+def test_each_source_overrides_the_weaker_ones() -> None:
+    text = "server.port: 1\nspring.profiles.active: dev"
+    others = {"application-dev.properties": "server.port=2\n#---\nspring.config.activate.on-profile=x\nserver.port=9"}
+    variables: dict[str, str] = {}
+    assert (load(text).port, load(text, others=others).port) == (1, 2)
+    for port, (name, value) in enumerate(
+        [
+            ("SERVER_PORT", "3"),
+            ("JAVA_TOOL_OPTIONS", "-Xmx1g -Dserver.port=4"),
+            ("SPRING_APPLICATION_JSON", '{"server": {"port": 5}}'),
+        ],
+        3,
+    ):
+        variables[name] = value
+        assert load(text, [], variables, others).port == port
+    assert load(text, ["--server.port=6"], variables, others).port == 6
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("", EurekaSettings()),
+        ("quorate.safeguards: false", EurekaSettings(False, SECOND, self_preservation=True)),
+        ("eureka.server.use-read-only-response-cache: true", EurekaSettings(True, 30 * SECOND)),
+        (
+            "eureka.server: {enableSelfPreservation: yes, renewal-percent-threshold: 0.5}",
+            EurekaSettings(self_preservation=True, renewal_threshold=0.5),
+        ),
+    ],
+)
+def test_explicit_setting_wins_over_the_safeguards(text: str, expected: EurekaSettings) -> None:
+    assert load(text).settings == expected
+
+
+def test_setting_without_effect_gets_a_warning() -> None:
+    text = "eureka:\n  client.register-with-eureka: false\n  server.peer-node-read-timeout-ms: 1"
+    assert load(text, [], {"EUREKA_SERVER_TYPO": "1", "HOME": "/"}).warnings == [
+        "application.yml:3: eureka.server.peer-node-read-timeout-ms: no effect",
+        "EUREKA_SERVER_TYPO: EUREKA_SERVER_TYPO: no effect",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("server.port: x", "1: server.port: expected a number from 1 to 65535, found 'x'"),
+        ("server.port: ${PORT}", r"\$\{PORT\} has no value"),
+        ("server.port: ${server.port}", "refers to itself"),
+        ("a: [", "invalid YAML"),
+        ("a: &a {b: *a}", "contains itself"),
+        ("text", "expected keys with values"),
+        ("eureka.client.service-url.defaultZone: me:secret@host", "expected URLs such as"),
+        ("spring.security.user.name: me", "needs spring.security.user.password"),
+        ("spring.security.user.password: '{bcrypt}secret'", "an encoded password is not supported"),
+        ("spring.security.oauth2.resourceserver.jwt.issuer-uri: x", "is not supported"),
+        ("server.ssl.bundle: web", "is not supported"),
+        ("server.ssl.enabled: true", "needs server.ssl.key-store"),
+    ],
+)
+def test_invalid_or_unsafe_setting_is_refused(text: str, message: str) -> None:
+    with pytest.raises(ConfigError, match=message) as error:
+        load(text)
+    assert "secret" not in str(error.value)
