@@ -4,6 +4,16 @@
 class QuorateError(Exception):
     """The base class of all errors that Quorate raises deliberately. The message is one sentence for the user."""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # By default, unpickling calls the constructor with ``args``, but most subclasses take other arguments.
+        return _unpickle, (type(self), self.args), self.__dict__
+
+
+def _unpickle(kind: type[QuorateError], args: tuple[object, ...]) -> QuorateError:
+    error = kind.__new__(kind)
+    error.args = args
+    return error
+
 
 class UsageError(QuorateError):
     """The user's request is invalid. The command exits with status 2."""
