@@ -55,7 +55,7 @@ class PageView(View):
             return HttpResponse("Send the page's ETag in If-Match.", status=428)
         with optimistic.transaction(connection):
             page = Page.objects.get(pk=number)
-            optimistic.check_version(page.version, if_match)
+            optimistic.check_version(page, if_match)
             page.text = json.loads(request.body)["text"]
             page.save(update_fields=["text", "version"])
         return respond(page)

@@ -50,6 +50,6 @@ def edit(number: int, text: Annotated[str, Body(embed=True)], if_match: Annotate
         raise HTTPException(428, "Send the page's ETag in If-Match.")
     with optimistic.transaction(Session) as session:
         page = session.get_one(Page, number)
-        optimistic.check_version(page.version, if_match)
+        optimistic.check_version(page, if_match)
         page.text = text
     return respond(page)

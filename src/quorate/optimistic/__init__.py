@@ -15,19 +15,22 @@ Example::
     The decorator, with its backoff, deadline and counters.
 ``transactions``
     Makes sure that an attempt has left nothing behind before it is repeated.
+``versions``
+    Checks the version that a client saw.
 
 A resource imports its client's library only when it is used.
 """
 
 from quorate.optimistic.conflicts import is_conflict
 from quorate.optimistic.consul_key import ConsulKey
-from quorate.optimistic.core import Versioned, adelete, aread, aupdate, check_version, delete, read, update
+from quorate.optimistic.core import Versioned, adelete, aread, aupdate, delete, read, update
 from quorate.optimistic.errors import (
     AfterCommitError,
     ConflictError,
     MissingValueError,
     NotWritableError,
     OutcomeUnknownError,
+    PartialCommitError,
     VersionMismatchError,
 )
 from quorate.optimistic.kv_key import KvKey
@@ -35,6 +38,7 @@ from quorate.optimistic.redis_key import RedisKey
 from quorate.optimistic.retry import Metrics, RetriesExhaustedError, Retry, retry
 from quorate.optimistic.row import Row, RowValues
 from quorate.optimistic.transactions import transaction
+from quorate.optimistic.versions import check_version
 from quorate.optimistic.znode import Znode
 
 __all__ = [
@@ -46,6 +50,7 @@ __all__ = [
     "MissingValueError",
     "NotWritableError",
     "OutcomeUnknownError",
+    "PartialCommitError",
     "RedisKey",
     "RetriesExhaustedError",
     "Retry",

@@ -30,6 +30,7 @@ _MAYBE_COMMITTED = frozenset(
 )
 _WATCH_ERRORS = frozenset((("redis", "WatchError"), ("valkey", "WatchError")))
 _NO_SUCH_SAVEPOINT = 1305
+_LOCK_NOT_AVAILABLE = "55P03"
 _DEPTH = 8
 
 
@@ -90,6 +91,11 @@ def _is_one_of(error: BaseException, classes: frozenset[tuple[str, str]]) -> boo
 def sqlstate(error: BaseException) -> str:
     """Return the SQLSTATE of a driver's error, or ""."""
     return str(getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or "")
+
+
+def is_lock_timeout(error: BaseException) -> bool:
+    """Return whether PostgreSQL has ended a wait for a lock."""
+    return _LOCK_NOT_AVAILABLE in map(sqlstate, causes(error)) and not any(map(_forbids_retry, causes(error)))
 
 
 def is_missing_savepoint(error: BaseException) -> bool:

@@ -9,7 +9,6 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from quorate.errors import UsageError
-from quorate.optimistic.errors import VersionMismatchError
 from quorate.optimistic.retry import Retry, repeat
 from quorate.runtime.coroutines import resolved, run_blocking
 
@@ -194,36 +193,6 @@ async def adelete(resource: Resource[Value], *, version: str | None, retry: Retr
     """
     _require_async(resource)
     return await resource._delete(version, retry)
-
-
-def check_version(current: object, expected: str | None, *, name: object = "the value") -> None:
-    """Check that a version, such as that of an ORM's instance, is the one that the client saw.
-
-    Unlike RFC 9110, section 13.1.1, this function accepts a weak ETag. The reason is that nginx and Django's
-    ``GZipMiddleware`` weaken the ETag of a response that they compress, although it still identifies the same version.
-
-    Args:
-        current: The stored version. It is compared as text.
-        expected: A version, or an ``If-Match`` header with one or more ETags. ``*`` and None accept any version.
-        name: The name of the value, for the error's message.
-
-    Raises:
-        VersionMismatchError: The version does not match. Respond with status 412.
-        UsageError: ``expected`` is not a ``str``.
-
-    Examples:
-        >>> optimistic.check_version(7, 'W/"7"')
-        >>> optimistic.check_version(8, '"7"')
-        Traceback (most recent call last):
-        quorate.optimistic.errors.VersionMismatchError: the value has the version '8', expected '"7"'
-    """
-    if expected is None or expected == "*":
-        return
-    if not isinstance(expected, str):
-        raise UsageError(f"version is of type {type(expected).__name__}, expected the str that read returns")
-    accepted = [etag.strip().removeprefix("W/").strip('"') for etag in expected.split(",")]
-    if str(current) not in accepted:
-        raise VersionMismatchError(f"{name} has the version {str(current)!r}, expected {expected!r}")
 
 
 def _require_blocking(resource: Resource[Any]) -> None:

@@ -36,3 +36,12 @@ class AfterCommitError(QuorateError):
     """The transaction has committed, but one of your hooks then raised ``__cause__``. This error is never retried."""
 
     __optimistic_conflict__ = False
+
+
+class PartialCommitError(QuorateError):
+    """A function has committed something, and then met the conflict ``__cause__``. This error is never retried.
+
+    What it had committed stays. Put all its writes into one transaction, or retry each of them separately.
+    """
+
+    __optimistic_conflict__ = False

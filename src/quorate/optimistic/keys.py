@@ -5,9 +5,11 @@ from collections.abc import Callable
 from typing import Any, ClassVar, NamedTuple
 
 from quorate.errors import UsageError
-from quorate.optimistic.core import Resource, Versioned, check_version
+from quorate.optimistic.core import Resource, Versioned
 from quorate.optimistic.errors import ConflictError, MissingValueError, OutcomeUnknownError
 from quorate.optimistic.retry import Retry
+from quorate.optimistic.versions import compare
+from quorate.sql.current import note_commit
 
 _MISSING_VERSION = "0"
 """The version of a default value."""
@@ -46,14 +48,19 @@ class Key(Resource[Any]):
     async def _attempt(self, change: Callable[[Any], Any], version: str | None) -> Versioned[Any]:
         old = await self._get()
         current = self._versioned(old)
-        check_version(current.version, version, name=self)
+        compare(current.version, version, self)
         value = await self._apply(change, current.value)
         if not isinstance(value, self._value_types):
             expected = " or ".join(kind.__name__ for kind in self._value_types)
             raise UsageError(f"change returned {type(value).__name__} for {self}, expected {expected}")
-        new = await self._put(old, value)
+        try:
+            new = await self._put(old, value)
+        except OutcomeUnknownError:
+            note_commit(self)
+            raise
         if new is None:
             raise ConflictError(f"{self} has changed since it was read")
+        note_commit(self)
         return Versioned(new.value, new.version)
 
     @abstractmethod

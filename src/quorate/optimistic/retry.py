@@ -1,7 +1,8 @@
 """A decorator that retries a function after a conflict, with exponential backoff, a deadline and counters.
 
 The *whole* function is retried. It must read, compute, write and commit in its own transaction, so that a failed
-attempt leaves nothing behind. Other exceptions, including cancellation, propagate immediately.
+attempt leaves nothing behind. An attempt in which Quorate has committed anything is never repeated (``sql.current``).
+Other exceptions, including cancellation, propagate immediately.
 
 Source of the backoff: Brooker, "Exponential Backoff And Jitter" (2015). With "full jitter", each pause is a random
 fraction of a bound that doubles.
@@ -16,8 +17,10 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, ParamSpec, TypeVar, overload
 
 from quorate.errors import QuorateError, UsageError
-from quorate.optimistic.conflicts import is_conflict
+from quorate.optimistic.conflicts import is_conflict, is_lock_timeout
+from quorate.optimistic.errors import PartialCommitError
 from quorate.runtime.coroutines import resolved, run_blocking
+from quorate.sql.current import Attempt
 
 Parameters = ParamSpec("Parameters")
 Value = TypeVar("Value")
@@ -79,7 +82,8 @@ class Retry:
     """A retry policy with its counters. It is a decorator, and may be shared by many functions.
 
     Args:
-        deadline: The time limit from the start of a call in seconds, or None for no limit.
+        deadline: The time limit from the start of a call in seconds, or None for no limit. In PostgreSQL, it also
+            ends a wait for a lock in ``transaction`` and ``update``, unless you have set ``lock_timeout``.
         attempts: The maximum number of attempts, or None for no limit.
         first_pause: The upper bound of the first pause, in seconds. The bound doubles after each conflict.
         longest_pause: The maximum of that bound, in seconds.
@@ -154,6 +158,7 @@ class Retry:
 
         Raises:
             RetriesExhaustedError: The deadline or the attempt limit was reached.
+            PartialCommitError: An attempt met a conflict after it had committed something.
             TypeError: The function returned an async generator.
             Exception: Any exception of the function that is not a conflict.
         """
@@ -162,9 +167,10 @@ class Retry:
         attempt = 1
         while True:
             try:
-                value = function(*arguments, **named)
+                with self._record(began) as record:
+                    value = function(*arguments, **named)
             except Exception as error:
-                self._sleep(self._pause(function, attempt, began, error))
+                self._sleep(self._pause(function, attempt, began, error, record))
             else:
                 break
             attempt += 1
@@ -172,7 +178,7 @@ class Retry:
             raise _is_generator(function)
         if inspect.isawaitable(value):
             again = functools.partial(function, *arguments, **named)
-            awaited = self._awaited(function, again, attempt, began, value)
+            awaited = self._awaited(function, again, attempt, began, (value, record))
             # A task runs whether or not it is awaited, so its retries must run too.
             found: Any = asyncio.ensure_future(awaited) if asyncio.isfuture(value) else awaited
             return found  # type: ignore[no-any-return]  # Value is the awaitable here
@@ -200,32 +206,46 @@ class Retry:
         again: Callable[[], Any],
         attempt: int,
         began: float,
-        pending: Any = None,
+        started: tuple[Any, Attempt] | None = None,
     ) -> Any:
-        """Retry an async function. ``pending`` is the awaitable of the current attempt, if that has started."""
+        """Retry an async function. ``started`` has the awaitable and the record of an attempt that has begun."""
         while True:
             try:
-                value = again() if pending is None else pending
-                if inspect.isawaitable(value):
-                    value = await value
+                with self._record(began) if started is None else started[1] as record:
+                    value = again() if started is None else started[0]
+                    if inspect.isawaitable(value):
+                        value = await value
             except Exception as error:
-                pending = None
-                await self._async_sleep(self._pause(function, attempt, began, error))
+                started = None
+                await self._async_sleep(self._pause(function, attempt, began, error, record))
             else:
                 self.metrics.succeeded(attempt)
                 return value
             attempt += 1
 
-    def _pause(self, function: Callable[..., object], attempt: int, began: float, error: Exception) -> float:
+    def _record(self, began: float) -> Attempt:
+        return Attempt(lambda: None if self._deadline is None else self._deadline - (self._clock() - began))
+
+    def _pause(
+        self, function: Callable[..., object], attempt: int, began: float, error: Exception, record: Attempt
+    ) -> float:
         """Return the seconds to wait before the next attempt.
 
-        Raises ``error`` if it is not a conflict, and RetriesExhaustedError if no attempt is left.
+        Raises ``error`` if it is not a conflict, PartialCommitError if the attempt has committed something, and
+        RetriesExhaustedError if no attempt is left.
         """
-        if not self._classify(error):
-            raise error
-        self.metrics.conflicts += 1
         elapsed = self._clock() - began
         late = self._deadline is not None and elapsed >= self._deadline
+        if not (self._classify(error) or (late and is_lock_timeout(error))):
+            raise error
+        self.metrics.conflicts += 1
+        if record.committed:
+            raise PartialCommitError(
+                f"{_name(function)} has committed {record.committed} before a conflict, so it is not repeated; "
+                "expected all its writes to be in one transaction"
+            ) from error
+        if record.has_joined:
+            raise error  # Only the function with the whole transaction can repeat it.
         if late or (self._attempts is not None and attempt >= self._attempts):
             self.metrics.exhausted += 1
             raise RetriesExhaustedError(_name(function), attempt, elapsed) from error

@@ -16,11 +16,12 @@ from functools import partial
 from typing import Any, Final, TypeAlias
 
 from quorate.errors import UsageError
-from quorate.optimistic.core import Resource, Versioned, check_version
+from quorate.optimistic.core import Resource, Versioned
 from quorate.optimistic.errors import ConflictError, NotWritableError
 from quorate.optimistic.retry import Retry
 from quorate.optimistic.statements import Address, Statements
-from quorate.optimistic.transactions import committing, joining, unbroken
+from quorate.optimistic.transactions import committing, enclosing, joining, unbroken
+from quorate.optimistic.versions import compare
 from quorate.sql import drivers
 from quorate.sql.adapter import Adapter, Columns
 
@@ -85,7 +86,8 @@ class Row(Resource[Any]):
         return str(self._address)
 
     async def _read(self) -> Versioned[Any]:
-        async with drivers.connected(self._source) as adapter:
+        outer = enclosing(self._source)
+        async with drivers.connected(self._source if outer is None else outer.connection) as adapter:
             with _exclusive(adapter.connection):
                 return await self._select(adapter)
 
@@ -96,7 +98,8 @@ class Row(Resource[Any]):
         return await self._write(_delete_row, version, retry)
 
     async def _write(self, write: _Write, version: str | None, retry: Retry | None) -> Versioned[Any]:
-        async with drivers.connected(self._source) as adapter:
+        outer = enclosing(self._source)
+        async with drivers.connected(self._source if outer is None else outer.connection) as adapter:
             with _exclusive(adapter.connection):
                 attempt = partial(self._attempt, adapter, write, version)
                 if not await adapter.in_transaction():
@@ -105,6 +108,8 @@ class Row(Resource[Any]):
                     warnings.warn(
                         "retry= has no effect in an open transaction; retry the whole transaction", stacklevel=5
                     )
+                if outer is not None and drivers.is_factory(self._source):
+                    outer.join()
                 async with joining(adapter, str(self)):
                     return await attempt(joins=True)
 
@@ -112,8 +117,8 @@ class Row(Resource[Any]):
         statements = Statements(adapter, self._address)
         try:
             async with nullcontext() if joins else committing(adapter, self):
-                row = await statements.select()
-                check_version(statements.version, version, name=self)
+                row = await statements.select(limits_waits=not joins)
+                compare(statements.version, version, self)
                 async with adapter.savepoint() if joins else nullcontext():
                     row = await write(statements, row)
             return Versioned(row, str(statements.version))
@@ -125,7 +130,7 @@ class Row(Resource[Any]):
                 f"the write to {self} matched no row, although no other writer has changed it; either a row-level "
                 "policy or a trigger prevents the write, or change has itself deleted the row or increased its version"
             )
-        check_version(latest.version, version, name=self)
+        compare(latest.version, version, self)
         raise ConflictError(f"{self} no longer has the version {statements.version}")
 
     async def _select(self, adapter: Adapter, *, latest: bool = False) -> Versioned[Any]:

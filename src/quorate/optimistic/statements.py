@@ -7,12 +7,13 @@ from typing import Final, NamedTuple
 from quorate.errors import UsageError
 from quorate.optimistic.conflicts import causes, sqlstate
 from quorate.optimistic.errors import ConflictError, MissingValueError
-from quorate.optimistic.transactions import ended_early
+from quorate.optimistic.transactions import ended_early, lock_timeout_ms
 from quorate.sql.adapter import Adapter, Columns
 
 _FEATURE_NOT_SUPPORTED: Final = "0A000"
 _BEGAN: Final = "cast(date_part('epoch', transaction_timestamp()) * 1000000 as bigint)"
 """Identifies a transaction on a connection to PostgreSQL."""
+_LIMIT_WAITS: Final = "case current_setting('lock_timeout') when '0' then set_config('lock_timeout', %s, true) end"
 _JSON_COLUMNS: Final = """
 select attname as name, format_type(coalesce(nullif(typbasetype, 0), atttypid), null) as type,
     cast('0' as json) as json, cast('0' as jsonb) as jsonb
@@ -43,19 +44,23 @@ class Statements:
         self._is_postgresql = adapter.vendor == "postgresql"
         self._began: int | None = None
 
-    async def select(self, *, latest: bool = False) -> Columns:
+    async def select(self, *, latest: bool = False, limits_waits: bool = False) -> Columns:
         """Return the row. Raises MissingValueError or UsageError.
 
         With ``latest``, the row is read as a write would see it, which in MySQL can be newer than the transaction's
-        snapshot.
+        snapshot. With ``limits_waits``, the transaction's later waits for locks end at the attempt's deadline.
         """
         table, key, version_column = self._address
         columns = f"*, {_BEGAN} as quorate_began" if self._is_postgresql else "*"
+        parameters = list(key.values())
+        if limits_waits and self._is_postgresql:
+            columns += f", {_LIMIT_WAITS} as quorate_lock_timeout"
+            parameters.insert(0, str(lock_timeout_ms()))
         sql = f"select {columns} from {self._table} where {self._equal(key)} limit 2"
         if latest and self.adapter.vendor in ("mysql", "mariadb"):
             sql += " for update"  # A plain read would use the transaction's snapshot.
         try:
-            rows = await self.adapter.fetch(sql, *key.values())
+            rows = await self.adapter.fetch(sql, *parameters)
         except Exception as error:
             # A migration has invalidated the driver's prepared statement. Report a conflict, because the driver
             # prepares the statement again after the rollback, and a retry then succeeds.
@@ -75,6 +80,7 @@ class Statements:
         if not isinstance(version, int):
             found = "NULL" if version is None else f"of type {type(version).__name__}"
             raise UsageError(f"the version of {self._address} is {found}, expected: bigint not null default 1")
+        row.pop("quorate_lock_timeout", None)
         self.version, self._began = version, row.pop("quorate_began", None)
         return row
 

@@ -1,13 +1,16 @@
 """Transactions that are safe to repeat.
 
-A conflict may be retried only if nothing of the attempt remains. Two things can break that rule:
+A conflict may be retried only if nothing of the attempt remains. Three things can break that rule:
 
+- The attempt has committed another transaction. ``committing`` notes each commit in ``sql.current``, and a block inside
+  another one joins it.
 - The error comes after the commit, from a hook that has met a conflict of its own. ``committing`` knows how far its
   transaction has come, and replaces such an error with one that is never retried.
 - The caller repeats its work without a rollback. ``joining`` leaves a mark in a transaction that has had a conflict,
   and refuses another attempt while the mark exists.
 """
 
+import math
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -17,11 +20,13 @@ from quorate.errors import QuorateError, UsageError
 from quorate.optimistic.conflicts import causes, is_conflict, is_missing_savepoint, sqlstate
 from quorate.optimistic.errors import AfterCommitError, ConflictError, OutcomeUnknownError
 from quorate.runtime.coroutines import run_blocking
-from quorate.sql import drivers
+from quorate.sql import current, drivers
 from quorate.sql.adapter import Adapter, Stage, savepoint_name
 
 _CONSTRAINT_ERRORS: Final = ("22", "23", "P0")
 """The classes of SQLSTATE with which a deferred constraint or trigger refuses a commit."""
+
+_LOCK_TIMEOUT_MAX_MS: Final = (1 << 31) - 1
 
 _MARKS_MAX: Final = 10_000
 _conflict_marks: Final[OrderedDict[int, str]] = OrderedDict()
@@ -60,7 +65,8 @@ def transaction(connection: Any) -> Transaction:
 
     It commits at the end of the block, and rolls back after an exception, like SQLAlchemy's ``begin()`` and Django's
     ``atomic()``. Unlike those, it says whether an error came before or after the commit. Inside Django's ``atomic``,
-    it uses a savepoint.
+    it uses a savepoint. So it does inside a consumer's handler or another block, on the same connection or engine. A
+    conflict then repeats the outer transaction.
 
     Args:
         connection: Any connection, session, engine or session maker that ``Row`` accepts. The block gets the
@@ -69,8 +75,8 @@ def transaction(connection: Any) -> Transaction:
     Raises:
         AfterCommitError: The transaction has committed, but a hook such as ``on_commit`` has failed.
         OutcomeUnknownError: The commit was sent, but not confirmed.
-        UsageError: A transaction is already open, and the connection is not Django's. Or the block has committed
-            or rolled back by itself.
+        UsageError: The application has a transaction open, and the connection is not Django's. Or the block has
+            committed or rolled back by itself.
 
     Examples:
         >>> @optimistic.retry
@@ -84,14 +90,37 @@ def transaction(connection: Any) -> Transaction:
     return Transaction(connection)
 
 
+def enclosing(source: Any) -> current.Block | None:
+    """Return the open block that has this connection or session, or a connection of this factory's engine."""
+    if not (blocks := current.blocks()):
+        return None
+    if drivers.is_factory(source):
+        engine = drivers.engine_of(source)
+        return next((block for block in blocks if engine and drivers.engine_of(block.connection) is engine), None)
+    connection = drivers.adapt(source).connection
+    return next((block for block in blocks if block.connection is connection), None)
+
+
 @asynccontextmanager
 async def _transaction(source: Any) -> AsyncIterator[Any]:
-    async with drivers.connected(source) as adapter:
+    outer = enclosing(source)
+    if outer is not None and drivers.is_factory(source) and callable(source) != _is_session(outer.connection):
+        raise UsageError(
+            "the block is inside a transaction on the same engine, which it cannot join; expected both to use a "
+            "session maker, or both to use the engine"
+        )
+    async with drivers.connected(source if outer is None else outer.connection) as adapter:
         if not await adapter.in_transaction():
             async with committing(adapter, "the block"), unbroken(adapter, "the block"):
+                await _limit_lock_waits(adapter)
                 yield adapter.connection
         elif "django.BaseDatabaseWrapper" in drivers.class_names(adapter.connection):
             async with _nested_in_django(adapter):
+                with current.Block(adapter.connection):
+                    yield adapter.connection
+        elif outer is not None:
+            outer.join()
+            async with adapter.savepoint():
                 yield adapter.connection
         else:
             raise UsageError(
@@ -99,6 +128,24 @@ async def _transaction(source: Any) -> AsyncIterator[Any]:
                 "directly before the block, because even reading an expired attribute begins one. A test's session "
                 "that is bound to a connection needs join_transaction_mode='create_savepoint'"
             )
+
+
+def _is_session(connection: object) -> bool:
+    return bool(drivers.class_names(connection) & {"sqlalchemy.AsyncSession", "sqlalchemy.Session"})
+
+
+def lock_timeout_ms() -> int:
+    """Return the value of PostgreSQL's ``lock_timeout`` that ends a wait at the deadline. 0 means no limit."""
+    seconds = current.seconds_left()
+    return 0 if seconds is None else math.ceil(min(max(seconds * 1000, 1), _LOCK_TIMEOUT_MAX_MS))
+
+
+async def _limit_lock_waits(adapter: Adapter) -> None:
+    # A SELECT could do both steps, but the application could no longer set the isolation level after it.
+    if adapter.vendor == "postgresql" and (timeout_ms := lock_timeout_ms()):
+        (setting,) = await adapter.fetch("show lock_timeout")
+        if setting["lock_timeout"] == "0":
+            await adapter.execute(f"set local lock_timeout = {timeout_ms}")
 
 
 @asynccontextmanager
@@ -122,15 +169,20 @@ async def committing(adapter: Adapter, name: object) -> AsyncIterator[None]:
     try:
         with _sqlite_conflicts(name):
             async with adapter.transaction():
-                yield
+                with current.Block(adapter.connection):
+                    yield
     except Exception as error:
+        is_unknown = adapter.stage is Stage.COMMITTING and not _is_refused_commit(error)
+        if is_unknown or adapter.stage in (Stage.COMMITTED, Stage.ENDED_EARLY):
+            current.note_commit(name)
         if adapter.stage is Stage.COMMITTED:
             raise AfterCommitError(f"{name} was committed, but a hook has failed afterwards: {error!r}") from error
         if adapter.stage is Stage.ENDED_EARLY and is_conflict(error):
             raise ended_early(name) from None
-        if adapter.stage is Stage.COMMITTING and not _is_refused_commit(error):
+        if is_unknown:
             raise OutcomeUnknownError(f"the commit of {name} was not confirmed, and may have succeeded") from error
         raise
+    current.note_commit(name)
 
 
 @asynccontextmanager

@@ -7,6 +7,8 @@ names of the connection's classes, so only a driver that the application already
     The interface, and what all drivers have in common.
 ``drivers``
     Finds the adapter for a connection. To support another driver, write its module and list it there.
+``current``
+    The record of the open transactions, and of what has been committed.
 
 Prior art: Procrastinate's connectors.
 """

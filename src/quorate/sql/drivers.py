@@ -51,6 +51,15 @@ def is_factory(source: object) -> bool:
     return bool(class_names(source) & _FACTORIES)
 
 
+def engine_of(source: Any) -> object:
+    """Return the blocking SQLAlchemy engine of a factory, a session or a connection. For anything else, return None."""
+    if not any(name.startswith("sqlalchemy.") for name in class_names(source)):
+        return None
+    bind = source.kw.get("bind") if hasattr(source, "kw") else getattr(source, "bind", source)
+    engine = getattr(bind, "engine", None)
+    return getattr(engine, "sync_engine", engine)
+
+
 def is_async(source: object) -> bool:
     """Return whether a connection, a session or a factory is for asyncio. Raises TypeError."""
     if is_factory(source):

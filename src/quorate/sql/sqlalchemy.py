@@ -107,11 +107,11 @@ class _SqlAlchemy(Adapter):
         try:
             await resolved(self.connection.rollback())
         except exc.InvalidRequestError:  # A session refuses a rollback after an error in ``after_commit``.
-            has_ended = True
-        if has_ended:
             self.stage = Stage.COMMITTED if self.stage is Stage.COMMITTING else Stage.ENDED_EARLY
-        elif not isinstance(error, exc.DBAPIError | OSError):
-            self.stage = Stage.OPEN  # A flush or a listener has failed before the COMMIT.
+        if self.stage is Stage.OPEN and has_ended:
+            self.stage = Stage.ENDED_EARLY
+        elif self.stage is Stage.COMMITTING and not isinstance(error, exc.DBAPIError | OSError):
+            self.stage = Stage.OPEN  # A flush, a listener or a vote has failed before the COMMIT.
 
 
 class SqlAlchemyConnection(_SqlAlchemy):
@@ -163,6 +163,17 @@ class SqlAlchemySession(_SqlAlchemy):
         async with super().savepoint():
             with _undoing_changes(self._blocking):
                 yield
+
+    async def _commit(self) -> None:
+        def note_commit(_: object) -> None:
+            if not self._blocking.in_nested_transaction():
+                self.stage = Stage.COMMITTED
+
+        event.listen(self._blocking, "after_commit", note_commit)
+        try:
+            await super()._commit()
+        finally:
+            event.remove(self._blocking, "after_commit", note_commit)
 
     async def _core_connection(self) -> Any:
         # Flush first, so that pending changes take their row locks. Those locks determine the order of the outbox's

@@ -72,6 +72,14 @@ def check_the_guide() -> None:
         first.save(update_fields=["taken_by", "version"])
     assert optimistic.is_conflict(caught.value)
 
+    # An edit of related rows saves no seat, and must still use up the version.
+    first, second = seats.get(name="1B"), seats.get(name="1B")
+    if_match = str(first.version)
+    optimistic.check_version(first, if_match)
+    with pytest.raises(optimistic.ConflictError):
+        optimistic.check_version(second, if_match)
+    first.save()
+
 
 check_row()
 check_the_guide()

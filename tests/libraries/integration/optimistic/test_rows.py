@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from contextvars import Context
 from pathlib import Path
 from typing import Any
 
@@ -411,7 +412,7 @@ def test_the_guide_books_a_seat_once(shop: Shop) -> None:
     names["Base"].metadata.create_all(shop.engine)
     shop.sql("insert into seats (name, version) values ('1A', 1)")
     # Bob books between Ann's read and her write.
-    event.listen(names["Seat"], "before_update", lambda *_: names["book"]("1A", "Bob"), once=True)
+    event.listen(names["Seat"], "before_update", lambda *_: Context().run(names["book"], "1A", "Bob"), once=True)
     with pytest.raises(KeyError):
         names["book"]("1A", "Ann")
 
@@ -628,4 +629,90 @@ def test_triggers(shop: Shop, body: str, error: type[Exception] | None) -> None:
 def test_a_write_of_change_itself_is_no_conflict(shop: Shop) -> None:
     with pytest.raises(optimistic.NotWritableError, match="change has itself"):
         shop.update(lambda _: optimistic.update(shop.row, sell).value)
+    assert shop.state() == UNCHANGED
+
+
+@clients("postgresql-core", "mysql-core", "sqlite-core")
+def test_an_attempt_that_has_committed_is_not_repeated(shop: Shop) -> None:
+    @optimistic.retry
+    def charge_and_sell() -> None:
+        shop.update(sell)
+        raise optimistic.ConflictError("a later write has met a conflict")
+
+    with pytest.raises(optimistic.PartialCommitError, match="has committed the row"):
+        charge_and_sell()
+    assert shop.state() == (9, 2, 1)
+
+
+@clients("postgresql-orm", "mysql-orm", "sqlite-orm")
+def test_a_nested_block_and_a_row_join_the_outer_block_of_their_engine(shop: Shop) -> None:
+    sessions, conflicts = sessionmaker(shop.engine), [optimistic.ConflictError("the first attempt fails")]
+
+    @optimistic.retry
+    def charge() -> None:
+        with optimistic.transaction(sessions) as session:
+            outbox.add(session, "stock", 1, "charged", {})
+
+    @optimistic.retry
+    def order() -> None:
+        with optimistic.transaction(sessions):
+            charge()
+            optimistic.update(optimistic.Row(shop.engine, "stock", {"id": 1}), sell)
+            if conflicts:
+                raise conflicts.pop()
+
+    order()
+    assert shop.state() == (9, 2, 1)
+    with pytest.raises(UsageError, match="cannot join"), optimistic.transaction(shop.engine):
+        charge()
+
+
+@clients("postgresql-orm")
+@pytest.mark.parametrize("api", ["row", "block"])
+def test_the_deadline_ends_a_wait_for_a_lock(shop: Shop, api: str) -> None:
+    policy = optimistic.Retry(deadline=0.2)
+
+    def sell_in_a_block() -> None:
+        with optimistic.transaction(shop.connection) as session:
+            session.get_one(Stock, 1).units -= 1
+
+    with shop.engine.begin() as holder:
+        holder.execute(text("select * from stock for update"))
+        with pytest.raises(optimistic.RetriesExhaustedError):
+            optimistic.update(shop.row, sell, retry=policy) if api == "row" else policy(sell_in_a_block)()
+    assert shop.state() == UNCHANGED
+
+
+@clients("postgresql-orm", "mysql-orm", "sqlite-orm")
+def test_a_checked_version_is_compared_in_the_database_although_no_column_changes(shop: Shop) -> None:
+    session = Session(shop.engine, expire_on_commit=False)
+    loaded_earlier = session.get_one(Stock, 1)
+    session.commit()
+
+    @optimistic.retry
+    def edit_related_rows(if_match: str) -> None:
+        with optimistic.transaction(session):
+            optimistic.check_version(session.get_one(Stock, 1), if_match)
+            outbox.add(session, "stock", 1, "tagged", {})
+
+    with session:
+        shop.sql("update stock set version = 2")
+        with pytest.raises(optimistic.VersionMismatchError):
+            edit_related_rows('"1"')
+        edit_related_rows('"2"')
+        assert shop.state() == (10, 3, 1)
+        with pytest.raises(UsageError, match="the model's instance"), optimistic.transaction(session):
+            optimistic.check_version(loaded_earlier.version, '"3"')
+
+
+@clients("postgresql-orm")
+@pytest.mark.filterwarnings("ignore:transaction already deassociated")
+def test_a_transaction_that_a_listener_has_rolled_back_is_not_reported_as_committed(shop: Shop) -> None:
+    @event.listens_for(shop.connection, "before_commit")
+    def vote_no(session: Session) -> None:
+        session.connection().rollback()
+        raise KeyError
+
+    with pytest.raises(KeyError), optimistic.transaction(shop.connection) as session:
+        session.get_one(Stock, 1).units -= 1
     assert shop.state() == UNCHANGED

@@ -4,6 +4,7 @@ import itertools
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from contextvars import Context
 from importlib import import_module
 from typing import Any
 
@@ -128,7 +129,8 @@ class Store:
             self.client.retry(self.client.exists, self.key)
 
     def rival_writes(self, value: bytes) -> None:
-        optimistic.update(RESOURCES[self.service](self.rival, self.key, default=b""), lambda _: value)
+        # In the caller's context, the write would count as a commit of the caller's attempt.
+        Context().run(optimistic.update, RESOURCES[self.service](self.rival, self.key, default=b""), lambda _: value)
 
     def rival_deletes(self) -> None:
         (self.rival.kv if self.service == "consul" else self.rival).delete(self.key)
