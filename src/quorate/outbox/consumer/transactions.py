@@ -159,18 +159,56 @@ def _engine_of(sessions: Any) -> Any:
 
 @asynccontextmanager
 async def _in_sqlalchemy(engine: Any, sessions: Any) -> AsyncIterator[Transaction]:
-    async with drivers.connected(engine) as adapter:
+    async with drivers.connected(engine) as adapter, AsyncExitStack() as stack:
+        lent: list[Any] = []
+
+        @asynccontextmanager
+        async def lend() -> AsyncIterator[Any]:
+            if sessions:
+                # In this mode, the session's commit() only flushes.
+                lent.append(
+                    await enter(stack, sessions(bind=adapter.connection, join_transaction_mode="rollback_only"))
+                )
+            async with _lend_sqlalchemy(adapter), _lend_session(*lent) if lent else nullcontext():
+                yield lent[0] if lent else adapter.connection
+
         try:
             async with adapter.transaction():
-                yield Transaction(adapter, partial(_lend_sqlalchemy, adapter, sessions))
+                yield Transaction(adapter, lend)
+                for session in lent:
+                    await _commit_with(session, adapter)
         except Exception:
             if not adapter.connection.closed:
                 await resolved(adapter.connection.invalidate())
             raise
 
 
+async def _commit_with(session: Any, adapter: Adapter) -> None:
+    """Commit the connection between the session's ``before_commit`` and ``after_commit`` listeners."""
+    from sqlalchemy import event
+
+    blocking = getattr(session, "sync_session", session)
+    has_committed = False
+
+    # A listener of the instance runs after those of its class and of its session maker.
+    @event.listens_for(blocking, "before_commit")
+    def commit(_: object) -> None:
+        nonlocal has_committed
+        if not blocking.in_nested_transaction():
+            blocking.flush()
+            getattr(adapter.connection, "sync_connection", adapter.connection).commit()
+            has_committed = True
+
+    try:
+        await resolved(session.commit())
+    except Exception:
+        if not has_committed:
+            raise
+        log.exception("an after_commit listener has failed, and the later listeners of its event were skipped")
+
+
 @asynccontextmanager
-async def _lend_sqlalchemy(adapter: Adapter, sessions: Any) -> AsyncIterator[Any]:
+async def _lend_sqlalchemy(adapter: Adapter) -> AsyncIterator[None]:
     from sqlalchemy import event
 
     def refuse_commit(_: object) -> None:
@@ -181,8 +219,7 @@ async def _lend_sqlalchemy(adapter: Adapter, sessions: Any) -> AsyncIterator[Any
     transaction = connection.get_transaction()
     event.listen(connection, "commit", refuse_commit)
     try:
-        async with _lend_session(adapter, sessions) if sessions else nullcontext(adapter.connection) as lent:
-            yield lent
+        yield
     finally:
         event.remove(connection, "commit", refuse_commit)
     if not transaction.is_active:
@@ -190,29 +227,26 @@ async def _lend_sqlalchemy(adapter: Adapter, sessions: Any) -> AsyncIterator[Any
 
 
 @asynccontextmanager
-async def _lend_session(adapter: Adapter, sessions: Any) -> AsyncIterator[Any]:
+async def _lend_session(session: Any) -> AsyncIterator[None]:
     from sqlalchemy import event
 
     committed, ended = set(), set()
-    async with AsyncExitStack() as stack:
-        # In this mode, the session's commit() only flushes.
-        session = await enter(stack, sessions(bind=adapter.connection, join_transaction_mode="rollback_only"))
-        blocking = session.sync_session if adapter.is_async else session
+    blocking = getattr(session, "sync_session", session)
 
-        @event.listens_for(blocking, "after_commit")
-        def note_commit(_: object) -> None:
-            committed.add(blocking.get_nested_transaction() or blocking.get_transaction())
+    @event.listens_for(blocking, "after_commit")
+    def note_commit(_: object) -> None:
+        committed.add(blocking.get_nested_transaction() or blocking.get_transaction())
 
-        @event.listens_for(blocking, "after_transaction_end")
-        def note_end(_: object, transaction: Any) -> None:
-            if transaction.parent is None:
-                ended.add(transaction)
+    @event.listens_for(blocking, "after_transaction_end")
+    def note_end(_: object, transaction: Any) -> None:
+        if transaction.parent is None:
+            ended.add(transaction)
 
-        yield session
-        # Closing the session discards the handler's pending objects, but the event would still be committed as done.
-        if ended - committed:
-            _refuse("close() or rollback")
-        await resolved(session.commit())
+    yield
+    # Closing the session discards the handler's pending objects, but the event would still be committed as done.
+    if ended - committed:
+        _refuse("close() or rollback")
+    await resolved(session.flush())
 
 
 @asynccontextmanager

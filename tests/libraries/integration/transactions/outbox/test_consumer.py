@@ -215,6 +215,24 @@ def test_a_session_is_flushed_and_can_add_the_next_event(shop: Shop) -> None:
 
 
 @pytest.mark.slow
+@kinds("sessions psycopg", among=[kind for kind in POSTGRES_KINDS if "sessions" in kind])
+def test_after_commit_runs_once_when_the_event_has_committed(shop: Shop) -> None:
+    from sqlalchemy.event import listen
+
+    seen: list[list[str]] = []
+
+    async def handle(session: Any, event: outbox.Event) -> None:
+        listen(getattr(session, "sync_session", session), "after_commit", lambda _: seen.append(shop.effects()))
+        await apply(session, event)
+
+    shop.database.run("alter table effects add unique (name) initially deferred")
+    shop.send("a", "a", "b")
+    with shop.consuming(handle, attempts=2):
+        until(lambda: shop.effects() == ["a", "b"])
+    assert seen == [["a"], ["a", "b"]]
+
+
+@pytest.mark.slow
 @kinds("sessions psycopg", among=["url", "async url", "pymysql", "sessions psycopg", "async sessions asyncpg"])
 def test_a_handler_cannot_close_its_session_or_connection(shop: Shop) -> None:
     async def handle(connection: Any, event: outbox.Event) -> None:
