@@ -60,6 +60,7 @@ class Log:
         self.damaged = self.incomplete = self.rejoined = self.truncating = False
         self.lost = False
         self.expected_end = -1
+        self.checkpointed_end = 0
         self.repair_offset = 0
         self.head_end = -1
         """The offset before which all segments are gone, or -1."""

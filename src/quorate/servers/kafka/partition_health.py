@@ -24,7 +24,8 @@ _ACCEPT_LOSS: Final = (
 )
 _POSSIBLE_LOSS: Final = (
     "Their leader had lost its log, and the most complete replica has taken over. The log of the former leader names"
-    f" them. Check that the newest records are there, and then accept the risk with {_ACCEPT_LOSS}"
+    " them. Check that the newest records are there, start all brokers, and then accept the risk with"
+    f" {_ACCEPT_LOSS}"
 )
 
 

@@ -60,7 +60,7 @@ When a whole cluster stops, no broker may be left to take over.
 # Replication
 FETCH_BACKOFF_MIN: Final = 20 * MILLISECOND  # Kafka always pauses for replica.fetch.backoff.ms (1 s).
 """A follower's first pause after a failed fetch. It doubles up to the configured maximum."""
-UNCLEAN_RECOVERY_TIMEOUT: Final = 5 * SECOND  # A longer wait lets more replicas respond, but adds downtime.
+UNCLEAN_RECOVERY_TIMEOUT: Final = 9 * SECOND  # Kafka gives a silent broker as long (broker.session.timeout.ms).
 """The time that a leader waits for absent replicas, unless it knows that it has lost records."""
 FETCH_SESSION_EVICTION: Final = 2 * MINUTE  # Kafka's MIN_INCREMENTAL_FETCH_SESSION_EVICTION_MS.
 """The idle time after which a fetch session may be evicted."""

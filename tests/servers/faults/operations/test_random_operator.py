@@ -139,7 +139,9 @@ def compare_elections(cluster: str, steps: Callable[[Operator], Iterable[Step]],
         for step in steps(theirs):
             theirs.apply(step)
             time.sleep(FENCED_S if step.kind in ("kill", "wipe", "restore") else 0)
-            served.append(theirs.driver.wait(lambda: serves_all_records(theirs), SERVES_S))
+            # Without a controller, the outcome depends on where the leaders happen to be.
+            has_controller = theirs.driver.may_have_a_quorum([*filter(theirs.driver.running, theirs.driver.members)])
+            served.append(has_controller and theirs.driver.wait(lambda: serves_all_records(theirs), SERVES_S))
         with contextlib.suppress(AssertionError):
             theirs.replay("repair")
     print(cluster, *(f"{step}: {is_served};" for step, is_served in zip(theirs.steps, served, strict=False)))  # noqa: T201

@@ -248,7 +248,7 @@ def test_one_command_elects_a_replica_and_accepts_its_loss_but_no_later_one() ->
         nodes.advance(10)
         assert produce(Client(nodes, 3), "t", batch("new"))["error_code"] == ErrorCode.NOT_LEADER_OR_FOLLOWER
         accept_losses(nodes)
-        nodes.advance(5)
+        nodes.advance(10)
         assert write(nodes) == ErrorCode.NONE
         nodes.kill(3)
 

@@ -10,6 +10,7 @@ from tests.servers.unit.kafka.cluster_operations import (
     alter_config,
     create_filled_topic,
     folders,
+    isolate,
     partition_state,
     read_records,
     rejoin_broker,
@@ -94,8 +95,43 @@ def test_crash_of_all_nodes_does_not_wait_for_one_that_never_returns(absent: int
         create_filled_topic(nodes, replicas, name)
     kill_all(nodes)
     restart(nodes, *(node for node in ALL if node != absent))
-    nodes.advance(10)
+    nodes.advance(20)
     assert [read_records(nodes, name) for name in assignments] == [RECORDS] * 3
+
+
+def test_torn_write_does_not_make_a_partition_wait_for_a_node_that_never_returns() -> None:
+    nodes = start_cluster()
+    create_filled_topic(nodes, [1, 2, 3], configs={"min.insync.replicas": "2"})
+    nodes.advance(6)
+    kill_all(nodes)
+    for node in (1, 2):
+        files = nodes.files(node)
+        newest = max(name for name in files.files if name.startswith("t-0/") and name.endswith(LOG))
+        data = bytes(files.files[newest].data)
+        files.execute(Write(newest, len(data), [len(RECORDS).to_bytes(8) + data[8:-8] + b"\xff" * 8]))
+    run(nodes, 1, 2)
+    nodes.advance(30)
+    assert read_records(nodes) == RECORDS
+
+
+def test_intact_node_that_is_silent_for_less_than_a_session_keeps_its_records() -> None:
+    nodes = start_cluster()
+    create_filled_topic(nodes, [1, 2, 3], configs={"min.insync.replicas": "2"})
+    synced = {node: copy_folder(nodes, node) for node in (1, 2)}
+    write(nodes, "new")
+    isolate(nodes, 3)
+    for node, folder in synced.items():
+        nodes.kill(node)
+        files = nodes.files(node)
+        for name in files.list("t-0"):
+            files.remove(f"t-0/{name}")
+        for name, data in folder.items():
+            files.execute(Write(f"t-0/{name}", 0, [data]))
+    for node in synced:
+        nodes.start(node)
+    nodes.advance(8.5)
+    nodes.network.heal()
+    assert_served(nodes)
 
 
 def test_first_write_after_a_broker_has_stopped_needs_no_controller() -> None:
@@ -163,7 +199,7 @@ def test_partition_that_was_moved_to_a_new_disk_is_served() -> None:
     nodes.stop(2)
     put_folder(nodes, 2, copy_folder(nodes, 2))
     restart(nodes, 2)
-    nodes.advance(5)
+    nodes.advance(10)
     assert read_records(nodes) == EVERYTHING
     restart(nodes, 3)
     assert_replicated(nodes, EVERYTHING)

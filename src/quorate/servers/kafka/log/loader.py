@@ -502,6 +502,7 @@ def _report(
     reached = max(expected, known.high_watermark)
     loaded.health.lacks_records = manifest.lacks_records
     if loaded.end_offset < reached:
+        loaded.health.checkpointed_end = reached
         loaded.report_incomplete(f"its end offset was previously {reached}", expected)
     elif recovery.lost or manifest.expected_end >= 0:
         loaded.report_incomplete("records may be missing from its end", expected)

@@ -67,6 +67,10 @@ class ReplicaLog(Protocol):
         """The offset that an incomplete log is known to have reached, or -1."""
 
     @property
+    def checkpointed_end(self) -> int:
+        """The offset that an incomplete log had reached, also if a power failure explains the loss. It may be 0."""
+
+    @property
     def rejoined(self) -> bool:
         """Whether the log was written under another history of the metadata. It is then damaged and incomplete."""
 

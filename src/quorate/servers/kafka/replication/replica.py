@@ -256,6 +256,8 @@ class PartitionReplica:
             if isinstance(event, HighWatermark):
                 moved = True
             elif isinstance(event, ProposeIsr):
+                if event.lost and (successor := event.isr[0][0]) != self.partition.broker:
+                    log.warning("%s: broker %d takes over, but may lack records too", self.log.folder, successor)
                 self._manager.propose(self, event)
             elif isinstance(event, Poll):
                 self._poll_later()

@@ -68,7 +68,9 @@ class UncleanRecovery:
             for replica in others
             if replica in self._ends and self._ends[replica][2] == alive(replica)
         }
-        needs_all = (log.incomplete or log.lost) and not unclean
+        longest = max([log.end_offset, *(end for _, end in ends.values())])
+        misses_records = log.incomplete and longest < log.checkpointed_end
+        needs_all = (log.lost or log.rejoined or misses_records) and not unclean
         if len(ends) < len(others) and (now < self._deadline or needs_all):
             return None
         own = (rejoined_epoch(log.last_epoch) if log.rejoined else log.last_epoch, log.end_offset)

@@ -345,11 +345,12 @@ def test_follower_without_the_committed_records_never_takes_over() -> None:
     assert bench.fetch(3, 10, 1) is None
 
 
-@pytest.mark.parametrize("incomplete", [False, True])
-def test_only_a_known_loss_waits_for_every_replica(incomplete: bool) -> None:
-    bench = recovering(incomplete)
+@pytest.mark.parametrize(("checkpointed_end", "waits"), [(0, False), (12, True)])
+def test_only_a_known_loss_waits_for_every_replica(checkpointed_end: int, waits: bool) -> None:
+    bench = recovering(True)
+    bench.log.checkpointed_end = checkpointed_end
     bench.partition.tick(UNCLEAN_RECOVERY_TIMEOUT)
-    assert bench.partition.leading != incomplete
+    assert bench.partition.leading != waits
     bench.partition.settings = ReplicationSettings(2, 100, unclean=True)
     bench.partition.tick(UNCLEAN_RECOVERY_TIMEOUT)
     assert bench.partition.leading

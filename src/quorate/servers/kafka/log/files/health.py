@@ -24,6 +24,7 @@ class LogHealth:
     __slots__ = (
         "_reported",
         "_segments",
+        "checkpointed_end",
         "credible_epoch",
         "damage",
         "expected_end",
@@ -41,6 +42,8 @@ class LogHealth:
         """The offset range of the transactions whose markers may have been in a damaged range."""
         self.expected_end = -1
         """If not -1, records were lost from the end, and offsets before this one must not be assigned again."""
+        self.checkpointed_end = 0
+        """The offset that the log had reached before this start, if it is beyond the end that was found."""
         self.lacks_records = False
         """Whether the log was repaired or created anew after a loss of records, and has not caught up since.
 

@@ -161,6 +161,11 @@ class LogFiles:
         return self.health.expected_end
 
     @property
+    def checkpointed_end(self) -> int:
+        """See ``LogHealth.checkpointed_end``."""
+        return self.health.checkpointed_end
+
+    @property
     def lost(self) -> bool:
         """Whether the log is known to end too early, in a way that no power failure explains."""
         return self.health.lacks_records or self.health.expected_end > self.end_offset
