@@ -63,7 +63,7 @@ _PROBE_INTERVAL_START = 5 * MILLISECOND
 It is short because Redis's master, replicas and sentinels wait for each other.
 """
 _USAGE_ERROR = 2
-_IMAGE_PREFIXES = ("KAFKA_", "ZOO", "CONSUL_", "REDIS_")
+_IMAGE_PREFIXES = ("KAFKA_", "ZOO", "CONSUL_", "REDIS_", "EUREKA", "SPRING", "SERVER", "SECURITY", "QUORATE_SAFEGUARDS")
 """The prefixes of the variables that configure a server in a container."""
 _FULL_BYTES = 1 << 16
 """With less free space than this, a log may lack its member's last lines."""
@@ -423,7 +423,9 @@ def _environment(member: MemberSpec) -> dict[str, str]:
     """Return a member's environment, without the inherited variables that would reconfigure it by accident."""
     hidden = _IMAGE_PREFIXES if member.container else ()
     inherited = {
-        name: value for name, value in os.environ.items() if name not in JAVA_OPTIONS and not name.startswith(hidden)
+        name: value
+        for name, value in os.environ.items()
+        if name not in JAVA_OPTIONS and not name.upper().startswith(hidden)
     }
     network = member.network.environment() if member.network else {}
     return {**inherited, **member.environment, **network}

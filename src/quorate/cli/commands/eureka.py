@@ -13,7 +13,7 @@ from quorate.common import properties
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import hide_arguments
 from quorate.servers.eureka import config as configuration
-from quorate.servers.eureka.spring import EXTENSIONS, Properties
+from quorate.servers.eureka.spring import EXTENSIONS, Properties, resource_path
 
 _FOLDERS = ("src/main/resources", ".", "config")
 """The folders in which the files are looked for. A later one overrides an earlier one, as in Spring Boot."""
@@ -41,7 +41,7 @@ def run(arguments: argparse.Namespace) -> int:
     else:
         raise UsageError(f"{arguments.file}: no such file, expected an application.yml or application.properties")
     found = Properties(paths, _read, arguments.properties, os.environ)
-    locate = partial(configuration.resource_path, classpath=os.path.dirname(paths[0]))
+    locate = partial(resource_path, classpath=os.path.dirname(paths[0]))
     config = configuration.build(found, locate, arguments.strict_config)
     logs.configure(arguments.log_level, None)
     for warning in config.warnings:

@@ -187,7 +187,8 @@ class Composition:
         definition = replica.definition
         with _refusing(definition):
             try:
-                build = spring_build(build_of(definition, self._project), definition, self._project)
+                written = build_of(definition, self._project)
+                build = spring_build(written, definition, self._project)
             except ConfigError as error:
                 # Skip a service whose build cannot be read. It is usually an application, whose Dockerfile does not
                 # matter.
@@ -206,10 +207,16 @@ class Composition:
         container.host_names = network.names[replica.name]
         container.notices += [image.notice] if image.notice else []
         container.notices += [f"the variable {name} is not set, so it is empty" for name in definition.unset]
-        with _refusing(definition, container):
-            container.files.working_dir = image.server.WORKING_DIR
-            errors = list(_configure(container, build, definition, self._document))
-            servers = _start_despite(errors, container, image.server)
+        try:
+            with _refusing(definition, container):
+                container.files.working_dir = image.server.WORKING_DIR
+                errors = list(_configure(container, build, definition, self._document))
+                servers = _start_despite(errors, container, image.server)
+        except ConfigError as error:
+            if build is written:
+                raise
+            # The service is the project's own code, which the user can start beside the other servers.
+            raise NotAServerError("Quorate cannot replace it", warning=str(error).partition(". To run")[0]) from None
         if kept_servers := [server for server in servers if server.service not in self._replaced]:
             return kept_servers
         raise NotAServerError(f"the options provide {servers[0].service}")

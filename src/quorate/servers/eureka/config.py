@@ -1,6 +1,5 @@
 """The configuration of ``quorate eureka``, from the properties of a Spring Cloud Eureka server."""
 
-import os
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -27,7 +26,7 @@ from quorate.servers.eureka.timings import CACHE_INTERVAL, TEST_CACHE_INTERVAL
 PORT: Final = 8761
 ADDRESS: Final = "server.address"
 SAFEGUARDS: Final = "quorate.safeguards"
-_ZONE: Final = "eureka.client.service-url."
+ZONE: Final = "eureka.client.service-url."
 _BOOLEANS: Final = dict.fromkeys(("true", "on", "yes", "1"), True) | dict.fromkeys(("false", "off", "no", "0"), False)
 _CLIENT_AUTH: Final = {"none": NONE, "want": OPTIONAL, "need": REQUIRED}
 _HARMLESS: Final = {canonical(key) for key in ("spring.application.name", "eureka.client.fetch-registry")}
@@ -63,7 +62,7 @@ def build(properties: Properties, locate: Callable[[str], str], strict: bool = F
 
     Args:
         properties: The application's properties.
-        locate: Returns the path of a resource, such as ``classpath:keys.p12``. See ``resource_path``.
+        locate: Returns the path of a resource, such as ``classpath:keys.p12``. See ``spring.resource_path``.
         strict: Whether a property without effect is an error.
 
     Raises:
@@ -97,13 +96,6 @@ def build(properties: Properties, locate: Callable[[str], str], strict: bool = F
         if key not in _HARMLESS:
             ignored.add(setting, ": ".join(filter(None, ("no effect", _REASONS.get(key)))))
     return config
-
-
-def resource_path(resource: str, classpath: str) -> str:
-    """Return the path of a Spring resource. ``classpath`` is the folder of the application's own resources."""
-    if resource.startswith("classpath:"):
-        return os.path.join(classpath, resource.removeprefix("classpath:").lstrip("/"))
-    return re.sub(r"^file:(//)?", "", resource)
 
 
 class _Values:
@@ -187,7 +179,7 @@ def _peers(values: _Values) -> list[Peer]:
     zones = values.text(f"eureka.client.availability-zones.{region}", "defaultZone").split(",")
     peers = []
     for zone in zones:
-        found = values.get(_ZONE + zone.strip()) or values.get(f"{_ZONE}defaultZone")
+        found = values.get(ZONE + zone.strip()) or values.get(f"{ZONE}defaultZone")
         if found is None:
             continue
         try:
@@ -199,7 +191,9 @@ def _peers(values: _Values) -> list[Peer]:
 
 
 def _login(values: _Values) -> tuple[str, str] | None:
-    user, password = values.get("spring.security.user.name"), values.get("spring.security.user.password")
+    # Spring Boot 1 has the keys without the prefix.
+    user = values.get("spring.security.user.name") or values.get("security.user.name")
+    password = values.get("spring.security.user.password") or values.get("security.user.password")
     if password is None:
         if user is not None:
             raise user.error("needs spring.security.user.password")

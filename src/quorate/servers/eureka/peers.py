@@ -23,7 +23,7 @@ from quorate.servers.eureka.operations import Operations
 from quorate.servers.eureka.registrations import InvalidInstanceError, MalformedBodyError
 from quorate.servers.eureka.replication_queue import BATCH_MAX, Action, ReplicationQueue, Tasks
 from quorate.servers.eureka.settings import Peer
-from quorate.servers.eureka.timings import BATCH_DELAY, PEER_TIMEOUT, RETRY_DELAY
+from quorate.servers.eureka.timings import BATCH_DELAY, PEER_TIMEOUT, PROBE_INTERVAL, RETRY_DELAY
 
 log = logging.getLogger(__name__)
 
@@ -86,6 +86,7 @@ class _PeerNode:
         self._queue = ReplicationQueue(env, leases)
         self._batch_size = BATCH_MAX
         self._timer: Timer | None = None
+        self._probe: Timer | None = None
         self._batches: Exchange | None = None
         self._next_batch_at = 0
         self._in_flight = True
@@ -97,7 +98,7 @@ class _PeerNode:
 
     def stop(self) -> None:
         self.stopped, self.fetching = True, False
-        for pending in (self._timer, self._fetch, self._batches):
+        for pending in (self._timer, self._probe, self._fetch, self._batches):
             if pending is not None:
                 pending.cancel()
 
@@ -128,6 +129,8 @@ class _PeerNode:
         if error:
             self._next_batch_at = self._env.now() + RETRY_DELAY
         self._schedule()
+        if self._probe is None:
+            self._probe = self._env.call_at(self._env.now() + PROBE_INTERVAL, self._send_probe)
         return not error
 
     # ---- to the peer
@@ -142,6 +145,12 @@ class _PeerNode:
         if self._timer is None and not self._in_flight and (self._queue or self.error):
             is_full = len(self._queue) >= self._batch_size and not self.error
             self._timer = self._env.call_at(max(self._env.now(), 0 if is_full else self._next_batch_at), self._send)
+
+    def _send_probe(self) -> None:
+        """Send an empty batch if the link is idle, to notice when the peer is gone."""
+        self._probe = None
+        if self._timer is None and not self._in_flight:
+            self._send()
 
     def _send(self) -> None:
         self._timer, self._in_flight = None, True

@@ -4,6 +4,7 @@ Source: "Externalized Configuration" in Spring Boot's reference.
 """
 
 import json
+import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
@@ -22,6 +23,8 @@ _OWN_VARIABLE: Final = re.compile(r"(?i)(eureka[._](server|client|instance)|serv
 _PLACEHOLDER: Final = re.compile(r"\$\{([^{}:]*)(?::((?:[^{}]|\{(?:[^{}]|\{[^{}]*\})*\})*))?\}")
 _MAVEN_TOKEN: Final = re.compile(r"(?m)(?<=[:-] )(@[\w.-]+@.*?)[ \t]*$")
 """A value that Maven replaces during the build. Until then it is not valid YAML."""
+_TRAILING_TAB: Final = re.compile(r"(?m)(?<=\S)[ \t]+(?=#.*$|\r?$)")
+"""White space at the end of a line or before its comment. PyYAML accepts no tab there."""
 _VALUES_MAX: Final = 10_000
 """The bound on the values of a document, and on the placeholders of a value. Both can grow exponentially."""
 
@@ -32,6 +35,17 @@ Document = dict[str, Setting]
 def canonical(key: str) -> str:
     """Return what all spellings of a key have in common, such as ``service-url``, ``serviceUrl`` and ``SERVICEURL``."""
     return re.sub(r"[._-]", "", key).lower()
+
+
+_OWN_HOST: Final = {canonical(f"spring.cloud.client.{name}"): "localhost" for name in ("ip-address", "hostname")}
+"""The properties in which Spring Cloud names this machine."""
+
+
+def resource_path(resource: str, classpath: str) -> str:
+    """Return the path of a Spring resource. ``classpath`` is the folder of the application's own resources."""
+    if resource.startswith("classpath:"):
+        return os.path.join(classpath, resource.removeprefix("classpath:").lstrip("/"))
+    return re.sub(r"^file:(//)?", "", resource)
 
 
 class Properties:
@@ -54,11 +68,13 @@ class Properties:
         self._used = {canonical(key) for key in ("spring.config.activate.on-profile", "spring.profiles")}
         self._variables = _document(Setting(name, value, name) for name, value in variables.items())
         self._overrides = _document(_overrides(arguments, variables))
+        self._files: Document = {}
+        classpath = os.path.dirname(paths[0])
+        paths = self._locations("spring.config.location", classpath) or paths
+        paths = [*paths, *self._locations("spring.config.additional-location", classpath)]
         documents = [document for path in paths for document in _documents(read(path), path)]
         self._files = _merged(documents, ())
-        listed = [self.get("spring.profiles.include"), self.get("spring.profiles.active")]
-        profiles = [name for setting in listed if setting for name in re.findall(r"[\w.-]+", setting.value)]
-        profiles = profiles or ["default"]
+        profiles = self._profiles()
         for stem in dict.fromkeys(path.rpartition(".")[0] for path in paths):
             for path in [f"{stem}-{profile}{extension}" for profile in profiles for extension in EXTENSIONS]:
                 documents += _documents(read(path), path)
@@ -74,6 +90,25 @@ class Properties:
         variables = {key: found for key, found in self._variables.items() if _OWN_VARIABLE.match(found.key)}
         return [found for key, found in (self._files | variables | self._overrides).items() if key not in self._used]
 
+    def _names(self, key: str) -> list[str]:
+        found = self.get(key)
+        return [name for name in map(str.strip, re.split("[,;]", found.value)) if name] if found else []
+
+    def _locations(self, key: str, classpath: str) -> list[str]:
+        """Return the files that a property lists. A location that ends with a slash is a folder."""
+        paths = []
+        for location in self._names(key):
+            path = resource_path(location.removeprefix("optional:"), classpath)
+            paths += [f"{path}application{extension}" for extension in EXTENSIONS] if path.endswith("/") else [path]
+        return paths
+
+    def _profiles(self) -> list[str]:
+        keys = ("spring.profiles.include", "spring.profiles.active", "spring-boot.run.profiles")
+        profiles = [name for key in keys for name in self._names(key)] or ["default"]
+        for name in profiles:  # The members of a group are appended, and may be groups too.
+            profiles += [member for member in self._names(f"spring.profiles.group.{name}") if member not in profiles]
+        return profiles
+
     def _find(self, key: str) -> Setting | None:
         self._used.add(key := canonical(key))
         return self._overrides.get(key) or self._variables.get(key) or self._files.get(key)
@@ -83,10 +118,10 @@ class Properties:
         for _ in range(_VALUES_MAX):
             if (match := _PLACEHOLDER.search(value)) is None:
                 return value.strip()
-            found = self._find(match[1])
-            if found is None and match[2] is None:
+            found, default = self._find(match[1]), _OWN_HOST.get(canonical(match[1]), match[2])
+            if found is None and default is None:
                 raise setting.error(f"${{{match[1]}}} has no value, expected a property, a variable or a default")
-            value = value[: match.start()] + (match[2] if found is None else found.value) + value[match.end() :]
+            value = value[: match.start()] + (default if found is None else found.value) + value[match.end() :]
             if len(value) > _VALUES_MAX:
                 break
         raise setting.error("a placeholder refers to itself, or expands to a value that is too long")
@@ -144,6 +179,7 @@ def _documents(text: str | None, path: str) -> list[Document]:
     if text is None:
         return []
     if not path.endswith(".properties"):
+        text = _TRAILING_TAB.sub(lambda blanks: blanks[0].replace("\t", " "), text)
         return _yaml_documents(_MAVEN_TOKEN.sub(lambda token: json.dumps(token[1]), text), path)
     documents, lines = [], 0
     for part in re.split(r"(?m)^[#!]---\r?$", text):

@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import json
+import os
 import shlex
 import ssl
 import subprocess
@@ -20,6 +21,7 @@ from tests.support.processes import free_ports, wait_until
 from lab.simulation.registry.eureka import registration
 from quorate.cli.main import main
 from quorate.cluster.certificates import generate
+from quorate.cluster.compose.composition import Composition
 from quorate.cluster.services.table import AUTHORITY, CERTIFICATE, PRIVATE_KEY
 
 pytestmark = pytest.mark.slow
@@ -100,7 +102,9 @@ def test_compose_file_starts_the_servers_that_a_project_builds(tmp_path: Path) -
         'COPY --from=build target/*.jar app.jar\nENTRYPOINT ["sh", "-c", "java $JAVA_OPTS -jar app.jar"]\n'
     )
     (resources / "application.yml").write_text("server.port: 1111")
-    (resources / "application-docker.yml").write_text("eureka.client.service-url.defaultZone: http://two:8761/eureka/")
+    (resources / "application-docker.yml").write_text(
+        "eureka.client.service-url.defaultZone: http://two:8761/eureka/,http://eureka7002.invalid/eureka/"
+    )
     (tmp_path / "compose.yml").write_text(
         "services:\n"
         "  one: {build: registry, environment: {JAVA_OPTS: -Dspring.profiles.active=docker}}\n"
@@ -109,7 +113,9 @@ def test_compose_file_starts_the_servers_that_a_project_builds(tmp_path: Path) -
     quorate = [sys.executable, "-m", "quorate"]
     script = f"echo $EUREKA_CLIENT_SERVICEURL_DEFAULTZONE; read _; {shlex.join(quorate)} fault reset >&2; echo; read _"
     command = [*quorate, "run", "--compose", "compose.yml", "--", "sh", "-c", script]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=tmp_path) as run:
+    for_the_application = {**os.environ, "SERVER_PORT": "2222", "SPRING_SECURITY_USER_PASSWORD": "app"}
+    pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, cwd=tmp_path, env=for_the_application, **pipes) as run:
         assert run.stdout is not None
         one, two = run.stdout.readline().strip().split(",")
         assert one.endswith(":1111/eureka/")
@@ -118,3 +124,24 @@ def test_compose_file_starts_the_servers_that_a_project_builds(tmp_path: Path) -
         print(file=run.stdin, flush=True)
         run.stdout.readline()
         assert listed(one) == listed(two) == []
+
+
+@pytest.mark.parametrize(
+    ("command", "annotation", "settings", "line"),
+    [
+        ("mvn spring-boot:run", "@EnableEurekaServer", "", "starting own as eureka-server/1"),
+        ("./dockerize -wait=tcp://config:8888 -- java Main", "@EnableEurekaServer", "", "starting own as eureka"),
+        ("java -jar app.jar", "@EnableEurekaClient", "", "not starting own (eclipse-temurin)"),
+        ("java -jar app.jar", "@EnableEurekaServer", "server.port: ${PORT}", "${PORT} has no value"),
+    ],
+)
+def test_project_with_the_dependency_never_refuses_the_compose_file(
+    command: str, annotation: str, settings: str, line: str, tmp_path: Path
+) -> None:
+    (resources := tmp_path / "src/main/resources").mkdir(parents=True)
+    (resources / "application.yml").write_text(settings)
+    (tmp_path / "src/main/Main.java").write_text(f"{annotation} class Main {{}}")
+    (tmp_path / "pom.xml").write_text("<artifactId>spring-cloud-starter-netflix-eureka-server</artifactId>")
+    (tmp_path / "Dockerfile").write_text(f"FROM eclipse-temurin\nCMD {command}\n")
+    (tmp_path / "compose.yml").write_text("services: {own: {build: .}, zk: {image: zookeeper}}")
+    assert line in "\n".join(Composition([tmp_path / "compose.yml"]).report)

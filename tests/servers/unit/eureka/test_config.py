@@ -45,6 +45,26 @@ def test_profile_selects_the_port_and_the_other_servers() -> None:
     assert load(PEERS, ["--spring.profiles.active=peer2,cloud"]).port == 8761
 
 
+@pytest.mark.parametrize(
+    ("text", "variables"),
+    [
+        ("security.user.password: secret\t# Spring Boot 1", {}),
+        ("spring.profiles: {active: prod, group: {prod: [prod, secure]}}", {}),
+        ("", {"SPRING_CONFIG_LOCATION": "optional:file:application-secure.yml"}),
+        ("", {"SPRING_CONFIG_ADDITIONAL_LOCATION": "classpath:/mounted/"}),
+    ],
+)
+def test_password_is_found_wherever_spring_finds_it(text: str, variables: dict[str, str]) -> None:
+    others = dict.fromkeys(
+        ("application-secure.yml", "mounted/application.yml"), "spring.security.user.password: secret"
+    )
+    assert load(text, [], variables, others).login == ("user", "secret")
+
+
+def test_server_may_name_itself_with_the_placeholder_of_spring_cloud() -> None:
+    assert load("eureka.client.service-url.defaultZone: http://${spring.cloud.client.ip-address}:8761/").peers == []
+
+
 def test_each_source_overrides_the_weaker_ones() -> None:
     text = "server.port: 1\nspring.profiles.active: dev"
     others = {"application-dev.properties": "server.port=2\n#---\nspring.config.activate.on-profile=x\nserver.port=9"}

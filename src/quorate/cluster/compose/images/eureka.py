@@ -18,10 +18,12 @@ from quorate.cluster.services import eureka
 from quorate.common.net.http.origin_check import HOSTS
 from quorate.errors import ConfigError
 from quorate.servers.eureka import config as configuration
-from quorate.servers.eureka.spring import EXTENSIONS, Properties
+from quorate.servers.eureka.settings import peer_of
+from quorate.servers.eureka.spring import EXTENSIONS, Properties, resource_path
 
 _BUILD_FILES: Final = ("pom.xml", "build.gradle", "build.gradle.kts")
 _DEPENDENCY: Final = re.compile(r"spring-cloud-(starter-|netflix-|starter-netflix-)eureka-server")
+_SOURCES: Final = (".java", ".kt", ".groovy")
 _RESOURCES: Final = "src/main/resources"
 _CLASSPATH: Final = "/BOOT-INF/classes"
 """The folder of the container that stands for the resources in the application's jar."""
@@ -39,19 +41,24 @@ def spring_build(build: Build, definition: Definition, project: Project) -> Buil
     for folder in ((build.context / (options.get("dockerfile") or "Dockerfile")).parent, build.context):
         try:
             texts = [project.read_text(folder / name, origin) for name in _BUILD_FILES if (folder / name).is_file()]
+            if not ((folder / _RESOURCES).is_dir() and any(map(_DEPENDENCY.search, texts))):
+                continue
+            # Many clients have the server's dependency too.
+            sources = [path for path in (folder / "src/main").rglob("*") if path.suffix in _SOURCES]
+            if sources and not any("EnableEurekaServer" in project.read_text(path, origin) for path in sources):
+                continue
         except ConfigError:
             continue
-        if (folder / _RESOURCES).is_dir() and any(map(_DEPENDENCY.search, texts)):
-            kept = [each for each in build.instructions if each.keyword != "RUN" and "--from" not in each.text]
-            resources = Instruction("COPY", Text(f"{_RESOURCES} {_CLASSPATH}", origin))
-            return Build("eureka", [resources, *kept], Path(folder), build.arguments)
+        kept = [each for each in build.instructions if each.keyword != "RUN" and "--from" not in each.text]
+        resources = Instruction("COPY", Text(f"{_RESOURCES} {_CLASSPATH}", origin))
+        return Build("eureka", [resources, *kept], Path(folder), build.arguments)
     return build
 
 
 class Eureka(Server):
     """A Spring Boot application that is a Eureka server."""
 
-    STARTS = "java"
+    STARTS = r"java|mvnw?|gradlew?|dockerize|.*\.jar"
     SIGNATURE = r"\bjava\b"
     service = eureka.NAME
 
@@ -67,23 +74,33 @@ class Eureka(Server):
         self._properties = Properties(
             paths, lambda path: files.read_text(path) if files.is_file(path) else None, arguments, container.environment
         )
+        configuration.build(self._properties, str)  # Report errors while the service can still be left out.
 
     def member(self, home: Home) -> MemberSpec:
         container = self.container
-        config = configuration.build(
-            self._properties, lambda resource: home.copy(configuration.resource_path(resource, _CLASSPATH))
-        )
+        config = configuration.build(self._properties, lambda resource: home.copy(resource_path(resource, _CLASSPATH)))
         container.notices += [warning.removeprefix(f"{_CLASSPATH}/") for warning in config.warnings]
-        for peer in config.peers:
-            container.require_inside(peer.host, ConfigError(""))
         settings = {configuration.SAFEGUARDS: str(home.stage.safeguards).lower()}
         settings |= {setting.key: setting.value for setting in config.effective}
+        for key in [key for key in settings if key.startswith(configuration.ZONE)]:
+            settings[key] = ",".join(url for url in settings[key].split(",") if self._may_contact(url, config))
         settings[configuration.ADDRESS] = container.network.address
         command = launcher.quorate("eureka", home.write_properties(eureka.FILE, settings))
         member = home.member(command, {"http": config.port}, config.port)
         return member._replace(
             environment={HOSTS: ",".join(container.host_names)}, credentials=_credentials(config, member.address)
         )
+
+    def _may_contact(self, url: str, config: configuration.EurekaConfig) -> bool:
+        """Return whether the URL is kept. Projects often list servers of other deployments."""
+        if not url.strip() or (peer := peer_of(url.strip())) not in config.peers:
+            return True
+        try:
+            self.container.require_inside(peer.host, ConfigError(""))
+        except ConfigError as error:
+            self.container.notices.append(f"a peer is left out: {error.reason}")
+            return False
+        return True
 
 
 def _credentials(config: configuration.EurekaConfig, address: str) -> dict[str, str]:
