@@ -35,7 +35,7 @@ folders = $(wildcard $(foreach tier,$1,$(AREAS:%=tests/%/$(tier))))
 FAST := -m "not soak and not compat and not slow"
 # The tests of every service, and what else runs their code in a user's installation.
 COMPILED_TESTS := $(addprefix tests/servers/integration/,kafka zookeeper kv consul registry sentinel consensus node) \
-	$(addprefix tests/libraries/integration/transactions/,test_kv_participant.py test_zookeeper_log.py) \
+	tests/libraries/integration/transactions/test_kv_participant.py \
 	tests/servers/simulation/test_every_protocol.py::test_fixed_seed_violates_no_invariant
 # CI runs the fast ones, and those of the compiled disk code, metrics, checks and requests. `make soak` runs all.
 COMPILED_SLICE := not slow or test_log_recovery or test_deletions or test_metrics.py or test_check_runner \

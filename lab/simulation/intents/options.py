@@ -34,7 +34,6 @@ def draw(seed: int) -> dict[str, Any]:
         "timeout": stream.choice((300, 1000, 3000)) * MILLISECOND,
         "keep": stream.choice((1, 5, 60)) * SECOND,
         "sweep_every": stream.choice((500, 2000, 10_000)) * MILLISECOND,
-        "early": stream.choice((0.0, 0.3, 1.0)),
         "single": stream.choice((0.0, 0.2, 0.5)),
         "read_only": stream.choice((0.2, 0.5)),
         "die_rate": stream.choice((0.0, 0.05, 0.2)),
@@ -64,7 +63,6 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no coordinator pauses", sleep_rate=0.0)
     change("no late requests", late_rate=0.0)
     change("no clock skew", skew=0)
-    change("no early acknowledgements", early=0.0)
     change("no drift", drift_ppm=0)
     change("no lease", lease=0)
     change("snapshots in one piece", chunk=1 << 20)

@@ -18,16 +18,15 @@ from quorate.clients.kv.records import modified_at, put
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError
 from quorate.transactions import gtid as gtids
-from quorate.transactions.engine import finished
 from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError
-from quorate.transactions.logs.kv import KvLog
-from quorate.transactions.participants.kv import Kv
-from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch, apply, commit
+from quorate.transactions.kv_log import KvLog
+from quorate.transactions.participants.kv import Kv, WriteSet
+from quorate.transactions.protocol.commit import EnlistedBranch, commit
 from quorate.transactions.protocol.flow import Done, Failed, Flow, invoke, sleep
 from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.records import DecisionRecord, amended
 from quorate.transactions.protocol.recovery import SweepReport, sweep
 from quorate.transactions.protocol.sweep_claims import claim_sweep
-from quorate.transactions.write_set import WriteSet
 
 SPACE = "sim"
 EPOCH = 1_700_000_000.0
@@ -177,14 +176,10 @@ class ApplicationProcess:
         except QuorateError:
             self._end(operation, "fail")
             return
-        ended = yield from self._commit(gtid, branches, write_sets[_ATTACHED], operation, seen)
-        if ended is not None and ended.decided is not None:
+        record = yield from self._commit(gtid, branches, write_sets[_ATTACHED], operation, seen)
+        if record is not None:
             try:
-                if not ended.applied:
-                    yield from apply(ended.decided, ended.parts, self.log)
-                yield from invoke("log: amend", self.log, self.log.amend, [finished(ended.decided)])
-            except HeuristicOutcomeError as error:
-                self.world.report_violation(f"heuristic: {error}")
+                yield from invoke("log: amend", self.log, self.log.amend, [amended(record, done=True)])
             except QuorateError:
                 self.world.probe("left to others")
         for enlisted in branches:
@@ -192,14 +187,11 @@ class ApplicationProcess:
 
     def _commit(
         self, gtid: gtids.Gtid, branches: list[EnlistedBranch], write_set: WriteSet, operation: Operation, seen: Steps
-    ) -> Flow[CommitResult | None]:
-        early = self.stream.chance(self.world.options["early"])
+    ) -> Flow[DecisionRecord | None]:
         try:
-            ended: CommitResult = yield from commit(
-                gtid, branches, self.log, self.name, write_set.attached_writes(), early
-            )
+            record = yield from commit(gtid, branches, self.log, self.name, write_set.attached_writes())
             self._end(operation, "ok", seen)
-            return ended
+            return record
         except AbortedError:
             self._end(operation, "fail")
         except HeuristicOutcomeError as error:

@@ -15,7 +15,7 @@ from lab.simulation.transactions.servers import SimDatabase
 from lab.simulation.transactions.store import SimStore
 from lab.simulation.transactions.world import SPACE, World
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.transactions.logs.kv import KvLog
+from quorate.transactions.kv_log import KvLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, sleep
 from quorate.transactions.protocol.participant import Listed
 from quorate.transactions.protocol.recovery import sweep

@@ -76,7 +76,7 @@ def draw(seed: int) -> dict[str, Any]:
         "sweep_every": stream.choice((500, 1000, 5000)) * MILLISECOND,
         "delay": stream.log_uniform(50 * MICROSECOND, 5 * MILLISECOND),
         "think": stream.choice((1, 20, 200)) * MILLISECOND,
-        "early": stream.choice((0.0, 0.3, 1.0)),
+        "impatient": stream.choice((0.0, 0.3, 1.0)),
         "read_only": stream.choice((0.0, 0.2)),
         "effects": stream.choice((0.0, 0.2)),
         "ends_itself": stream.choice((0.0, 0.0, 0.05)),
@@ -119,7 +119,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("one of each database", postgres=min(1, options["postgres"]), mariadb=1)
     if options["duration"] > 2 * SECOND:
         change("half as long", duration=options["duration"] // 2)
-    change("no early acknowledgements", early=0.0)
+    change("consumers wait for their commits", impatient=0.0)
     change("no readers", read_only=0.0)
     change("no effects without a transaction id", effects=0.0)
     change("no commits that bypass the coordinator", ends_itself=0.0)

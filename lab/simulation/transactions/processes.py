@@ -21,20 +21,20 @@ from quorate.transactions import gtid as gtids
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.database_log.losses import MISSING, LossCheck
-from quorate.transactions.engine import database_of, finished
+from quorate.transactions.engine import database_of
 from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError
-from quorate.transactions.logs.kv import KvLog, KvWrites
+from quorate.transactions.kv_log import KvLog, KvWrites
 from quorate.transactions.participants.mariadb import MariaDBParticipant
 from quorate.transactions.participants.mysql import MySQLParticipant
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres import LOST, PostgresParticipant
-from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch, abort, apply, commit
+from quorate.transactions.protocol.commit import EnlistedBranch, abort, commit
 from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.enrollments import Enrollments
-from quorate.transactions.protocol.flow import Done, Failed, Flow, call, invoke, sleep, with_timeout
+from quorate.transactions.protocol.flow import Call, Done, Failed, Flow, call, invoke, sleep, with_timeout
 from quorate.transactions.protocol.incarnations import DOUBTFUL
 from quorate.transactions.protocol.participant import Branch
-from quorate.transactions.protocol.records import Decision
+from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
 from quorate.transactions.protocol.recovery import SweepReport, sweep
 from quorate.transactions.protocol.sweep_claims import claim_sweep
 
@@ -174,7 +174,7 @@ class CoordinatorProcess:
             yield from self._transact(stream, {}, PendingResult())
 
     def _process_inputs(self, inputs: dict[int, range]) -> PendingResult:
-        """Start a transaction of the consumer, which continues while an early acknowledgement is being applied."""
+        """Start a transaction of the consumer. An impatient consumer continues during the second phase."""
         outcome = PendingResult()
         self._spawn(self._transact(self.stream, inputs, outcome))
         return outcome
@@ -207,7 +207,7 @@ class CoordinatorProcess:
             world.with_write_set.add(gtid.text)
             write_set = KvWrites([], [put(f"ride/{gtid.text}", b"")])
         world.note(self.name, f"commit {gtid.text}")
-        yield from self._commit(gtid, branches, write_set, stream.chance(options["early"]), outcome)
+        yield from self._commit(gtid, branches, write_set, stream.chance(options["impatient"]), outcome)
         world.overdue += world.seconds() + self.skew > gtid.deadline
         for session in sessions:
             session.disconnect()
@@ -255,12 +255,12 @@ class CoordinatorProcess:
         gtid: gtids.Gtid,
         branches: list[EnlistedBranch],
         write_set: KvWrites | None,
-        early: bool,
+        impatient: bool,
         outcome: PendingResult,
     ) -> Flow[None]:
         world = self.world
         reported = "doubt"
-        ended: CommitResult | None = None
+        record: DecisionRecord | None = None
         # One of the application's own statements may have waited past the deadline.
         slept, due = self.slept, max(gtid.deadline, world.seconds() + self.skew)
         sessions: dict[str, Any] = {
@@ -269,7 +269,8 @@ class CoordinatorProcess:
             if enlisted.name != KAFKA
         }
         try:
-            ended = yield from commit(gtid, branches, self.log, self.name, write_set, early, self.enrollments)
+            flow = commit(gtid, branches, self.log, self.name, write_set, self.enrollments)
+            record = yield from (_resolving_at_decision(flow, outcome) if impatient else flow)
             reported = "committed"
         except AbortedError as error:
             reported = "aborted"
@@ -293,15 +294,9 @@ class CoordinatorProcess:
         world.reported[gtid.text] = reported
         world.probes[f"told {reported}"] += 1
         world.note(self.name, f"told {reported} {gtid.text}")
-        if ended is not None and not ended.applied:
-            outcome.resolve(Done(reported))
         try:
-            if ended is not None and ended.decided is not None:
-                if not ended.applied:
-                    yield from apply(ended.decided, ended.parts, self.log)
-                yield from invoke("log: amend", self.log, self.log.amend, [finished(ended.decided)])
-        except HeuristicOutcomeError as error:
-            self._heuristic(gtid.text, error.others)
+            if record is not None:
+                yield from invoke("log: amend", self.log, self.log.amend, [amended(record, done=True)])
         except QuorateError:
             world.probes["left to recovery"] += 1
         finally:
@@ -368,3 +363,25 @@ class CoordinatorProcess:
                     yield from operator.force(orphan, Decision.COMMIT if committed else Decision.ABORT, "see the data")
         self.reports.append(report)
         return report
+
+
+def _resolving_at_decision(flow: Flow[DecisionRecord | None], outcome: PendingResult) -> Flow[DecisionRecord | None]:
+    """Run a commit, and resolve ``outcome`` as soon as the log has stored COMMIT.
+
+    This models an asyncio consumer that stops waiting for its commit, which continues in the background.
+    """
+    result: Any = None
+    error: Exception | None = None
+    while True:
+        try:
+            step = flow.send(result) if error is None else flow.throw(error)
+        except StopIteration as end:
+            record: DecisionRecord | None = end.value
+            return record
+        try:
+            result, error = (yield step), None
+        except Exception as raised:
+            error = raised
+            continue
+        if isinstance(step, Call) and step.point == "log: decide" and result.decision is Decision.COMMIT:
+            outcome.resolve(Done("committed"))

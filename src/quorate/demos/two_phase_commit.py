@@ -17,7 +17,7 @@ from quorate.demos.mysql_ledger import MySqlServer, temporary_server
 from quorate.demos.narration import TIMEOUT, Demo, until_killed
 from quorate.testing import Cluster
 from quorate.transactions import AbortedError, Branch, Kv, MariaDB, MySQL, Participant, Postgres, VotedNoError
-from quorate.transactions.logs.kv import KvLog
+from quorate.transactions.kv_log import KvLog
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.sync import Coordinator
 

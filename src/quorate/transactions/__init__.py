@@ -19,8 +19,8 @@ participant's part of a global transaction.
     The framework integrations.
 ``protocol.commit``, ``protocol.recovery``
     The protocol. It is written as *flows* (``protocol.flow``): generators that leave their I/O to the ``executors``.
-``protocol.decision_log``, ``logs``
-    The interface of the decision log, and its implementations.
+``protocol.decision_log``, ``kv_log``
+    The interface of the decision log, and the replicated log in the key-value store.
 ``admin``
     The operations behind ``quorate txn``.
 """

@@ -33,15 +33,13 @@ from quorate.transactions.admin.operator import Operator
 from quorate.transactions.coordinator import BATCH_DELAY, BaseCoordinator, BaseTransaction
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
 from quorate.transactions.drivers.session import BranchOptions
-from quorate.transactions.engine import APPLYING_MAX, OPEN, early_of, finished
+from quorate.transactions.engine import OPEN
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.executors.aio import AsyncExecutor, discard_result
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.participants.znodes import AsyncZnodes
-from quorate.transactions.protocol.commit import CommitResult
-from quorate.transactions.protocol.records import DecisionRecord
+from quorate.transactions.participants.kv import AsyncKv
+from quorate.transactions.protocol.records import DecisionRecord, amended
 from quorate.transactions.protocol.recovery import SweepReport
-from quorate.transactions.write_set import AsyncKv
 
 if TYPE_CHECKING:
     from quorate.transactions.sqlalchemy.enlisted import EnlistedResources
@@ -76,7 +74,6 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
         self._sweeper: asyncio.Task[None] | None = None
         self._completed: list[DecisionRecord] = []
         self._amend_task: asyncio.Task[None] | None = None
-        self.applying = 0
 
     def forked(self) -> None:
         """Leave the event loop and the connections to the parent after a fork."""
@@ -133,28 +130,25 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
             closing = participant.close()
             if asyncio.iscoroutine(closing):
                 await closing
-        if self._owns_log:
-            await asyncio.to_thread(self.engine.log.close)
         if self._client is not None:
             await self._client.close()
 
     # ---- Transactions
 
-    def transaction(self, timeout: float | None = None, *, acknowledge: str | None = None) -> "Transaction":
+    def transaction(self, timeout: float | None = None) -> "Transaction":
         """Create a transaction, for use with ``async with``.
 
         Args:
             timeout: The time limit in seconds (0.001 to 86,400), counted from this call, or None for the coordinator's.
-            acknowledge: "applied" or "decided", or None for the coordinator's setting.
 
         Raises:
             UsageError: An argument is invalid.
         """
-        return Transaction(self, self.engine.new_gtid(timeout), early_of(self.engine, acknowledge))
+        return Transaction(self, self.engine.new_gtid(timeout))
 
     def begin(self, gtid: Gtid) -> "Transaction":
         """Return a new transaction with an id that was already given to SQLAlchemy."""
-        return Transaction(self, gtid, False)
+        return Transaction(self, gtid)
 
     def in_background(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
         """Run a coroutine in a task that ``close`` waits for."""
@@ -165,7 +159,7 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
 
     def mark_completed(self, record: DecisionRecord) -> None:
         """Queue a log update saying that all participants have applied the decision, so recovery can skip them."""
-        self._completed.append(finished(record))
+        self._completed.append(amended(record, done=True))
         if self._amend_task is None:
             self._amend_task = self.in_background(self._write_completed_soon())
 
@@ -255,17 +249,15 @@ class Transaction(BaseTransaction):
     Args:
         coordinator: The coordinator that created it.
         gtid: The global transaction id, which includes the deadline.
-        early: If true, a commit returns as soon as the decision is durable.
     """
 
     coordinator: Coordinator
 
-    def __init__(self, coordinator: Coordinator, gtid: Gtid, early: bool) -> None:
-        super().__init__(coordinator, gtid, early)
+    def __init__(self, coordinator: Coordinator, gtid: Gtid) -> None:
+        super().__init__(coordinator, gtid)
         self._calls = Calls()
         self._kv: AsyncKv | None = None
         self._enlisted: EnlistedResources | None = None
-        self._znodes: AsyncZnodes | None = None
         self._prepare_cancelled = False
         """True if the caller of ``prepare`` was cancelled.
 
@@ -391,19 +383,6 @@ class Transaction(BaseTransaction):
         if self._prepare_cancelled:
             await self._rollback()
 
-    @property
-    def znodes(self) -> "AsyncZnodes":
-        """The znodes of the ensemble that holds the decision log, as part of this transaction.
-
-        Raises:
-            UsageError: The decision log is not in ZooKeeper, or the transaction is not active.
-        """
-        self._txn.check_active()
-        if self._znodes is None:
-            self._znodes = AsyncZnodes(self._ensemble(), self.coordinator.executor, self._calls)
-            self._txn.write_set = self._znodes.write_set
-        return self._znodes
-
     async def _call_hooks(self) -> None:
         for hook in self._txn.due_hooks():
             try:
@@ -451,30 +430,9 @@ class Transaction(BaseTransaction):
 
     async def _commit(self) -> None:
         await self._check_awaited()
-        txn, executor = self._txn, self.coordinator.executor
         try:
-            ended: CommitResult = await executor.run(txn.commit())
-        except BaseException:
-            self._txn.return_sessions()
-            raise
-        self._release_if_applied(ended)
-        if ended.applied:
-            return
-        if self.coordinator.applying < APPLYING_MAX:
-            self.coordinator.in_background(self._apply(ended))
-        else:
-            # Backpressure: too many decisions are waiting to be applied, so this caller waits.
-            await self._apply(ended)
-
-    async def _apply(self, ended: CommitResult) -> None:
-        self.coordinator.applying += 1
-        try:
-            record = await self.coordinator.executor.run(self._txn.apply(ended))
-        except Exception:
-            self._log_apply_failure()
-            return
+            record = await self.coordinator.executor.run(self._txn.commit())
         finally:
-            self.coordinator.applying -= 1
             self._txn.return_sessions()
         if record is not None:
             self.coordinator.mark_completed(record)

@@ -4,11 +4,10 @@ Applications create a coordinator from it, and ``quorate txn`` uses it to manage
 
     [transactions]
     space = "shop"                               # the same for all coordinators that share these databases
-    decisions = "10.0.0.1:7002,10.0.0.2:7002"    # the key-value store, "zookeeper://host:2181,...", "./file",
-                                                 # or the name of a database among the participants, as "orders"
+    decisions = "10.0.0.1:7002,10.0.0.2:7002"    # the key-value store, or the name of a database among the
+                                                 # participants, as "orders"
     key = "coordinators.key"                     # for a store on other machines
     timeout = 5.0                                # the time limit of a transaction, in seconds
-    acknowledge = "applied"                      # or "decided"
     sweep_every = 10.0                           # seconds between recovery sweeps
     keep = 60.0                                  # seconds for which a finished decision is kept
 
@@ -62,12 +61,10 @@ from quorate.common.address import is_host_port
 from quorate.common.time_units import DAY, SECOND
 from quorate.common.toml import Table
 from quorate.errors import ConfigError, UsageError
-from quorate.transactions.drivers.zookeeper import SCHEME
 from quorate.transactions.gtid import TIMEOUT_MAX, check_name, check_space
 from quorate.transactions.protocol.participant import Participant
 from quorate.transactions.protocol.timings import RETENTION, SWEEP_INTERVAL
 
-ACKNOWLEDGE = ("applied", "decided")
 DURATION_MAX = 365 * DAY
 _LOGIN = re.compile(r"^(\w+://)?.*@", re.DOTALL)
 _SECRET_MAX = 65536
@@ -84,10 +81,9 @@ class Config:
 
     file: str
     space: str
-    decisions: str | Path
+    decisions: str
     specifications: Mapping[str, Callable[[], Participant]]
     timeout: float
-    acknowledge: str
     sweep_every: float
     keep: float
     key: str | Path
@@ -104,15 +100,6 @@ class Config:
                 raise ConfigError(str(error), self.file) from None
         return created
 
-    def check_log(self) -> None:
-        """Raise ConfigError if the log file is missing. A new log could recover nothing."""
-        if isinstance(self.decisions, Path) and not self.decisions.exists():
-            raise ConfigError(
-                f"transactions.decisions: there is no decision log at {self.decisions}; coordinators create it with "
-                "their first transaction",
-                self.file,
-            )
-
     def options(self, changed: Mapping[str, Any]) -> dict[str, Any]:
         """Return the coordinator's arguments, with those in ``changed`` overriding the file. Raises ConfigError."""
         participants = list(changed["participants"]) if "participants" in changed else self.participants()
@@ -122,7 +109,6 @@ class Config:
             "key": self.key,
             "space": self.space,
             "timeout": self.timeout,
-            "acknowledge": self.acknowledge,
             "sweep_every": self.sweep_every,
             "keep": self.keep,
             **changed,
@@ -145,7 +131,6 @@ def load(file: str | Path) -> Config:
         decisions=_decisions(general, top),
         specifications=_participants(top),
         timeout=general.seconds("timeout", 0.001, TIMEOUT_MAX / SECOND, 5.0),
-        acknowledge=general.one_of("acknowledge", ACKNOWLEDGE, "applied"),
         sweep_every=general.seconds("sweep_every", 0.1, DURATION_MAX / SECOND, SWEEP_INTERVAL / SECOND),
         keep=general.seconds("keep", 0.0, DURATION_MAX / SECOND, RETENTION / SECOND),
         key=_key(general),
@@ -171,7 +156,7 @@ def _key(table: Table) -> str | Path:
     return _resolve_path(table, table.text("key")) if table.has("key") else ""
 
 
-def _decisions(table: Table, top: Table) -> str | Path:
+def _decisions(table: Table, top: Table) -> str:
     text = table.text("decisions")
     if any(
         one.text("name") == text and one.text("kind") in ("postgres", "mariadb", "mysql")
@@ -179,16 +164,12 @@ def _decisions(table: Table, top: Table) -> str | Path:
         if one.has("name") and one.has("kind")
     ):
         return text
-    if text.startswith(SCHEME) or ("@" not in text and all(is_host_port(part) for part in text.split(","))):
+    if "@" not in text and all(is_host_port(part) for part in text.split(",")):
         return text
-    # A path needs an explicit prefix, so that an address without a port is not mistaken for a file name.
-    if text.startswith(("/", "./", "../")):
-        return _resolve_path(table, text)
     text = _LOGIN.sub(r"\1***@", text)
     raise ConfigError(
         f'{table.key("decisions")}: expected "host:port" or a comma-separated list of them, '
-        '"zookeeper://host:port", the name of a database participant, '
-        f'or the path of a file, which begins with / or ./, found {text!r}',
+        f"or the name of a database participant, found {text!r}",
         table.file,
     )  # fmt: skip
 

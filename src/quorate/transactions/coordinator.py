@@ -1,6 +1,5 @@
 """The parts of ``Coordinator`` and ``Transaction`` that are the same in ``aio`` and ``sync``."""
 
-import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -13,25 +12,17 @@ from quorate.errors import UsageError
 from quorate.runtime.process import fork
 from quorate.transactions import config
 from quorate.transactions.database_log.log import DatabaseLog
-from quorate.transactions.drivers.ensemble import Ensemble
-from quorate.transactions.drivers.zookeeper import SCHEME
 from quorate.transactions.engine import OPEN, Engine, TransactionState
 from quorate.transactions.executors.aio import AsyncExecutor, StepHook, no_hook
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.logs.kv import KvLog
-from quorate.transactions.logs.local import LocalLog
-from quorate.transactions.logs.zookeeper import ZooKeeperLog
+from quorate.transactions.kv_log import KvLog
 from quorate.transactions.participants.database import DatabaseParticipant
-from quorate.transactions.protocol.commit import CommitResult
 from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Flow, invoke
 from quorate.transactions.protocol.participant import Participant
 from quorate.transactions.protocol.records import DecisionRecord
 from quorate.transactions.protocol.timings import RETENTION, SWEEP_INTERVAL
-from quorate.transactions.write_set import log_for
-
-log = logging.getLogger("quorate.transactions")
 
 BATCH_DELAY = 100 * MILLISECOND
 """The time for which completed transactions are collected, so that one write to the log marks all of them."""
@@ -49,13 +40,12 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
 
     def __init__(
         self,
-        decisions: DatabaseParticipant[Any] | str | Path | DecisionLog,
+        decisions: DatabaseParticipant[Any] | str | DecisionLog,
         participants: Iterable[Any] = (),  # mypy infers list[object] for a list of different databases
         *,
         key: str | Path = "",
         space: str = "default",
         timeout: float = 5.0,
-        acknowledge: str = "applied",
         sweep_every: float | None = SWEEP_INTERVAL / SECOND,
         keep: float = RETENTION / SECOND,
         watch: StepHook = no_hook,
@@ -64,16 +54,13 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
 
         Args:
             decisions: The decision log: a ``Postgres``, ``MariaDB`` or ``MySQL`` participant, the "host:port" of
-                members of the key-value store, the address of a ZooKeeper ensemble
-                (``zookeeper://host:port,host:port/chroot``), the ``Path`` of a file, or a ``DecisionLog``.
+                members of the key-value store, or a ``DecisionLog``.
             participants: Every participant that a transaction may enlist. You need not repeat the participant that
                 holds the decision log. Recovery sweeps all of them.
             key: The path of the coordinators' key, if the decisions are in a store on another machine.
             space: The namespace of transaction ids. All coordinators that share these databases and this decision
                 log must use the same one.
             timeout: The default time limit of a transaction, in seconds.
-            acknowledge: With "applied", a commit returns when every participant has committed. With "decided", it
-                returns as soon as the decision is durable.
             sweep_every: The seconds between recovery sweeps, counted across all coordinators with the same
                 participants. None disables this coordinator's own sweeps.
             keep: How long the record of a finished transaction is kept, in seconds after the transaction's deadline.
@@ -82,7 +69,6 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
 
         Raises:
             UsageError: An argument is invalid.
-            StorageError: The file of the decision log cannot be opened.
         """
         self._client: ClientT | None = None
         decision_log: DecisionLog
@@ -90,27 +76,23 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
             decision_log = DatabaseLog(decisions, space)
         elif isinstance(decisions, Participant):
             raise UsageError(f"{decisions.name} cannot hold the decision log, expected PostgreSQL, MariaDB or MySQL")
-        elif isinstance(decisions, Path):
-            decision_log = LocalLog(decisions, space)
-        elif isinstance(decisions, str) and decisions.startswith(SCHEME):
-            decision_log = ZooKeeperLog(decisions, space)
         elif isinstance(decisions, str):
             self._client = self._client_class(decisions, key=key)
             decision_log = KvLog(self._client, space)
-        else:
+        elif hasattr(decisions, "decide"):
             decision_log = decisions
+        else:
+            raise UsageError(f'decisions is {decisions!r}, expected a database participant or "host:port" of the store')
         self.engine = Engine(
             decision_log,
             participants,
             space=space,
             timeout=timeout,
-            acknowledge=acknowledge,
             sweep_every=sweep_every,
             keep=keep,
             asynchronous=self._asynchronous,
         )
         self.executor: ExecutorT = self._executor_class(watch)
-        self._owns_log = decision_log is not decisions
         self._init_process_state()
         fork.register(self)
 
@@ -205,9 +187,9 @@ class BaseTransaction:
 
     coordinator: BaseCoordinator[Any, Any]
 
-    def __init__(self, coordinator: BaseCoordinator[Any, Any], gtid: Gtid, early: bool) -> None:
+    def __init__(self, coordinator: BaseCoordinator[Any, Any], gtid: Gtid) -> None:
         self.coordinator = coordinator
-        self._txn = TransactionState(coordinator.engine, gtid, early)
+        self._txn = TransactionState(coordinator.engine, gtid)
 
     @property
     def gtid(self) -> str:
@@ -240,20 +222,10 @@ class BaseTransaction:
     def _kv_client(self, kind: type[ClientT]) -> ClientT:
         """Return the client of the store that holds the decision log. Raises UsageError."""
         self._txn.check_active()
-        client = log_for("kv", KvLog, self.coordinator.engine.log).client
+        decisions = self.coordinator.engine.log
+        if not isinstance(decisions, KvLog):
+            raise UsageError("there is no tx.kv, because this coordinator's decision log is not in the key-value store")
+        client = decisions.client
         if not isinstance(client, kind):
             raise UsageError("the decision log's client and the coordinator must both be asyncio or both be blocking")
         return client
-
-    def _ensemble(self) -> Ensemble:
-        """Return the ensemble that holds the decision log. Raises UsageError."""
-        return log_for("znodes", ZooKeeperLog, self.coordinator.engine.log).ensemble
-
-    def _release_if_applied(self, ended: CommitResult) -> None:
-        if ended.applied:
-            self._txn.return_sessions()
-            if ended.decided is not None:
-                self.coordinator.mark_completed(ended.decided)
-
-    def _log_apply_failure(self) -> None:
-        log.exception("%s is committed, and was not applied", self.gtid, extra={"gtid": self.gtid})

@@ -38,14 +38,13 @@ from quorate.transactions.errors import (
 from quorate.transactions.instrumentation import observed
 from quorate.transactions.metrics import Metrics
 from quorate.transactions.participants.database import DatabaseParticipant
+from quorate.transactions.participants.kv import WriteSet
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.protocol.commit import (
-    CommitResult,
     EnlistedBranch,
     abort,
     abort_prepared,
     abort_transaction,
-    apply,
     commit,
     commit_prepared,
     prepare,
@@ -59,19 +58,15 @@ from quorate.transactions.protocol.recovery import SweepReport, sweep
 from quorate.transactions.protocol.sweep_claims import claim_sweep
 from quorate.transactions.protocol.timings import AHEAD_MAX, GRACE, QUERY_TIMEOUT
 from quorate.transactions.tracing import trace_of
-from quorate.transactions.write_set import WriteSet, ZnodeWriteSet
 
 log = logging.getLogger("quorate.transactions")
 
-ACKNOWLEDGE = ("applied", "decided")
 ACTIVE, COMMITTING, COMMITTED, ABORTED, IN_DOUBT = "active", "committing", "committed", "aborted", "in doubt"
 PREPARED = "prepared"
 OPEN = (ACTIVE, PREPARED)
 ENDED = (COMMITTED, ABORTED, IN_DOUBT)
 CHECK_TIMEOUT = 5 * SECOND
 """The time limit for checking the servers when a coordinator starts."""
-APPLYING_MAX = 16
-"""The maximum number of acknowledged transactions that are not applied yet. Each still holds its connections."""
 _Database = DatabaseParticipant[Any]
 
 
@@ -85,7 +80,6 @@ class Engine:
         *,
         space: str,
         timeout: float,
-        acknowledge: str,
         sweep_every: float | None,
         keep: float,
         asynchronous: bool,
@@ -94,7 +88,6 @@ class Engine:
         self.asynchronous = asynchronous
         self.space = gtids.check_space(space)
         self.timeout = timeout
-        self.early = _early(acknowledge)
         self.sweep_every = sweep_every
         self.keep = keep
         self.participants: dict[str, Participant] = {}
@@ -434,11 +427,10 @@ def log_warnings(database: _Database) -> None:
 class TransactionState:
     """The state of one transaction. ``write_set`` has its reads and writes in the store of the decision log."""
 
-    def __init__(self, engine: Engine, gtid: gtids.Gtid, early: bool) -> None:
+    def __init__(self, engine: Engine, gtid: gtids.Gtid) -> None:
         self.engine = engine
         self.gtid = gtid
         self._pid = engine.pid
-        self.early = early
         self.state = ACTIVE
         self.busy = False
         """True while a commit or rollback is using the sessions."""
@@ -449,10 +441,8 @@ class TransactionState:
         """The branches that voted yes, once the transaction is prepared."""
         self._borrowed: list[tuple[Pool, Session]] = []
         """The pooled connections that the transaction uses."""
-        self._lent: list[EnlistedBranch] = []
-        """The branches on the caller's own connections, which the caller gets back when the commit returns."""
-        self.write_set: WriteSet | ZnodeWriteSet | None = None
-        """The reads and writes of ``tx.kv`` or ``tx.znodes``, which commit with the decision, or None."""
+        self.write_set: WriteSet | None = None
+        """The reads and writes of ``tx.kv``, which commit with the decision, or None."""
         self._hooks: list[Callable[[], Any]] = []
         """The hooks of ``on_commit``."""
         self.cause: BaseException | None = None
@@ -596,7 +586,6 @@ class TransactionState:
 
     def _begin_on_lent(self, enlisted: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[Any]:
         yield from self._begin_on(enlisted, session, modes)
-        self._lent.append(enlisted)
         return session.connection
 
     def _begin_on(self, enlisted: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[None]:
@@ -672,36 +661,21 @@ class TransactionState:
             raise
         self.state = PREPARED
 
-    def _can_acknowledge_early(self) -> bool:
-        """Return True if the caller's connections can be given back after the decision, before the second phase."""
-        return not any(database_of(enlisted).bound_to_session for enlisted in self._lent)
-
-    def commit(self) -> Flow[CommitResult]:
-        """Commit, or run the second phase if prepared. The errors are those of ``protocol.commit.commit``."""
-        ended = yield from self._commit(self.early and self._can_acknowledge_early())
-        if not ended.applied:
-            yield from self._end_readers()
-            for enlisted in self._lent:
-                enlisted.participant.let_go(enlisted.branch)
-        return ended
-
-    def _commit(self, early: bool) -> Flow[CommitResult]:
+    def commit(self) -> Flow[DecisionRecord | None]:
+        """Commit, or run the second phase if prepared. The result and errors are those of ``protocol.commit``."""
         decisions, by = self.engine.log, self.engine.by
         was_prepared = self._leave_open(COMMITTING) == PREPARED
         started = time.perf_counter()
-        applying_later = False
         try:
             attached_writes = None if self.write_set is None else self.write_set.attached_writes()
             if was_prepared:
-                flow = commit_prepared(self.gtid, self.voted_yes, decisions, by, attached_writes, early)
+                flow = commit_prepared(self.gtid, self.voted_yes, decisions, by, attached_writes)
             else:
-                flow = commit(self.gtid, self.branches, decisions, by, attached_writes, early, self.engine.enrollments)
-            ended = yield from self._observed(flow)
-            if ended.applied:
-                yield from self._end_readers()
+                flow = commit(self.gtid, self.branches, decisions, by, attached_writes, self.engine.enrollments)
+            record = yield from self._observed(flow)
+            yield from self._end_readers()
             self._ended(COMMITTED, "committed", started, None, logging.DEBUG)
-            applying_later = not ended.applied
-            return ended
+            return record
         except AbortedError as error:
             self._ended(ABORTED, "aborted", started, error, logging.INFO)
             raise
@@ -716,8 +690,7 @@ class TransactionState:
             self._ended(IN_DOUBT, "in doubt", started, error, logging.WARNING)
             raise
         finally:
-            if not applying_later:
-                self.let_go()
+            self.let_go()
 
     def _observed(self, flow: Flow[Value]) -> Flow[Value]:
         flow = observed(flow, self.engine.metrics, self._trace)
@@ -761,27 +734,6 @@ class TransactionState:
                     "participants": [enlisted.name for enlisted in self.branches],
                 },
             )
-
-    def apply(self, ended: CommitResult) -> Flow[DecisionRecord | None]:
-        """Run the second phase after an early acknowledgement.
-
-        Return the record if all participants have applied it.
-        """
-        assert ended.decided is not None
-        try:
-            flow = apply(ended.decided, ended.parts, self.engine.log)
-            yield from self._observed(flow)
-            yield from self._end_readers()
-        except (NotYetAppliedError, HeuristicOutcomeError) as error:
-            level = logging.WARNING
-            if isinstance(error, HeuristicOutcomeError):
-                level = logging.ERROR
-                self.engine.metrics.heuristic(self.gtid.text, error.others)
-            log.log(level, "%s", error, extra={"gtid": self.gtid.text})
-            return None
-        finally:
-            self.let_go()
-        return ended.decided
 
     def rollback(self) -> Flow[None]:
         """Roll back. Raises HeuristicOutcomeError, and after ``prepare`` also InDoubtError or UsageError."""
@@ -843,29 +795,4 @@ def _unregistered_error(participant: object) -> UsageError:
     return UsageError(
         f"the participant {name!r} is not one of the coordinator's: recovery would not find its branches; give it to "
         "the Coordinator"
-    )
-
-
-def _early(acknowledge: str) -> bool:
-    if acknowledge not in ACKNOWLEDGE:
-        raise UsageError(f"acknowledge is {acknowledge!r}, expected one of {', '.join(ACKNOWLEDGE)}")
-    return acknowledge == "decided"
-
-
-def early_of(engine: Engine, acknowledge: str | None) -> bool:
-    return engine.early if acknowledge is None else _early(acknowledge)
-
-
-def finished(record: DecisionRecord) -> DecisionRecord:
-    """Return a copy of the record that says that all participants have applied the decision."""
-    return DecisionRecord(
-        record.gtid,
-        record.decision,
-        record.branches,
-        record.at,
-        record.by,
-        record.reason,
-        done=True,
-        heuristic=record.heuristic,
-        resolved=record.resolved,
     )

@@ -32,29 +32,22 @@ from quorate.transactions.admin.operator import Operator
 from quorate.transactions.coordinator import BATCH_DELAY, BaseCoordinator, BaseTransaction
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
 from quorate.transactions.drivers.session import DEFAULT_OPTIONS, BranchOptions, Session
-from quorate.transactions.engine import (
-    APPLYING_MAX,
-    COMMITTED,
-    ENDED,
-    database_of,
-    early_of,
-    finished,
-)
+from quorate.transactions.engine import COMMITTED, ENDED, database_of
 from quorate.transactions.errors import AbortedError
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.participants.znodes import Znodes
-from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch
-from quorate.transactions.protocol.records import DecisionRecord
+from quorate.transactions.participants.kv import SyncKv
+from quorate.transactions.protocol.commit import EnlistedBranch
+from quorate.transactions.protocol.records import DecisionRecord, amended
 from quorate.transactions.protocol.recovery import SweepReport
-from quorate.transactions.write_set import SyncKv
 
 if TYPE_CHECKING:
     from quorate.transactions.django import AtomicBlock
     from quorate.transactions.sqlalchemy.enlisted import EnlistedResources
 
 log = logging.getLogger("quorate.transactions")
-_THREADS = 16
+_THREADS = 64
+"""The maximum number of blocking calls to participants and the log that run in parallel."""
 
 
 class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
@@ -82,21 +75,15 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
     _sweeping = False
 
     def _init_process_state(self) -> None:
-        """Create the thread pools. Their threads start on demand."""
-        # Add threads for the background commits, so that new transactions need not wait for them. Each background
-        # commit can occupy one thread per participant.
-        threads = _THREADS + APPLYING_MAX * len(self.engine.participants)
-        self.threads = self.executor.threads = ThreadPoolExecutor(threads, "quorate-transactions")
-        self._appliers = ThreadPoolExecutor(APPLYING_MAX, "quorate-transactions-later")
-        """Runs the background commits. It is a separate pool, because they wait for jobs in ``threads``."""
+        """Create the thread pool. Its threads start on demand."""
+        self.threads = self.executor.threads = ThreadPoolExecutor(_THREADS, "quorate-transactions")
         self._completed: list[DecisionRecord] = []
-        self._applying = 0
         self._work_to_do = threading.Condition()
         self._helper: threading.Thread | None = None
 
     def forked(self) -> None:
         """Leave the threads and the connections to the parent after a fork."""
-        fork.leave_to_parent((self.threads, self._appliers))
+        fork.leave_to_parent(self.threads)
         self.engine.forked()
         self._init_process_state()
 
@@ -127,7 +114,7 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
             self._wake_helper()
 
     def close(self) -> None:
-        """Stop the sweeps, wait for background commits, and close all connections."""
+        """Stop the sweeps and close all connections."""
         with self._work_to_do:
             if self._closing:
                 return
@@ -135,26 +122,22 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
             self._work_to_do.notify()
         if self._helper is not None:
             self._helper.join()
-        self._appliers.shutdown()
         self.executor.run(self.engine.release())
         self.threads.shutdown()
         for pool in self.engine.pools.values():
             pool.close()
         for participant in self.engine.participants.values():
             participant.close()
-        if self._owns_log:
-            self.engine.log.close()
         if self._client is not None:
             self._client.close()
 
     # ---- Transactions
 
-    def transaction(self, timeout: float | None = None, *, acknowledge: str | None = None) -> "Transaction":
+    def transaction(self, timeout: float | None = None) -> "Transaction":
         """Create a transaction, for use with ``with``.
 
         Args:
             timeout: The time limit in seconds (0.001 to 86,400), or None for the coordinator's. It starts now.
-            acknowledge: "applied" or "decided", or None for the coordinator's setting.
 
         Raises:
             UsageError: An argument is invalid.
@@ -162,37 +145,18 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
         if self._sweeping and self._helper is None:
             # This is a forked child, which has no background thread yet.
             self.start()
-        return Transaction(self, self.engine.new_gtid(timeout), early_of(self.engine, acknowledge))
+        return Transaction(self, self.engine.new_gtid(timeout))
 
     def begin(self, gtid: Gtid) -> "Transaction":
         """Return a new transaction with an id that was already given to SQLAlchemy."""
-        return Transaction(self, gtid, False)
+        return Transaction(self, gtid)
 
     def mark_completed(self, record: DecisionRecord) -> None:
         """Record in the background that all participants have applied the decision, so recovery need not check them."""
         with self._work_to_do:
-            self._completed.append(finished(record))
+            self._completed.append(amended(record, done=True))
             if len(self._completed) == 1:
                 self._wake_helper()
-
-    def later(self, work: Callable[[], None]) -> bool:
-        """Run a function in a background thread.
-
-        Return False if too many are running, or the coordinator is closing.
-        """
-        with self._work_to_do:
-            if self._closing or self._applying >= APPLYING_MAX:
-                return False
-            self._applying += 1
-            self._appliers.submit(self._do, work)
-            return True
-
-    def _do(self, work: Callable[[], None]) -> None:
-        try:
-            work()
-        finally:
-            with self._work_to_do:
-                self._applying -= 1
 
     # ---- The background thread
 
@@ -285,20 +249,18 @@ class Transaction(BaseTransaction):
     Args:
         coordinator: The coordinator that created it.
         gtid: The global transaction id, which includes the deadline.
-        early: If true, a commit returns as soon as the decision is durable.
     """
 
     coordinator: Coordinator
 
-    def __init__(self, coordinator: Coordinator, gtid: Gtid, early: bool) -> None:
-        super().__init__(coordinator, gtid, early)
+    def __init__(self, coordinator: Coordinator, gtid: Gtid) -> None:
+        super().__init__(coordinator, gtid)
         self._kv: SyncKv | None = None
         self._enlisted: EnlistedResources | None = None
         self._blocks: list[AtomicBlock] = []
         """The atomic blocks of enlisted Django connections."""
         self._thread: int | None = None
         """The thread that entered this transaction with ``with``, or else the one that enlisted Django connections."""
-        self._znodes: Znodes | None = None
 
     def __enter__(self) -> "Transaction":
         self._thread = self._thread or threading.get_ident()
@@ -385,19 +347,6 @@ class Transaction(BaseTransaction):
             self._txn.write_set = self._kv.write_set
         return self._kv
 
-    @property
-    def znodes(self) -> "Znodes":
-        """Transactional access to the znodes of the ensemble that holds the decision log.
-
-        Raises:
-            UsageError: The decision log is not in ZooKeeper, or the transaction is not active.
-        """
-        self._txn.check_active()
-        if self._znodes is None:
-            self._znodes = Znodes(self._ensemble(), self.coordinator.executor)
-            self._txn.write_set = self._znodes.write_set
-        return self._znodes
-
     def _conclude(self) -> None:
         """Hand Django's connections back and run the hooks.
 
@@ -447,14 +396,11 @@ class Transaction(BaseTransaction):
     def end_by_commit(self) -> None:
         """Commit without going through SQLAlchemy."""
         try:
-            ended = self.coordinator.executor.run(self._txn.commit())
-        except BaseException:
+            record = self.coordinator.executor.run(self._txn.commit())
+        finally:
             self._txn.return_sessions()
-            raise
-        self._release_if_applied(ended)
-        if not ended.applied and not self.coordinator.later(lambda: self._apply(ended)):
-            # Backpressure: too many decisions are waiting to be applied, so this caller waits.
-            self._apply(ended)
+        if record is not None:
+            self.coordinator.mark_completed(record)
 
     def prepare(self) -> None:
         """Run only the first phase. Afterwards the transaction can only be committed or rolled back.
@@ -467,18 +413,6 @@ class Transaction(BaseTransaction):
         except BaseException:
             self._txn.return_sessions()
             raise
-
-    def _apply(self, ended: CommitResult) -> None:
-        """Send the decision to the participants. Unreachable ones are left to recovery."""
-        try:
-            record = self.coordinator.executor.run(self._txn.apply(ended))
-        except Exception:
-            self._log_apply_failure()
-            return
-        finally:
-            self._txn.return_sessions()
-        if record is not None:
-            self.coordinator.mark_completed(record)
 
     def rollback(self) -> None:
         """Roll back all branches.

@@ -1,10 +1,11 @@
-"""Fixtures that provide real PostgreSQL and MariaDB servers with bank accounts."""
+"""Fixtures that provide real PostgreSQL and MariaDB servers with bank accounts, and decision logs."""
 
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from tests.libraries.support.bank import Bank
+from tests.libraries.unit.transactions.memory import MemoryLog
+from tests.support.clusters import running_cluster
 from tests.support.databases import ON_MYSQL, Postgres, XaServer, why_no_mariadb, why_no_postgres, xa_server
 
 only_mariadb = pytest.mark.skipif(
@@ -36,5 +37,13 @@ def bank(servers: tuple[Postgres, XaServer], request: pytest.FixtureRequest) -> 
 
 
 @pytest.fixture
-def decisions(tmp_path: Path) -> Path:
-    return tmp_path / "decisions"
+def decisions() -> MemoryLog:
+    """Return an empty decision log, for the coordinators of one process."""
+    return MemoryLog()
+
+
+@pytest.fixture
+def log_store() -> Iterator[str]:
+    """Yield the address of an empty key-value store, for a decision log that processes or configuration files share."""
+    with running_cluster(kv=1) as running:
+        yield running.kv.hosts

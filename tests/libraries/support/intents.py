@@ -11,7 +11,7 @@ from quorate.servers.kv.protocol.lock_wait import LockWait
 from quorate.transactions import gtid as gtids
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.logs.kv import KvLog
+from quorate.transactions.kv_log import KvLog
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 SPACE = "test"

@@ -1,27 +1,27 @@
 """A pytest plugin that binds the engines of SQLAlchemy's test suite to a Quorate coordinator.
 
 It also enables the recovery tests that SQLAlchemy skips on MariaDB. Load it into a separate pytest process with
-``-p tests.libraries.support.sqlalchemy_suite``. QUORATE_DECISIONS names the decision log file; if it is unset, the
+``-p tests.libraries.support.sqlalchemy_suite``. Unless QUORATE_BIND is set, the
 engines stay unbound, for comparison. Each engine is its own participant, because the suite has several engines for one
 database.
 """
 
 import os
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-_DECISIONS = os.environ.get("QUORATE_DECISIONS")
 _bound: list[str] = []
 
 
-def _coordinator(is_async: bool, path: Path) -> Any:
+def _coordinator(is_async: bool) -> Any:
+    from tests.libraries.unit.transactions.memory import MemoryLog
+
     from quorate import transactions
     from quorate.transactions import sync
 
     kind = transactions.Coordinator if is_async else sync.Coordinator
-    return kind(path, sweep_every=None, timeout=60.0)
+    return kind(MemoryLog(), sweep_every=None, timeout=60.0)
 
 
 def _participant(name: str, engine: Any) -> Any:
@@ -37,7 +37,7 @@ def _participant(name: str, engine: Any) -> Any:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    if _DECISIONS is None:
+    if "QUORATE_BIND" not in os.environ:
         return
     from sqlalchemy.testing import provision
 
@@ -49,7 +49,7 @@ def pytest_configure(config: pytest.Config) -> None:
         blocking = getattr(engine, "sync_engine", engine)
         is_async = blocking.dialect.is_async
         if is_async not in coordinators:
-            coordinators[is_async] = _coordinator(is_async, Path(f"{_DECISIONS}.{is_async}"))
+            coordinators[is_async] = _coordinator(is_async)
         coordinator = coordinators[is_async]
         participant = _participant(f"engine{len(_bound)}", blocking)
         coordinator.engine.register(participant)

@@ -25,7 +25,7 @@ from tests.support.mutants.runner import Result, Runner
 SAFETY_CODE = """
     servers/consensus
     servers/kafka/replication servers/kafka/log servers/kafka/coordinator
-    transactions/protocol transactions/logs transactions/database_log
+    transactions/protocol transactions/kv_log.py transactions/database_log
     servers/sentinel/monitor
     servers/registry/state
     servers/consul/acl servers/consul/endpoints/acl servers/consul/agent/token_cache.py servers/consul/agent/tokens.py

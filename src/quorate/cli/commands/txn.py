@@ -21,18 +21,16 @@ import logging
 import os
 import socket
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from pathlib import Path
 
 from quorate.cli import logs, output, running_cluster, tls, txn_format
 from quorate.common.address import is_host_port, split_host_port
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.runtime.disk.secret_files import warn_of_passwords
-from quorate.transactions.admin.doctor.report import ERROR, WARNING, Finding
+from quorate.transactions.admin.doctor.report import ERROR, WARNING
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.admin.survey import survey
 from quorate.transactions.config import Config, load
@@ -104,7 +102,6 @@ def run(arguments: argparse.Namespace) -> int:
     config = load(arguments.config)
     if arguments.action == "doctor":
         return _doctor(config, arguments)
-    config.check_log()
     if arguments.action == "serve":
         return _serve(config, arguments)
     # Silence recovery's log, because the command's output already contains the same information.
@@ -225,17 +222,9 @@ def needs_operator(report: SweepReport, now: float) -> bool:
 
 def _doctor(config: Config, arguments: argparse.Namespace) -> int:
     logging.getLogger("quorate").addHandler(logging.NullHandler())
-    is_new = isinstance(config.decisions, Path) and not config.decisions.exists()
-    with tempfile.TemporaryDirectory() as folder:
-        # If the decision log does not exist yet, use a temporary one. The applications must create the real file, so
-        # that their user owns it.
-        options = config.options({"decisions": Path(folder, "decisions")} if is_new else {})
-        # The coordinator is not started, because starting it would fail at the first misconfigured participant.
-        with closing(Coordinator(**options)) as coordinator:
-            diagnosis = coordinator.doctor()
-    if is_new:
-        message = f"{config.decisions} does not exist; that is right only before the first program has run"
-        diagnosis.checkups[-1].findings[0] = Finding("setup", WARNING, message)
+    # The coordinator is not started, because starting it would fail at the first misconfigured participant.
+    with closing(Coordinator(**config.options({}))) as coordinator:
+        diagnosis = coordinator.doctor()
     if arguments.json:
         output.print_json({"level": diagnosis.level, **dataclasses.asdict(diagnosis)})
     else:

@@ -34,12 +34,7 @@ def _branch(intent: PreparedIntent) -> StoreBranch:
 
 
 def survey_of(config: Config) -> Survey:
-    """Query the decision log and all participants of a configuration. This blocks, as the databases' drivers do.
-
-    Raises:
-        ConfigError: The decision log's file is missing.
-    """
-    config.check_log()
+    """Query the decision log and all participants of a configuration. This blocks, as the databases' drivers do."""
     with Coordinator(**config.options({"sweep_every": None})) as coordinator:
         engine = coordinator.engine
         found: Survey = coordinator.executor.run(survey(engine.participants, engine.log, engine.space))

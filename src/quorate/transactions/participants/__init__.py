@@ -1,1 +1,1 @@
-"""The participants that ship with Quorate: PostgreSQL, MariaDB, MySQL, Kafka, the key-value store and ZooKeeper."""
+"""The participants that ship with Quorate: PostgreSQL, MariaDB, MySQL, Kafka and the key-value store."""

@@ -46,8 +46,6 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
     """The SQL query that ``identity`` runs."""
     tells_time: str
     """The SQL query that ``clock`` runs."""
-    bound_to_session = False
-    """True if a prepared branch can be ended only on its own connection, or after that connection is closed."""
     unknown_for_now = False
     """True if an UNKNOWN outcome is temporary: it resolves when a connection ends or the server restarts."""
     max_open = 0

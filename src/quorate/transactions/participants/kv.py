@@ -18,18 +18,19 @@ from typing import Any
 from quorate.clients.kv.aio import Client as AsyncClient
 from quorate.clients.kv.coordinator import AsyncCoordinatorClient
 from quorate.clients.kv.errors import ConflictError, LockedError, RequestRejectedError
-from quorate.clients.kv.records import PreparedIntent
+from quorate.clients.kv.records import Item, PreparedIntent, delete, key_bytes, modified_at, put, version_is
 from quorate.clients.kv.sync import Client
+from quorate.common.awaiting import Calls, must_await
 from quorate.common.time_units import MINUTE, SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.servers.kv.protocol import commands
+from quorate.servers.kv.protocol.commands import Condition, Write
 from quorate.transactions.errors import ConnectionBrokenError, UnknownBranchError, VotedNoError
 from quorate.transactions.gtid import check_name, parse
-from quorate.transactions.logs.kv import Arguments
+from quorate.transactions.kv_log import Arguments, KvWrites
 from quorate.transactions.protocol.flow import Flow, call, now
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
 from quorate.transactions.protocol.timings import QUERY_TIMEOUT, STORE_TIMEOUT_MIN
-from quorate.transactions.write_set import AsyncKv, SyncKv, WriteSet
 
 _TIDY_INTERVAL = 1 * MINUTE
 """The minimum interval between two cleanups. The store deletes outcomes in steps of one minute."""
@@ -39,6 +40,109 @@ _OUTCOMES = {
     commands.ABORTED: Outcome.ABORTED,
     commands.PREPARED: Outcome.PREPARED,
 }
+
+
+class WriteSet:
+    """The key reads and writes that commit with a transaction, in a branch or with the decision."""
+
+    def __init__(self) -> None:
+        self._conditions: dict[tuple[str, bytes], Condition] = {}
+        self._writes: dict[bytes, Write] = {}
+
+    def saw(self, key: str | bytes, item: Item | None) -> None:
+        """Record a read. Only the first read of a key is validated."""
+        self._conditions.setdefault(("read", key_bytes(key)), modified_at(key, 0 if item is None else item.modified))
+
+    def put(self, key: str | bytes, value: bytes, version: int | None) -> None:
+        self._expect(key, version)
+        self._writes[key_bytes(key)] = put(key, value)
+
+    def delete(self, key: str | bytes, version: int | None) -> None:
+        self._expect(key, version)
+        self._writes[key_bytes(key)] = delete(key)
+
+    def _expect(self, key: str | bytes, version: int | None) -> None:
+        if version is not None:
+            self._conditions["write", key_bytes(key)] = version_is(key, version)
+
+    def conditions(self) -> Sequence[Condition]:
+        return list(self._conditions.values())
+
+    def writes(self) -> Sequence[Write]:
+        return list(self._writes.values())
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._conditions and not self._writes
+
+    def attached_writes(self) -> KvWrites | None:
+        """Return the conditions and writes to attach to the decision, or None if nothing was read or written."""
+        return None if self.is_empty else KvWrites(self.conditions(), self.writes())
+
+
+class AsyncKv:
+    """The keys of an asyncio transaction (``tx.kv``).
+
+    Reads are linearizable, and validated at the commit: the transaction aborts if a key that it read has changed.
+    Writes are applied at the commit, and the transaction's own reads do not see them.
+    """
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._calls = Calls()
+        """The calls that must be awaited. A transaction replaces this with its own ``Calls`` object."""
+        self.write_set = WriteSet()
+        self._client = client
+
+    @must_await("kv")
+    async def get(self, key: str | bytes) -> bytes | None:
+        """Return a key's value, or None if it does not exist.
+
+        Raises:
+            quorate.clients.kv.KvError: The read failed.
+            UsageError: The key is empty or too long.
+        """
+        item = await self._client.get(key)
+        self.write_set.saw(key, item)
+        return None if item is None else item.value
+
+    def put(self, key: str | bytes, value: bytes, *, version: int | None = None) -> None:
+        """Set a key at the commit.
+
+        Args:
+            key: The key, 1 to 4,096 bytes. Text is encoded as UTF-8.
+            value: The value, at most 1 MiB.
+            version: If given, the transaction aborts unless the key has this version. 0 means that it must not exist.
+
+        Raises:
+            UsageError: The key or the value has an invalid size.
+        """
+        self.write_set.put(key, value, version)
+
+    def delete(self, key: str | bytes, *, version: int | None = None) -> None:
+        """Delete a key at the commit. ``version`` and the errors are those of ``put``."""
+        self.write_set.delete(key, version)
+
+
+class SyncKv:
+    """The keys of a blocking transaction (``tx.kv``). See ``AsyncKv``."""
+
+    def __init__(self, client: Client) -> None:
+        self.write_set = WriteSet()
+        self._client = client
+
+    def get(self, key: str | bytes) -> bytes | None:
+        """Return a key's value, or None if it does not exist. See ``AsyncKv.get``."""
+        item = self._client.get(key)
+        self.write_set.saw(key, item)
+        return None if item is None else item.value
+
+    def put(self, key: str | bytes, value: bytes, *, version: int | None = None) -> None:
+        """Set a key at the commit. See ``AsyncKv.put``."""
+        self.write_set.put(key, value, version)
+
+    def delete(self, key: str | bytes, *, version: int | None = None) -> None:
+        """Delete a key at the commit. See ``AsyncKv.delete``."""
+        self.write_set.delete(key, version)
 
 
 class _BranchState:

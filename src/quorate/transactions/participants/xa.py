@@ -122,7 +122,6 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     # server.
     identifies = "SELECT CONCAT_WS(' ', @@hostname, @@port, @@socket, @@datadir, @@pid_file, DATABASE())"
     tells_time = "SELECT UNIX_TIMESTAMP()"
-    bound_to_session = True
     unknown_for_now = True
     decisions = ""
     """The qualified name of the table of decisions, if this participant holds the log."""

@@ -82,30 +82,14 @@ class EnlistedBranch:
         return self.branch.participant
 
 
-class CommitResult:
-    """The result of a commit.
-
-    Attributes:
-        decided: The decision record, or None if the transaction needed none.
-        parts: The branches that the decision applies to.
-        applied: True if all of them have committed.
-    """
-
-    def __init__(self, decided: DecisionRecord | None, parts: Sequence[EnlistedBranch], applied: bool) -> None:
-        self.decided = decided
-        self.parts = list(parts)
-        self.applied = applied
-
-
 def commit(
     gtid: Gtid,
     parts: Sequence[EnlistedBranch],
     log: DecisionLog,
     by: str,
     attached_writes: Any = None,
-    early: bool = False,
     enrollments: Enrollments | None = None,
-) -> Flow[CommitResult]:
+) -> Flow[DecisionRecord | None]:
     """Commit a transaction.
 
     Args:
@@ -114,8 +98,10 @@ def commit(
         log: The decision log.
         by: The coordinator's name, for the record.
         attached_writes: Writes to the log's own store that commit with the decision, or None.
-        early: If true, return at the decision. The caller must then ``apply`` it.
         enrollments: The coordinator's enrollments. They are needed if the id has one.
+
+    Returns:
+        The decision record, which every branch has applied, or None if the transaction needed none.
 
     Raises:
         AbortedError: The transaction is rolled back.
@@ -124,12 +110,12 @@ def commit(
         HeuristicOutcomeError: A branch was ended against the decision.
     """
     if not parts and attached_writes is None:
-        return CommitResult(None, [], True)
+        return None
     if attached_writes is None and len(parts) == 1 and (yield from _can_decide(gtid, parts[0])):
         yield from _one_phase(gtid, parts[0], log, by)
-        return CommitResult(None, parts, True)
+        return None
     voted_yes = yield from prepare(gtid, parts, log, by, enrollments)
-    return (yield from commit_prepared(gtid, voted_yes, log, by, attached_writes, early))
+    return (yield from commit_prepared(gtid, voted_yes, log, by, attached_writes))
 
 
 def commit_prepared(
@@ -138,11 +124,10 @@ def commit_prepared(
     log: DecisionLog,
     by: str,
     attached_writes: Any = None,
-    early: bool = False,
-) -> Flow[CommitResult]:
-    """Run the second phase on the branches that ``prepare`` returned. The errors are those of ``commit``."""
+) -> Flow[DecisionRecord | None]:
+    """Run the second phase on the branches that ``prepare`` returned. The result and errors are those of ``commit``."""
     if not voted_yes and attached_writes is None:
-        return CommitResult(None, [], True)
+        return None
     last, prepared = _split_last(voted_yes, log)
     time = yield from now()
     until = max(gtid.deadline, time) + DECISION_TIMEOUT / SECOND
@@ -153,7 +138,7 @@ def commit_prepared(
             raise AbortedError(gtid.text, message)
     elif last and not prepared:
         yield from _one_phase(gtid, last[0], log, by)
-        return CommitResult(None, last, True)
+        return None
     else:
         record = DecisionRecord(gtid, Decision.COMMIT, [part.branch for part in prepared], time, by)
         try:
@@ -169,10 +154,8 @@ def commit_prepared(
             yield from _apply_abort(stored, voted_yes, log, by)
             raise AbortedError(gtid.text, f"aborted by {stored.by}: {stored.reason}")
     yield from _check_own_commit(stored, last, attached_writes, log, by)
-    if early:
-        return CommitResult(stored, prepared, False)
     yield from apply(stored, prepared, log)
-    return CommitResult(stored, prepared, True)
+    return stored
 
 
 def abort_prepared(

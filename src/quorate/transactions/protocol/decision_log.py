@@ -24,7 +24,7 @@ from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 TOO_LATE = "its time was up long ago, and its record is forgotten"
 REGISTER_BYTES_MAX = 900_000
-"""The size limit of a register's value. It fits in one ZooKeeper request and in one value of the key-value store."""
+"""The size limit of a register's value. It fits in one value of the key-value store."""
 PAGE = 1000
 """The number of settled records that a caller who needs many reads at once."""
 _REGISTER_NAME = re.compile(r"[a-z0-9]{1,32}\Z")
@@ -113,8 +113,6 @@ class DecisionLog(Protocol):
             UsageError: The name is not 1 to 32 of a-z and 0-9, or the value is too large. Nothing is written.
             QuorateError: The write may have been applied, or may still be.
         """
-
-    def close(self) -> Any: ...
 
 
 def all_records(log: DecisionLog) -> Flow[list[DecisionRecord]]:

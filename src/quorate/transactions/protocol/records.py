@@ -1,6 +1,6 @@
 """The decision record of a transaction, which is written once by compare-and-set.
 
-It is versioned JSON, so that the log's own tools can read it (``zkCli.sh get``, ``quorate kv get``). See
+It is versioned JSON, so that the log's own tools can read it (``psql``, ``quorate kv get``). See
 docs/internals/formats.md.
 """
 
@@ -187,11 +187,6 @@ def unpack(data: bytes) -> DecisionRecord:
         )
     except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError) as error:
         raise RemoteProtocolError(f"invalid decision record: {error!r} in {data[:200]!r}") from None
-
-
-def is_settled(data: bytes) -> bool:
-    """Return ``settled`` of a record that ``pack`` has encoded, without decoding it. Strings escape their quotes."""
-    return b'"done":true' in data and (b'"heuristic":{' not in data or b'"resolved":{' in data)
 
 
 def _resolution(found: Any) -> Resolution | None:

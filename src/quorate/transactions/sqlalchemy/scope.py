@@ -196,8 +196,6 @@ class TransactionScope:
         """The reason why the transaction can no longer commit, or ""."""
         self.deferred_error: Exception | None = None
         """An error of a committed transaction, which is raised after SQLAlchemy has seen the commit."""
-        # No early acknowledgement, because the connection returns to its pool when the commit returns.
-        transaction._txn.early = False
 
     @property
     def state(self) -> str:

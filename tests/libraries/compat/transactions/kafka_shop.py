@@ -21,7 +21,8 @@ _names = count()
 class Shop:
     """The servers, and a new table and a new topic, which are both called ``name``."""
 
-    def __init__(self, postgres: databases.Postgres, cluster: Cluster, folder: Path) -> None:
+    def __init__(self, postgres: databases.Postgres, cluster: Cluster, folder: Path, decisions: str) -> None:
+        self.decisions = decisions
         self.postgres = postgres
         self.cluster = cluster
         self.name = f"shop{next(_names)}"
@@ -35,7 +36,7 @@ class Shop:
             f"""
             [transactions]
             space = "{self.name}"
-            decisions = "./decisions"
+            decisions = "{self.decisions}"
             timeout = {TIMEOUT_S}
 
             [[participants]]
@@ -106,8 +107,8 @@ def broker(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 
 @pytest.fixture
-def shop(servers: tuple[databases.Postgres, Any], broker: Cluster, tmp_path: Path) -> Iterator[Shop]:
-    made = Shop(servers[0], broker, tmp_path)
+def shop(servers: tuple[databases.Postgres, Any], broker: Cluster, tmp_path: Path, log_store: str) -> Iterator[Shop]:
+    made = Shop(servers[0], broker, tmp_path, log_store)
     yield made
     assert made.sql("select gid from pg_prepared_xacts") == []
     made.sql(f"drop table {made.name}")

@@ -8,7 +8,6 @@ import os
 import threading
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any, cast
 
 import psycopg
@@ -17,6 +16,7 @@ import pytest
 from tests.libraries.support.bank import ACCOUNTS, START, TRANSACTION_TIMEOUT, Bank, until
 from tests.libraries.support.bank_fixtures import only_mariadb
 from tests.libraries.support.decisions import stored_records
+from tests.libraries.unit.transactions.memory import MemoryLog
 
 from quorate.transactions import AbortedError, Outcome
 from quorate.transactions.errors import ConnectionBrokenError
@@ -72,7 +72,7 @@ def test_postgres_acknowledges_a_prepare_that_it_rolled_back(bank: Bank) -> None
             connection.tpc_commit()
 
 
-def test_failed_transaction_votes_no(bank: Bank, decisions: Path) -> None:
+def test_failed_transaction_votes_no(bank: Bank, decisions: MemoryLog) -> None:
     def fails(tx: Transaction) -> None:
         pg, _ = transfer(tx)
         with contextlib.suppress(psycopg.Error):
@@ -83,7 +83,7 @@ def test_failed_transaction_votes_no(bank: Bank, decisions: Path) -> None:
     bank.check(moved=0)
 
 
-def test_vote_is_read_from_the_command_tag(bank: Bank, decisions: Path) -> None:
+def test_vote_is_read_from_the_command_tag(bank: Bank, decisions: MemoryLog) -> None:
     """The transaction fails between the last state check and the prepare. Only the command tag shows the failure."""
 
     def fails_late(tx: Transaction) -> None:
@@ -108,7 +108,7 @@ def test_vote_is_read_from_the_command_tag(bank: Bank, decisions: Path) -> None:
 # ---- 2 and 3: MariaDB acknowledges a commit and loses it; XAER_NOTA
 
 
-def test_mariadb_commit_during_owner_disconnect_is_not_lost(bank: Bank, decisions: Path) -> None:
+def test_mariadb_commit_during_owner_disconnect_is_not_lost(bank: Bank, decisions: MemoryLog) -> None:
     """Recovery commits branches as fast as it can while their connections close. None is lost or left prepared.
 
     The pitfall (6 of 1,200 commits lost when XA COMMIT is simply retried) is too rare to show here.
@@ -220,7 +220,7 @@ def test_recovery_looks_up_many_owners_in_one_query(bank: Bank, monkeypatch: pyt
     "lost", ["orders: commit prepared", "stock: xa commit", "orders: prepare transaction", "stock: prepare"]
 )
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_lost_response_does_not_break_atomicity(bank: Bank, decisions: Path, lost: str, when: str) -> None:
+def test_lost_response_does_not_break_atomicity(bank: Bank, decisions: MemoryLog, lost: str, when: str) -> None:
     """The connection breaks just before the server receives the statement, or just after it executes it."""
     broken: list[str] = []
     tx: Transaction
@@ -252,7 +252,7 @@ def test_lost_response_does_not_break_atomicity(bank: Bank, decisions: Path, los
 # ---- 7: when the prepare can be skipped
 
 
-def test_branch_without_writes_is_still_prepared(bank: Bank, decisions: Path) -> None:
+def test_branch_without_writes_is_still_prepared(bank: Bank, decisions: MemoryLog) -> None:
     """The branch has no transaction ID, but PostgreSQL does not show whether it has remote effects or needed locks."""
     with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         with coordinator.transaction() as tx:
@@ -266,7 +266,7 @@ def test_branch_without_writes_is_still_prepared(bank: Bank, decisions: Path) ->
     bank.check(moved=0)
 
 
-def test_single_writer_needs_no_decision(bank: Bank, decisions: Path) -> None:
+def test_single_writer_needs_no_decision(bank: Bank, decisions: MemoryLog) -> None:
     with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         with coordinator.transaction() as tx:
             tx.enlist("orders").execute(PG_OUT)
@@ -279,7 +279,7 @@ def test_single_writer_needs_no_decision(bank: Bank, decisions: Path) -> None:
 # ---- 8: outcomes can be queried
 
 
-def test_outcomes_can_be_queried_after_completion(bank: Bank, decisions: Path) -> None:
+def test_outcomes_can_be_queried_after_completion(bank: Bank, decisions: MemoryLog) -> None:
     with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         with coordinator.transaction() as tx:
             transfer(tx)
@@ -299,7 +299,7 @@ def test_outcomes_can_be_queried_after_completion(bank: Bank, decisions: Path) -
     bank.check(moved=7)
 
 
-def test_fenced_branch_cannot_be_prepared(bank: Bank, decisions: Path) -> None:
+def test_fenced_branch_cannot_be_prepared(bank: Bank, decisions: MemoryLog) -> None:
     """A slow prepare arrives after recovery has checked the participant."""
     with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         others = {participant.name: participant for participant in bank.participants()}
@@ -330,7 +330,7 @@ def test_fenced_branch_cannot_be_prepared(bank: Bank, decisions: Path) -> None:
     bank.check(moved=0)
 
 
-def test_recovery_waits_for_a_busy_prepared_branch(bank: Bank, decisions: Path) -> None:
+def test_recovery_waits_for_a_busy_prepared_branch(bank: Bank, decisions: MemoryLog) -> None:
     """The branch is listed as prepared but "is busy" until its session releases it.
 
     That is normally brief. Here it lasts as long as the session waits for a synchronous standby.
@@ -373,7 +373,7 @@ def test_recovery_waits_for_a_busy_prepared_branch(bank: Bank, decisions: Path) 
 # ---- 9: atomic, but not isolated
 
 
-def test_only_non_locking_readers_see_a_partial_commit(bank: Bank, decisions: Path) -> None:
+def test_only_non_locking_readers_see_a_partial_commit(bank: Bank, decisions: MemoryLog) -> None:
     """Between the two commits, a plain reader sees only one. A locking reader has to wait for both."""
     seen: list[tuple[int, int]] = []
     blocked: list[bool] = []

@@ -17,6 +17,7 @@ import jwt
 import pytest
 import trustme
 from cryptography.hazmat.primitives import serialization
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.kafka import APACHE, OURS, Cluster, why_no_apache
 from tests.support.kafka_observer import TRANSACTION_SETTINGS, Observer
 from tests.support.kafka_wire import Wire
@@ -31,7 +32,6 @@ from quorate.transactions.errors import AbortedError, ConfigurationError, Connec
 from quorate.transactions.executors.aio import AsyncExecutor
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.kafka import PooledTransport, transport
-from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.protocol.flow import Done, Flow, gather, with_timeout
 from quorate.transactions.sync import Coordinator
 
@@ -220,12 +220,12 @@ def test_requests_share_a_bounded_number_of_connections(
     assert steps.count("events: connect") == 2
 
 
-def test_transactions_commit_over_tls_and_sasl(broker: Broker, tmp_path: Path) -> None:
+def test_transactions_commit_over_tls_and_sasl(broker: Broker, tmp_path: Path, log_store: str) -> None:
     """One coordinator is blocking and has a client certificate. The other is on asyncio, and its token is in a file."""
     broker.observer.create_topic("secured", 1)
     events = broker.participant("MUTUAL")
     with (
-        Coordinator(tmp_path / "decisions", [events], timeout=TIMEOUT_S) as coordinator,
+        Coordinator(log_store, [events], timeout=TIMEOUT_S) as coordinator,
         coordinator.transaction() as tx,
     ):
         tx.enlist(events).send("secured", "certificate")
@@ -234,7 +234,7 @@ def test_transactions_commit_over_tls_and_sasl(broker: Broker, tmp_path: Path) -
         f"""
         [transactions]
         space = "default"
-        decisions = "./decisions"
+        decisions = "{log_store}"
         timeout = {TIMEOUT_S}
 
         [[participants]]
@@ -260,16 +260,14 @@ def test_transactions_commit_over_tls_and_sasl(broker: Broker, tmp_path: Path) -
     assert broker.committed("secured") == [b"certificate", b"token"]
 
 
-def test_a_wrong_password_stops_the_coordinator_at_its_start(
-    broker: Broker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_wrong_password_stops_the_coordinator_at_its_start(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.transactions.engine.CHECK_TIMEOUT", round(TIMEOUT_S * SECOND))
     events = broker.participant("BOTH", **login("PLAIN", password="wrong"))
-    with pytest.raises(ConfigurationError, match="SASL PLAIN failed"), Coordinator(tmp_path / "decisions", [events]):
+    with pytest.raises(ConfigurationError, match="SASL PLAIN failed"), Coordinator(MemoryLog(), [events]):
         pass
 
 
-def test_each_missing_acl_is_a_no_vote(broker: Broker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_missing_acl_is_a_no_vote(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
     """The test also shows that these ACLs are enough, for recovery too."""
     monkeypatch.setattr("quorate.transactions.engine.CHECK_TIMEOUT", round(TIMEOUT_S * SECOND))
     for topic in ("open", "closed", "input"):
@@ -283,7 +281,7 @@ def test_each_missing_acl_is_a_no_vote(broker: Broker, tmp_path: Path, monkeypat
             producer.send("closed", "other")
             producer.send_offsets({("input", 0): 7}, "readers")
 
-    with closing(Coordinator(tmp_path / "decisions", [events], space="acls", timeout=TIMEOUT_S)) as coordinator:
+    with closing(Coordinator(MemoryLog(), [events], space="acls", timeout=TIMEOUT_S)) as coordinator:
         with pytest.raises(ConfigurationError, match=r"Write on the transactional ids with the prefix quorate\.acls\."):
             coordinator.start()
         broker.allow_bob("topic", "open", "write")
@@ -462,12 +460,11 @@ def test_hung_broker_takes_none_of_the_executors_threads() -> None:
                 BlockingExecutor(threads=threads).run(flow)
 
 
-def test_participant_belongs_to_one_coordinator(tmp_path: Path) -> None:
+def test_participant_belongs_to_one_coordinator() -> None:
     """With a second one, the first one's branches would be written to a log that its recovery does not read."""
     events = transactions.Kafka("events", "kafka1:9092")
     with (
-        closing(Coordinator(tmp_path / "first", [events])),
-        closing(LocalLog(tmp_path / "second")) as second,
+        closing(Coordinator(MemoryLog(), [events])),
         pytest.raises(UsageError, match="already belongs to a coordinator"),
     ):
-        Coordinator(second, [events])
+        Coordinator(MemoryLog(), [events])

@@ -16,6 +16,7 @@ from confluent_kafka import OFFSET_END, Consumer, KafkaError, Message, Producer,
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.cimpl import NewTopic
 from tests.libraries.support.decisions import decide_only
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.kafka import APACHE, OURS, Cluster, why_no_apache
 from tests.support.kafka_observer import Observer
 from tests.support.kafka_wire import Wire
@@ -50,7 +51,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 class Shop:
     """A topic and a decision log, with any number of coordinators."""
 
-    def __init__(self, cluster: Cluster, decisions: Path, stack: ExitStack) -> None:
+    def __init__(self, cluster: Cluster, decisions: MemoryLog, stack: ExitStack) -> None:
         self.cluster = cluster
         self.decisions = decisions
         self._stack = stack
@@ -163,7 +164,7 @@ def poll(consumer: Consumer) -> Message:
 
 
 @pytest.fixture
-def shop(cluster: Cluster, decisions: Path) -> Iterator[Shop]:
+def shop(cluster: Cluster, decisions: MemoryLog) -> Iterator[Shop]:
     with ExitStack() as stack:
         yield Shop(cluster, decisions, stack)
 
@@ -192,7 +193,7 @@ def test_no_batch_is_lost_on_new_topics(kind: str, tmp_path: Path, monkeypatch: 
     values = [str(number).encode() for number in range(20)]
     settings = SETTINGS | ({"quorate.safeguards": "false"} if kind == OURS else {})
     with Cluster(kind, tmp_path / kind, 3, settings) as cluster, ExitStack() as stack:
-        shop = Shop(cluster, tmp_path / "decisions", stack)
+        shop = Shop(cluster, MemoryLog(), stack)
         coordinator = shop.coordinator()
         for topic in itertools.islice(_names, 70):
             shop.admin.create_topics([NewTopic(topic, PARTITIONS, 3)])[topic].result(TIMEOUT)
@@ -329,10 +330,10 @@ def test_terminated_id_does_not_abort_the_next_transaction(shop: Shop, monkeypat
 
 
 def test_another_coordinator_commits(shop: Shop) -> None:
-    tx, decision = shop.decided("a", "b", "c")
+    _, finish = shop.decided("a", "b", "c")
     sweep(shop)
     assert shop.values() == ["a", "b", "c"]
-    tx._apply(decision)
+    finish()
     assert sweep(shop).heuristic == []
 
 
@@ -370,14 +371,14 @@ def test_another_coordinator_aborts_an_undecided_branch(shop: Shop) -> None:
 def test_events_are_published_exactly_once_after_kafka_has_ended_the_branch(
     shop: Shop, history: str, first: str
 ) -> None:
-    tx, decision = shop.decided("a", "b", "c")
+    tx, finish = shop.decided("a", "b", "c")
     if history != "terminated":
         shop.end(tx, commit=history != "aborted")
     if history != "aborted":
         shop.terminate()
     if first == "recovery":
         assert sweep(shop).heuristic == []
-    tx._apply(decision)
+    finish()
     assert sweep(shop).heuristic == []
     assert shop.values() == ["a", "b", "c"]
 

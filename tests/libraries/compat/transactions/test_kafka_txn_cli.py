@@ -10,7 +10,7 @@ import pytest
 from tests.libraries.compat.transactions.kafka_shop import Shop
 from tests.support.kafka_wire import Wire
 from tests.support.limits import TIMEOUT_S
-from tests.support.processes import wait_until
+from tests.support.processes import ROOT, wait_until
 
 from quorate.cli.main import main
 
@@ -18,6 +18,7 @@ Txn = Callable[..., tuple[int, str]]
 
 _PROGRAM = """
 import os, sys
+from tests.libraries.support.decisions import decide_only
 from quorate.transactions.sync import Coordinator
 
 file, name, last_step = sys.argv[1:]
@@ -28,7 +29,7 @@ producer.send(name, "apples", key="fruit", headers={"trace": "7"})
 producer.send_offsets({(name, 0): 42}, name + "-readers")
 tx.prepare()
 if last_step == "decide":
-    tx.coordinator.executor.run(tx._txn._commit(early=True))
+    decide_only(tx)
 print(tx.gtid, flush=True)
 os._exit(0)
 """
@@ -36,7 +37,8 @@ os._exit(0)
 
 def die_after(shop: Shop, step: str) -> str:
     command = [sys.executable, "-c", _PROGRAM, str(shop.file), shop.name, step]
-    return subprocess.run(command, check=True, timeout=TIMEOUT_S, stdout=subprocess.PIPE, text=True).stdout.strip()
+    done = subprocess.run(command, cwd=ROOT, check=True, timeout=TIMEOUT_S, stdout=subprocess.PIPE, text=True)
+    return done.stdout.strip()
 
 
 @pytest.fixture

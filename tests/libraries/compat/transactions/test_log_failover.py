@@ -46,7 +46,7 @@ def test_every_split_transaction_is_listed(shop: Shop, tmp_path: Path, capsys: p
 
     def configure(server: Server) -> None:
         shop.configure(f'[[participants]]\nname = "home"\nkind = "postgres"\nconninfo = "{server.conninfo}"')
-        shop.file.write_text(shop.file.read_text().replace('"./decisions"', '"home"'))
+        shop.file.write_text(shop.file.read_text().replace(f'"{shop.decisions}"', '"home"'))
 
     others = ("orders", "events")
     with Server(tmp_path / "primary") as primary:

@@ -12,6 +12,7 @@ import pytest
 from tests.libraries.faults.transactions.test_timeouts import stopped
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.libraries.support.outboxes import Database
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.clusters import running_cluster
 from tests.support.databases import PgBouncer, Postgres, why_no_pgbouncer
 
@@ -45,7 +46,7 @@ def run(participant: Any, method: str, *arguments: Any) -> Any:
     return BlockingExecutor().run(call(method, getattr(participant, method), *arguments))
 
 
-def test_concurrent_transfers(pooled: list[Any], bank: Bank, decisions: Path) -> None:
+def test_concurrent_transfers(pooled: list[Any], bank: Bank, decisions: MemoryLog) -> None:
     with Coordinator(decisions, pooled, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
 
         def work(number: int) -> None:
@@ -70,7 +71,9 @@ def test_concurrent_transfers(pooled: list[Any], bank: Bank, decisions: Path) ->
     bank.check(moved=WORKERS * EACH)
 
 
-def test_recovery_ends_prepared_branches_and_fences_active_ones(pooled: list[Any], bank: Bank, decisions: Path) -> None:
+def test_recovery_ends_prepared_branches_and_fences_active_ones(
+    pooled: list[Any], bank: Bank, decisions: MemoryLog
+) -> None:
     orders, _ = pooled
     with Coordinator(decisions, pooled, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         tx = coordinator.transaction(timeout=60.0)
@@ -95,7 +98,7 @@ def test_recovery_ends_prepared_branches_and_fences_active_ones(pooled: list[Any
     bank.check(moved=0)
 
 
-def test_statement_pooling_is_rejected(bank: Bank, decisions: Path, tmp_path: Path) -> None:
+def test_statement_pooling_is_rejected(bank: Bank, decisions: MemoryLog, tmp_path: Path) -> None:
     """PgBouncer itself rejects the transaction, before any work is done."""
     if reason := why_no_pgbouncer():
         pytest.skip(reason)
@@ -111,7 +114,7 @@ def test_statement_pooling_is_rejected(bank: Bank, decisions: Path, tmp_path: Pa
 
 
 @pytest.mark.parametrize("ending", ["commit", "rollback"])
-def test_second_phase_bypasses_a_full_pooler(bank: Bank, decisions: Path, tmp_path: Path, ending: str) -> None:
+def test_second_phase_bypasses_a_full_pooler(bank: Bank, decisions: MemoryLog, tmp_path: Path, ending: str) -> None:
     """The pooler's only server connection waits for the prepared branch's row."""
     if reason := why_no_pgbouncer():
         pytest.skip(reason)
@@ -137,7 +140,7 @@ def test_second_phase_bypasses_a_full_pooler(bank: Bank, decisions: Path, tmp_pa
     bank.check(moved=7 if ending == "commit" else 0)
 
 
-def test_second_phase_leaves_a_direct_address_that_hangs(bank: Bank, decisions: Path, tmp_path: Path) -> None:
+def test_second_phase_leaves_a_direct_address_that_hangs(bank: Bank, decisions: MemoryLog, tmp_path: Path) -> None:
     """A second PgBouncer is the direct address here, because it can be stopped without the server."""
     if reason := why_no_pgbouncer():
         pytest.skip(reason)
@@ -159,7 +162,7 @@ def test_second_phase_leaves_a_direct_address_that_hangs(bank: Bank, decisions: 
     bank.check(moved=7)
 
 
-def test_direct_address_must_lead_to_the_same_database(bank: Bank, decisions: Path, tmp_path: Path) -> None:
+def test_direct_address_must_lead_to_the_same_database(bank: Bank, decisions: MemoryLog, tmp_path: Path) -> None:
     with Postgres(tmp_path / "other") as other:
         for direct, message in (
             (other.conninfo, "another server"),

@@ -62,13 +62,13 @@ def run(mariadb: XaServer, statement: str) -> list[tuple[object, ...]]:
         connection.close()
 
 
-def suite(url: str, folder: Path, decisions: Path | None, only: str = TWO_PHASE) -> tuple[dict[str, int], int, str]:
+def suite(url: str, folder: Path, bind: bool, only: str = TWO_PHASE) -> tuple[dict[str, int], int, str]:
     """Run the suite and return the count of each result, the number of bound engines, and the output."""
     environment = {name: value for name, value in os.environ.items() if name not in ("CI", "PYTEST_ADDOPTS")}
     environment["PYTHONPATH"] = str(ROOT)
-    environment.pop("QUORATE_DECISIONS", None)
-    if decisions is not None:
-        environment["QUORATE_DECISIONS"] = str(decisions)
+    environment.pop("QUORATE_BIND", None)
+    if bind:
+        environment["QUORATE_BIND"] = "1"
     # -s selects the installed SQLAlchemy instead of the copy next to the tests.
     command = [
         sys.executable,
@@ -104,7 +104,7 @@ def test_on_postgres(servers: tuple[Postgres, XaServer], tmp_path: Path, driver:
     """Eight of the tests are specific to psycopg and do not run with asyncpg."""
     postgres, _ = servers
     url = postgres.url.replace("psycopg", driver)
-    counts, bound, printed = suite(url, tmp_path, tmp_path / "decisions")
+    counts, bound, printed = suite(url, tmp_path, bind=True)
     assert counts == {"passed": 23 if driver == "psycopg" else 15}, printed[-4000:]
     assert bound
     with psycopg.connect(postgres.conninfo) as connection:
@@ -115,7 +115,7 @@ def test_on_postgres(servers: tuple[Postgres, XaServer], tmp_path: Path, driver:
 def test_on_mariadb_with_recovery(servers: tuple[Postgres, XaServer], tmp_path: Path, driver: str) -> None:
     _, mariadb = servers
     url = mariadb.url.replace("pymysql", driver)
-    counts, bound, printed = suite(url, tmp_path, tmp_path / "decisions")
+    counts, bound, printed = suite(url, tmp_path, bind=True)
     assert counts == {"passed": 15}, printed[-4000:]
     assert bound
     assert len(re.findall(r"test_two_phase_recover\[\w+\] PASSED", printed)) == 2
@@ -129,7 +129,7 @@ def test_recovery_on_mariadb_fails_without_quorate(servers: tuple[Postgres, XaSe
     _, mariadb = servers
     url = mariadb.url.removesuffix("/test") + "/plain"
     try:
-        counts, bound, printed = suite(url, tmp_path, None, "test_two_phase_recover and not not_commit")
+        counts, bound, printed = suite(url, tmp_path, False, "test_two_phase_recover and not not_commit")
         assert counts.get("failed") == 1, printed[-4000:]
         assert bound == 0
     finally:

@@ -1,14 +1,14 @@
-"""The operator matrix for a decision log in a file: mistakes with its volume, over PostgreSQL and MariaDB.
+"""The operator matrix for the replicated decision log: mistakes with its data, over PostgreSQL and MariaDB.
 
 No transaction ends half committed. Recovery finishes it, or leaves it prepared until a step of the runbook does. The
 hardest case is a transaction that only PostgreSQL has committed, because PostgreSQL cannot be asked about it.
 """
 
 import logging
-import shutil
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,14 +16,15 @@ from tests.libraries.faults.chaos.transactions.transfer_worker import AMOUNT, mo
 from tests.libraries.faults.transactions.test_txn_cli import TxnCli
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.libraries.support.bank_fixtures import bank, servers
+from tests.support.clusters import running_cluster, store_client
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import ROOT
 
 from quorate.common.time_units import MILLISECOND
-from quorate.errors import StorageError
+from quorate.servers.kv.protocol.decisions import prefix_of
+from quorate.testing import KvService
 from quorate.transactions import Branch, Postgres
 from quorate.transactions.gtid import parse
-from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.protocol import enrollments
 from quorate.transactions.sync import Coordinator
 
@@ -34,21 +35,28 @@ SHORT = 0.5
 
 
 class Application(TxnCli):
-    """An application whose decision log is on a volume of its own."""
+    """An application whose decision log is in a store of its own."""
 
-    def __init__(self, bank: Bank, folder: Path, capture: pytest.CaptureFixture[str]) -> None:
+    def __init__(self, bank: Bank, folder: Path, capture: pytest.CaptureFixture[str], store: KvService) -> None:
         folder.mkdir()
-        super().__init__(bank, folder, capture, "./volume/decisions")
-        self.volume = folder / "volume"
-        self.log = self.volume / "decisions"
-        self.restart()
+        super().__init__(bank, folder, capture, store.hosts)
+        self.store = store
+
+    def snapshot(self) -> dict[str, bytes]:
+        """Return a copy of the decision log."""
+        with store_client(self.store) as client:
+            return {item.key: item.value for item in client.coordinator.decisions(client.list, prefix_of("default"))}
+
+    def restore(self, snapshot: dict[str, bytes]) -> None:
+        """Replace the decision log with a copy."""
+        with store_client(self.store) as client:
+            for key in self.snapshot():
+                client.coordinator.decisions(client.delete, key)
+            for key, value in snapshot.items():
+                client.coordinator.decisions(client.put, key, value)
 
     def coordinator(self) -> Coordinator:
         return Coordinator.from_file(self.file, sweep_every=None, timeout=TRANSACTION_TIMEOUT)
-
-    def restart(self) -> None:
-        """Open the log as a starting program does, which creates it if it is missing."""
-        LocalLog(self.log).close()
 
     def half_committed(self, at: str = "orders", account: int = 1) -> str:
         """Kill a coordinator after its decision, and apply that at one participant only."""
@@ -85,26 +93,27 @@ class Application(TxnCli):
 
 
 @pytest.fixture
-def shop(bank: Bank, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Application:
-    return Application(bank, tmp_path / "shop", capsys)
+def shop(bank: Bank, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Application]:
+    with running_cluster(kv=1) as running:
+        yield Application(bank, tmp_path / "shop", capsys, running.kv)
 
 
 @pytest.fixture
-def blog(bank: Bank, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Application:
+def blog(bank: Bank, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Application]:
     """Another application with the same space and the same participants."""
-    return Application(bank, tmp_path / "blog", capsys)
+    with running_cluster(kv=1) as running:
+        yield Application(bank, tmp_path / "blog", capsys, running.kv)
 
 
-def test_empty_volume_that_is_mounted_later(shop: Application, tmp_path: Path) -> None:
+def test_empty_volume_that_is_mounted_later(shop: Application) -> None:
     gtid = shop.half_committed()
-    shop.volume.rename(tmp_path / "unmounted")
-    shop.restart()
+    unmounted = shop.snapshot()
+    shop.restore({})
     shop.refuses(gtid)
     assert "of another decision log" in shop.run("list")[1]
     with shop.coordinator() as coordinator:
         assert move(coordinator, 2, AMOUNT) == "committed"
-    shutil.rmtree(shop.volume)
-    (tmp_path / "unmounted").rename(shop.volume)
+    shop.restore(unmounted)
     shop.recovers(gtid)
     shop.bank.check(moved=2 * AMOUNT)
 
@@ -122,24 +131,24 @@ def test_empty_volume_that_is_mounted_later(shop: Application, tmp_path: Path) -
 def test_old_snapshot(shop: Application, at: str, why: str) -> None:
     with shop.coordinator() as coordinator:
         assert move(coordinator, 2, AMOUNT) == "committed"
-    snapshot = shop.log.read_bytes()
+    snapshot = shop.snapshot()
     gtid = shop.half_committed(at)
-    shop.log.write_bytes(snapshot)
+    shop.restore(snapshot)
     shop.refuses(gtid, why)
     shop.force_commit(gtid)
     shop.bank.check(moved=2 * AMOUNT)
 
 
 def test_old_snapshot_under_a_running_coordinator(
-    shop: Application, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    shop: Application, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(enrollments, "ENROLLMENT_EXTENSION", 1 * MILLISECOND)
     with shop.coordinator() as coordinator:
         assert move(coordinator, 2, AMOUNT) == "committed"
-        shutil.copy(shop.log, tmp_path / "snapshot")
+        snapshot = shop.snapshot()
         assert move(coordinator, 2, AMOUNT) == "committed"
         gtid = shop.half_committed()
-        (tmp_path / "snapshot").replace(shop.log)
+        shop.restore(snapshot)
         assert [move(coordinator, 2, AMOUNT) for _ in range(2)] == ["aborted", "committed"]
         shop.refuses(gtid)
     assert any(line.levelno == logging.ERROR and "restored from an old copy" in line.message for line in caplog.records)
@@ -148,12 +157,12 @@ def test_old_snapshot_under_a_running_coordinator(
 
 
 @pytest.mark.soak
-def test_swapped_directories(shop: Application, blog: Application, tmp_path: Path) -> None:
+def test_swapped_directories(shop: Application, blog: Application) -> None:
     """The applications share their participants, so each finishes the transaction of the log that it has."""
     ours, theirs = shop.half_committed(account=1), blog.half_committed(account=2)
-    shop.volume.rename(tmp_path / "aside")
-    blog.volume.rename(shop.volume)
-    (tmp_path / "aside").rename(blog.volume)
+    aside = shop.snapshot()
+    shop.restore(blog.snapshot())
+    blog.restore(aside)
     shop.refuses(ours)
     shop.recovers(theirs)
     blog.recovers(ours)
@@ -171,15 +180,10 @@ def test_directory_of_another_application(shop: Application, blog: Application) 
 
 
 @pytest.mark.soak
-def test_file_deleted_by_hand(shop: Application) -> None:
+def test_log_deleted_by_hand(shop: Application) -> None:
     undecided = shop.crash_transaction("before", "log: decide", 2, SHORT)
     gtid = shop.half_committed()
-    with shop.coordinator() as running:
-        shop.log.unlink()
-        with pytest.raises(StorageError, match="No such file"):
-            running.sweep()
-    assert "there is no decision log at" in shop.error_of("sweep")
-    shop.restart()
+    shop.restore({})
     shop.refuses(gtid)
     shop.refuses(undecided)
     shop.force_commit(gtid)
@@ -211,7 +215,7 @@ def test_coordinator_with_a_wrong_clock(
     def transact(skew: float) -> None:
         monkeypatch.setattr(time, "time", lambda: correct() + skew)
         participants = [Postgres(name, shop.bank.postgres.conninfo) for name in ("out", "in")]
-        with Coordinator(shop.log, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        with Coordinator(shop.decisions, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
             coordinator.sweep()
             with coordinator.transaction() as tx:
                 tx.enlist("out").execute("update accounts set balance = balance - 1 where id = 1")
@@ -237,25 +241,3 @@ def test_sweep_with_a_fast_clock_keeps_a_decision_whose_deadline_is_ahead(
         assert shop.json("sweep")[1]["forgotten"] == 0
     with shop.coordinator() as coordinator:
         assert move(coordinator, 2, AMOUNT) == "committed"
-
-
-def test_full_disk(shop: Application) -> None:
-    outcome = shop.python("""if True:
-        import resource, sys
-        from tests.libraries.faults.chaos.transactions.transfer_worker import AMOUNT, Coordinator, move
-        from quorate.common.time_units import MINUTE
-        from quorate.transactions.protocol import commit
-
-        def fill(when, point):
-            if point == "log: decide":
-                resource.setrlimit(resource.RLIMIT_FSIZE, (1, 1))
-
-        commit.DECISION_TIMEOUT = -10 * MINUTE
-        with Coordinator.from_file(sys.argv[1], sweep_every=None, timeout=600.0, watch=fill) as coordinator:
-            print(move(coordinator, 1, AMOUNT))
-    """)
-    assert outcome == "doubt\n"
-    (one,) = shop.json("list")[1]["transactions"]
-    assert one["state"] == "undecided, in its time"
-    assert shop.run("resolve", one["gtid"], "--abort", "--reason", "instead of waiting for the deadline")[0] == 0
-    shop.bank.check(moved=0)

@@ -30,6 +30,7 @@ from tests.libraries.support.replication import (
     ReplicatedXa,
     query,
 )
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.databases import MariaDB, MySQL, PgBouncer, why_no_mysql, why_no_pgbouncer
 from tests.support.limits import TIMEOUT_S
 
@@ -127,7 +128,7 @@ def errors(caplog: pytest.LogCaptureFixture) -> list[Any]:
     indirect=True,
 )
 def test_transactions_in_every_phase(
-    ledgers: Ledgers, decisions: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    ledgers: Ledgers, decisions: MemoryLog, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     database = ledgers.database
     lossy = database.mode in LOSSY
@@ -167,7 +168,7 @@ def test_transactions_in_every_phase(
         assert not coordinator.sweep().unresolved
 
 
-async def interrupted_commits(ledgers: Ledgers, decisions: Path, monkeypatch: pytest.MonkeyPatch) -> set[str]:
+async def interrupted_commits(ledgers: Ledgers, decisions: MemoryLog, monkeypatch: pytest.MonkeyPatch) -> set[str]:
     """Interrupt each kind of wait for PostgreSQL's standby, with each driver. Return the committed transactions."""
     database = ledgers.database
     assert isinstance(database, ReplicatedPostgres)
@@ -204,7 +205,7 @@ async def interrupted_commits(ledgers: Ledgers, decisions: Path, monkeypatch: py
 
 @pytest.mark.parametrize("ledgers", cells((SYNCHRONOUS,), ("postgres", SYNCHRONOUS)), indirect=True)
 def test_commit_without_the_synchronous_replica_is_neither_confirmed_nor_forgotten(
-    ledgers: Ledgers, decisions: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    ledgers: Ledgers, decisions: MemoryLog, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     database = ledgers.database
     with Coordinator(decisions, ledgers.participants(), sweep_every=None, timeout=TIMEOUT) as coordinator:
@@ -247,7 +248,7 @@ def test_commit_without_the_synchronous_replica_is_neither_confirmed_nor_forgott
     [pytest.param(("postgres", SYNCHRONOUS), marks=pytest.mark.soak), ("mariadb", SYNCHRONOUS)],
     indirect=True,
 )
-def test_cancelled_waits_do_not_count_as_replicated(ledgers: Ledgers, decisions: Path) -> None:
+def test_cancelled_waits_do_not_count_as_replicated(ledgers: Ledgers, decisions: MemoryLog) -> None:
     """MariaDB reports nothing after KILL QUERY, nor does PostgreSQL if its warnings are turned off."""
     database = ledgers.database
     postgres = isinstance(database, ReplicatedPostgres)
@@ -281,7 +282,7 @@ def test_cancelled_waits_do_not_count_as_replicated(ledgers: Ledgers, decisions:
 
 
 @pytest.mark.parametrize("ledgers", [("mariadb", SYNCHRONOUS)], indirect=True)
-def test_flush_status_does_not_hide_a_cancelled_wait(ledgers: Ledgers, decisions: Path) -> None:
+def test_flush_status_does_not_hide_a_cancelled_wait(ledgers: Ledgers, decisions: MemoryLog) -> None:
     database = ledgers.database
     waiting = "select id from information_schema.processlist where state like '%semi-sync ACK%'"
     with (
@@ -307,7 +308,7 @@ def test_flush_status_does_not_hide_a_cancelled_wait(ledgers: Ledgers, decisions
 
 
 @pytest.mark.parametrize("ledgers", [("mariadb", SYNCHRONOUS)], indirect=True)
-def test_mariadb_votes_only_with_its_replica_at_the_default_wait_point(ledgers: Ledgers, decisions: Path) -> None:
+def test_mariadb_votes_only_with_its_replica_at_the_default_wait_point(ledgers: Ledgers, decisions: MemoryLog) -> None:
     with Coordinator(decisions, ledgers.participants(), sweep_every=None, timeout=TIMEOUT) as coordinator:
         committed = {transfer(coordinator)}
         # The connections are open already.
@@ -323,7 +324,7 @@ def test_mariadb_votes_only_with_its_replica_at_the_default_wait_point(ledgers: 
 
 
 @pytest.mark.parametrize("ledgers", [("mariadb", SYNCHRONOUS)], indirect=True)
-def test_new_source_does_not_confirm_a_vote_that_it_lacks(ledgers: Ledgers, decisions: Path) -> None:
+def test_new_source_does_not_confirm_a_vote_that_it_lacks(ledgers: Ledgers, decisions: MemoryLog) -> None:
     database, source = ledgers.database, ledgers.database.server
 
     def fail_over(when: str, point: str) -> None:
@@ -397,7 +398,7 @@ def test_crash_does_not_undo_a_commit_in_one_phase(
 
 @pytest.mark.parametrize("ledgers", [("mariadb", RESTART)], indirect=True)
 def test_timeout_does_not_roll_back_a_commit_that_a_crash_has_left_prepared(
-    ledgers: Ledgers, decisions: Path, monkeypatch: pytest.MonkeyPatch
+    ledgers: Ledgers, decisions: MemoryLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A host that crashes closes no connection, so the server may be back before the coordinator stops waiting."""
     database = ledgers.database
@@ -419,7 +420,7 @@ def test_timeout_does_not_roll_back_a_commit_that_a_crash_has_left_prepared(
 
 @pytest.mark.parametrize("ledgers", [("mariadb", RESTART)], indirect=True)
 def test_crash_does_not_bring_back_a_branch_that_recovery_has_rolled_back(
-    ledgers: Ledgers, decisions: Path, monkeypatch: pytest.MonkeyPatch
+    ledgers: Ledgers, decisions: MemoryLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """MariaDB does not flush XA ROLLBACK. After a long outage, the same sweep deletes the decision."""
     database = ledgers.database
@@ -437,7 +438,7 @@ def test_crash_does_not_bring_back_a_branch_that_recovery_has_rolled_back(
 
 
 @pytest.mark.parametrize("ledgers", cells((SYNCHRONOUS, ASYNCHRONOUS, RESTART)), indirect=True)
-def test_transfers_under_load(ledgers: Ledgers, decisions: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_transfers_under_load(ledgers: Ledgers, decisions: MemoryLog, caplog: pytest.LogCaptureFixture) -> None:
     database = ledgers.database
     acknowledged: list[str] = []
     stop = threading.Event()

@@ -11,6 +11,7 @@ import psycopg
 import pytest
 from tests.libraries.faults.transactions.test_failover import Standby
 from tests.libraries.support.bank import Bank, until
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support import databases
 from tests.support.clusters import running_cluster
 from tests.support.processes import free_ports
@@ -27,7 +28,7 @@ from quorate.transactions.sync import Coordinator
 class Doctor:
     """Examines one participant at a time."""
 
-    def __init__(self, decisions: Path) -> None:
+    def __init__(self, decisions: MemoryLog) -> None:
         self.decisions = decisions
         self.checkup = Checkup("")
 
@@ -47,17 +48,19 @@ class Doctor:
 
 
 @pytest.fixture
-def doctor(decisions: Path) -> Doctor:
+def doctor(decisions: MemoryLog) -> Doctor:
     return Doctor(decisions)
 
 
-def test_command_reports_all_participants(bank: Bank, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_command_reports_all_participants(
+    log_store: str, bank: Bank, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = tmp_path / "transactions.toml"
     file.write_text(
         f"""
         [transactions]
         space = "shop"
-        decisions = "./decisions"
+        decisions = "{log_store}"
         [[participants]]
         name = "orders"
         kind = "postgres"
@@ -75,9 +78,10 @@ def test_command_reports_all_participants(bank: Bank, tmp_path: Path, capsys: py
     assert main(command) == 0
     text = capsys.readouterr().out
     assert text.count("safe     crash:") == 3
-    assert "decisions does not exist" in text
-    assert not (tmp_path / "decisions").exists()
-    assert main([*command, "--strict"]) == 1
+    assert main([*command, "--strict"]) == 0
+    impatient = f"{bank.postgres.conninfo} options=-cidle_in_transaction_session_timeout=4000"
+    file.write_text(file.read_text().replace(bank.postgres.conninfo, impatient))
+    assert (main(command), main([*command, "--strict"])) == (0, 1)
     capsys.readouterr()
 
     file.write_text(file.read_text().replace(f"port={bank.postgres.port}", f"port={free_ports(1)[0]}"))
@@ -87,7 +91,7 @@ def test_command_reports_all_participants(bank: Bank, tmp_path: Path, capsys: py
     orders, stock, log = found["checkups"]
     assert (orders["name"], orders["findings"][0]["level"], orders["guarantees"]) == ("orders", "error", [])
     assert {"replication", "timeouts", "pooler", "privileges"} <= {one["check"] for one in stock["findings"]}
-    assert [(one["fault"], one["holds"]) for one in log["guarantees"]] == [("crash", True), ("failover", False)]
+    assert [(one["fault"], one["holds"]) for one in log["guarantees"]] == [("crash", True), ("failover", True)]
 
 
 def test_asyncio_with_the_store(bank: Bank) -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 import psycopg
 import pytest
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank, until
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.databases import Postgres as Server
 
 from quorate.transactions import Postgres
@@ -49,7 +50,7 @@ def run(server: Server, statement: str) -> list[tuple[object, ...]]:
 
 
 def test_decided_transaction_commits_on_the_new_primary(
-    bank: Bank, decisions: Path, pair: tuple[Server, Standby]
+    bank: Bank, decisions: MemoryLog, pair: tuple[Server, Standby]
 ) -> None:
     primary, standby = pair
     run(primary, "create table moved (amount int)")

@@ -5,11 +5,11 @@ A branch that an operator ends against the decision must be detected, reported a
 
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any, cast
 
 import pytest
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.libraries.unit.transactions.memory import MemoryLog
 
 from quorate.common.time_units import SECOND
 from quorate.transactions import AbortedError, HeuristicOutcomeError, InDoubtError, Outcome
@@ -60,7 +60,7 @@ def at_point(when: str, point: str, inject: Callable[[], None]) -> Callable[[str
 
 @pytest.mark.parametrize(("statement", "outcome"), [("rollback", "rolled back"), ("commit", None)])
 def test_postgres_branch_ended_manually_between_decision_and_commit(
-    bank: Bank, decisions: Path, statement: str, outcome: str | None
+    bank: Bank, decisions: MemoryLog, statement: str, outcome: str | None
 ) -> None:
     tx: Transaction
 
@@ -86,7 +86,7 @@ def test_postgres_branch_ended_manually_between_decision_and_commit(
     assert bank.prepared() == []
 
 
-def test_postgres_branch_committed_manually_during_abort(bank: Bank, decisions: Path) -> None:
+def test_postgres_branch_committed_manually_during_abort(bank: Bank, decisions: MemoryLog) -> None:
     """The transaction aborts because the other participant votes no."""
     tx: Transaction
 
@@ -112,7 +112,7 @@ def test_postgres_branch_committed_manually_during_abort(bank: Bank, decisions: 
 
 
 @pytest.mark.parametrize("who", ["orders", "stock"])
-def test_recovery_aborts_remaining_branch_after_manual_commit(bank: Bank, decisions: Path, who: str) -> None:
+def test_recovery_aborts_remaining_branch_after_manual_commit(bank: Bank, decisions: MemoryLog, who: str) -> None:
     """MariaDB's witness row shows the manual commit.
 
     PostgreSQL could show it by transaction ID, but that ID was never stored. As documented, the record omits it.
@@ -177,7 +177,7 @@ def test_locked_witness_row_does_not_block_cleanup(bank: Bank) -> None:
 
 
 @pytest.mark.parametrize("isolation", ["repeatable-read", "serializable"])
-def test_unresolved_branch_does_not_block_other_transactions(bank: Bank, decisions: Path, isolation: str) -> None:
+def test_unresolved_branch_does_not_block_other_transactions(bank: Bank, decisions: MemoryLog, isolation: str) -> None:
     """The branch's witness row is locked, and is either first in the table or among the rows to be cleaned up."""
     bank.my_run("drop table if exists quorate_txn")
     bank.my_run("set global innodb_lock_wait_timeout = 1")
@@ -250,7 +250,7 @@ def test_one_phase_witness_row_expires_by_the_server_clock(bank: Bank) -> None:
     stock.pool.close()
 
 
-def test_flush_status_does_not_make_a_writer_read_only(bank: Bank, decisions: Path) -> None:
+def test_flush_status_does_not_make_a_writer_read_only(bank: Bank, decisions: MemoryLog) -> None:
     """FLUSH STATUS between two transactions resets the counters that show whether a connection wrote rows.
 
     A branch that is mistaken for read-only would commit when it votes, regardless of the other votes.
@@ -277,7 +277,7 @@ def test_flush_status_does_not_make_a_writer_read_only(bank: Bank, decisions: Pa
     bank.check(moved=7)
 
 
-def test_connection_lost_before_one_phase_commit_aborts_immediately(bank: Bank, decisions: Path) -> None:
+def test_connection_lost_before_one_phase_commit_aborts_immediately(bank: Bank, decisions: MemoryLog) -> None:
     """The commit was never sent to PostgreSQL, so the outcome is not in doubt."""
     with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         tx = coordinator.transaction(timeout=60.0)
@@ -303,7 +303,7 @@ def test_connection_lost_before_one_phase_commit_aborts_immediately(bank: Bank, 
 )
 def test_transaction_id_reused_after_a_crash_does_not_give_a_wrong_outcome(
     bank: Bank,
-    decisions: Path,
+    decisions: MemoryLog,
     monkeypatch: pytest.MonkeyPatch,
     others: str | None,
     expected: type[Exception],

@@ -9,10 +9,10 @@ import secrets
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.kafka import APACHE, OURS
 from tests.support.kafka_observer import Observer, SharedCluster
 from tests.support.limits import TIMEOUT_S
@@ -24,7 +24,6 @@ from quorate.common.time_units import SECOND
 from quorate.servers.kafka.protocol import Api, Message
 from quorate.transactions import Branch, ConnectionBrokenError, Kafka, Outcome
 from quorate.transactions.errors import StepTimeoutError
-from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.protocol.flow import Flow
 
 TOPIC = "bag"
@@ -48,7 +47,7 @@ class KafkaHarness(Harness):
 
     timeout = TIMEOUT_S
 
-    def __init__(self, observer: Observer, decisions: Path) -> None:
+    def __init__(self, observer: Observer, decisions: MemoryLog) -> None:
         self.observer = observer
         self.decisions = decisions
         self.servers = observer.cluster.bootstrap
@@ -63,10 +62,10 @@ class KafkaHarness(Harness):
         self.observer.abort_all()
 
     def participant(self, name: str) -> Kafka:
-        made, log = Kafka(name, self.servers), LocalLog(self.decisions, SPACE)
+        made = Kafka(name, self.servers)
         made.open(self.asynchronous)
-        made.use_log(log, SPACE)
-        self.made += [made, log]
+        made.use_log(self.decisions, SPACE)
+        self.made.append(made)
         return made
 
     def read(self, participant: Any, branch: Branch) -> Any:
@@ -152,11 +151,11 @@ def cases() -> Iterator[Any]:
 
 @pytest.mark.parametrize(("kind", "rule", "asynchronous"), list(cases()))
 def test_rule(
-    brokers: SharedCluster, kind: str, rule: Rule, asynchronous: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    brokers: SharedCluster, kind: str, rule: Rule, asynchronous: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The kit calls each method once, where a coordinator would repeat it on a busy machine.
     monkeypatch.setattr(RETRY_TIMEOUT, round(TIMEOUT_S * SECOND))
-    hold(rule, partial(KafkaHarness, brokers.get(kind), tmp_path / "decisions"), asynchronous)
+    hold(rule, partial(KafkaHarness, brokers.get(kind), MemoryLog()), asynchronous)
 
 
 def test_the_omitted_rules_exist() -> None:

@@ -22,6 +22,7 @@ import uvloop
 from tests.libraries.support.bank import INNODB_SECONDS, TRANSACTION_TIMEOUT, until
 from tests.libraries.support.database_harnesses import RESTARTS, PostgresHarness, XaHarness
 from tests.libraries.support.dropping_proxy import DroppingProxy
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.databases import (
     MYSQL_LTS,
     MYSQL_NEWEST,
@@ -139,7 +140,7 @@ def prepared(participant: Any, *statements: str, connection: Any = None) -> Bran
     return branch
 
 
-def coordinator_of(decisions: Path, *participants: Any) -> Coordinator:
+def coordinator_of(decisions: MemoryLog, *participants: Any) -> Coordinator:
     return Coordinator(decisions, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT)
 
 
@@ -203,7 +204,7 @@ class TestNewestPostgres(Conformance):
 # ---- Configuration
 
 
-def test_one_transaction_spans_both_kinds(mysql: XaServer, mariadb: XaServer, decisions: Path) -> None:
+def test_one_transaction_spans_both_kinds(mysql: XaServer, mariadb: XaServer, decisions: MemoryLog) -> None:
     """The coordinator finds the participant of each connection, although they share a driver."""
     with (
         coordinator_of(decisions, mysql.participant("one"), mariadb.participant("other")) as coordinator,
@@ -216,7 +217,7 @@ def test_one_transaction_spans_both_kinds(mysql: XaServer, mariadb: XaServer, de
     assert (counter(mysql), counter(mariadb)) == (1, 1)
 
 
-def test_the_other_kind_of_server_is_named(either: XaServer, decisions: Path) -> None:
+def test_the_other_kind_of_server_is_named(either: XaServer, decisions: MemoryLog) -> None:
     right = either.participant_class.__name__
     wrong = transactions.MariaDB if right == "MySQL" else transactions.MySQL
     message = rf"the server is {right} \d.*, expected {wrong.__name__}; use {right}\(...\), or kind = .{either.kind}"
@@ -293,7 +294,7 @@ def test_branch_that_changed_no_row_keeps_its_locks(mysql: XaServer) -> None:
         run(stock.commit(branch))
 
 
-def test_binary_xid_of_another_application_is_listed(mysql: XaServer, decisions: Path) -> None:
+def test_binary_xid_of_another_application_is_listed(mysql: XaServer, decisions: MemoryLog) -> None:
     with mysql.connect() as connection:
         execute(connection, "xa start X'ff80'", ADD, "xa end X'ff80'", "xa prepare X'ff80'")
     with coordinator_of(decisions, mysql.participant("stock")) as coordinator:
@@ -353,7 +354,7 @@ def test_connection_of_another_user_without_autocommit_is_enlisted(either: XaSer
 
 
 @pytest.mark.parametrize("names", [["stock"], ["stock", "other"]])
-def test_branch_that_a_reconnect_lost_is_aborted(either: XaServer, decisions: Path, names: list[str]) -> None:
+def test_branch_that_a_reconnect_lost_is_aborted(either: XaServer, decisions: MemoryLog, names: list[str]) -> None:
     """The reconnect bypasses the guard, as it does inside mysqlclient's C library."""
     participants = [either.participant(name, ssl_disabled=True) for name in names]
 
@@ -370,7 +371,7 @@ def test_branch_that_a_reconnect_lost_is_aborted(either: XaServer, decisions: Pa
 
 
 @pytest.mark.parametrize("driver", [aiomysql, asyncmy])
-def test_ping_does_not_reconnect_in_a_transaction(mariadb: XaServer, decisions: Path, driver: Any) -> None:
+def test_ping_does_not_reconnect_in_a_transaction(mariadb: XaServer, decisions: MemoryLog, driver: Any) -> None:
     """These drivers reconnect by default. The next statement would be committed by itself."""
 
     async def add() -> None:
@@ -392,7 +393,7 @@ def test_ping_does_not_reconnect_in_a_transaction(mariadb: XaServer, decisions: 
     assert counter(mariadb) == 0
 
 
-def query_with_asyncio(decisions: Path, participant: Any, query: str) -> Any:
+def query_with_asyncio(decisions: MemoryLog, participant: Any, query: str) -> Any:
     """Return the first row of a query on a connection that an asyncio coordinator opens."""
 
     async def ask() -> Any:
@@ -410,7 +411,7 @@ def query_with_asyncio(decisions: Path, participant: Any, query: str) -> Any:
 
 
 @pytest.mark.parametrize("form", ["ssl", "ssl_ca", "option file", "required", "preferred"])
-def test_asyncio_uses_the_tls_settings(mysql: XaServer, decisions: Path, tmp_path: Path, form: str) -> None:
+def test_asyncio_uses_the_tls_settings(mysql: XaServer, decisions: MemoryLog, tmp_path: Path, form: str) -> None:
     ca, file = str(mysql.folder / "data/ca.pem"), tmp_path / "my.cnf"
     file.write_text("[client]\nssl-cipher=HIGH\n")
     forms: dict[str, dict[str, Any]] = {
@@ -434,7 +435,7 @@ def test_asyncio_refuses_a_server_without_tls(mariadb: XaServer) -> None:
         asyncio.run(stock.aconnect())
 
 
-def test_the_tls_mode_of_an_option_file_is_carried_out(mariadb: XaServer, decisions: Path, tmp_path: Path) -> None:
+def test_the_tls_mode_of_an_option_file_is_carried_out(mariadb: XaServer, decisions: MemoryLog, tmp_path: Path) -> None:
     file = tmp_path / "my.cnf"
     file.write_text("[client]\nssl-mode=REQUIRED\n")
     with opened(mariadb, ssl_disabled=False, read_default_file=str(file)) as stock:
@@ -446,7 +447,7 @@ def test_the_tls_mode_of_an_option_file_is_carried_out(mariadb: XaServer, decisi
     assert query_with_asyncio(decisions, mariadb.participant("stock", read_default_file=str(file)), "select 1") == (1,)
 
 
-def test_asyncio_reads_an_option_file_as_recovery_does(mariadb: XaServer, decisions: Path, tmp_path: Path) -> None:
+def test_asyncio_reads_an_option_file_as_recovery_does(mariadb: XaServer, decisions: MemoryLog, tmp_path: Path) -> None:
     """Arguments override the file, values may be quoted, and options need no value."""
     file = tmp_path / "my.cnf"
     file.write_text('[client]\ndatabase=mysql\npassword=""\n[mysql]\nno-auto-rehash\n')
@@ -470,7 +471,7 @@ def test_unread_results_of_the_application_do_not_matter(either: XaServer) -> No
     assert counter(either) == 2
 
 
-def test_asyncmy_without_autocommit_is_enlisted_again(either: XaServer, decisions: Path) -> None:
+def test_asyncmy_without_autocommit_is_enlisted_again(either: XaServer, decisions: MemoryLog) -> None:
     async def add_twice() -> None:
         async with (
             transactions.Coordinator(
@@ -527,7 +528,7 @@ def test_deadlock_is_a_no_vote_and_leaves_the_connection_usable(either: XaServer
 
 
 @pytest.mark.parametrize("tls", [False, True])
-def test_application_cannot_send_several_statements(mysql: XaServer, decisions: Path, tls: bool) -> None:
+def test_application_cannot_send_several_statements(mysql: XaServer, decisions: MemoryLog, tls: bool) -> None:
     """PyMySQL's protection against injected statements holds during and after a transaction."""
     with (
         coordinator_of(decisions, mysql.participant("stock", ssl_disabled=not tls, max_open=1)) as coordinator,
@@ -588,14 +589,13 @@ def test_tidy_does_not_wait_for_locked_rows(mysql: XaServer) -> None:
 
 
 def test_describe_lists_the_waiters_of_one_branch(
-    mysql: XaServer, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    mysql: XaServer, log_store: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "transactions.toml"
     file.write_text(
-        '[transactions]\nspace = "facts"\ndecisions = "./decisions"\n'
+        f'[transactions]\nspace = "facts"\ndecisions = "{log_store}"\n'
         f'[[participants]]\nname = "stock"\nkind = "mysql"\nport = {mysql.port}\nuser = "tester"\ndatabase = "test"\n'
     )
-    (tmp_path / "decisions").touch()
 
     def txn(action: str, branch: Branch, *words: str) -> Any:
         assert main(["txn", action, "--config", str(file), branch.gtid.text, *words, "--json"]) == 0
@@ -623,7 +623,7 @@ def test_describe_lists_the_waiters_of_one_branch(
 # ---- Restarts and failovers
 
 
-def test_first_login_after_a_restart(mysql: XaServer, decisions: Path) -> None:
+def test_first_login_after_a_restart(mysql: XaServer, decisions: MemoryLog) -> None:
     """The server has no password in its cache then, and FLUSH PRIVILEGES has the same effect."""
     login = {"user": "guarded", "password": "a test password"}
     with mysql.connect(unix_socket=str(mysql.folder / "socket"), user="root") as root:
@@ -694,7 +694,7 @@ def test_first_check_during_a_failover_is_repeated_on_the_new_source(lts: MySQL,
     assert counter(mysql) == 1
 
 
-def test_branches_are_ended_on_the_promoted_replica(lts: MySQL, tmp_path: Path, decisions: Path) -> None:
+def test_branches_are_ended_on_the_promoted_replica(lts: MySQL, tmp_path: Path, decisions: MemoryLog) -> None:
     """The address moves to the replica, while the coordinator's open connections stay on the old source."""
     executed = "select @@gtid_executed"
     settings = {**GTIDS, "server-id": "2", "read-only": "ON"}

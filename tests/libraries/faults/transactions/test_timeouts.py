@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 from tests.libraries.support.bank import Bank, until
 from tests.libraries.support.deadlines import SLACK, Clock, coordinator_clock
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.limits import TIMEOUT_S
 
 from quorate.common.time_units import MILLISECOND, MINUTE
@@ -44,7 +45,9 @@ async def maybe_await(found: Any) -> Any:
 class Program:
     """An application with a blocking or asyncio coordinator. Each has its own ``account``, to avoid lock waits."""
 
-    def __init__(self, kind: Any, bank: Bank, decisions: Path, account: int, clock: Clock, watch: StepHook) -> None:
+    def __init__(
+        self, kind: Any, bank: Bank, decisions: MemoryLog, account: int, clock: Clock, watch: StepHook
+    ) -> None:
         self.account = account
         self.clock = clock
         self.coordinator = kind(decisions, bank.participants(), timeout=SLACK, sweep_every=None, watch=watch)
@@ -84,13 +87,13 @@ class Program:
 Body = Callable[[Program], Awaitable[Any]]
 
 
-def run_with_both_coordinators(bank: Bank, folder: Path, body: Body, watch: StepHook = no_hook) -> list[Any]:
+def run_with_both_coordinators(bank: Bank, body: Body, watch: StepHook = no_hook) -> list[Any]:
     """Run ``body`` with each kind of coordinator and return the results. Fail if either run hangs."""
     found: dict[int, Any] = {}
 
     def run(number: int, kind: Any) -> None:
         async def main() -> Any:
-            program = Program(kind, bank, folder / f"decisions {number}", number, clock, watch)
+            program = Program(kind, bank, MemoryLog(), number, clock, watch)
             try:
                 return await body(program)
             finally:
@@ -153,7 +156,7 @@ def balance(bank: Bank, name: str, account: int) -> int:
 
 
 @pytest.mark.parametrize("ending", ["commit", "rollback"])
-def test_stopped_postgres_backend(bank: Bank, tmp_path: Path, ending: str) -> None:
+def test_stopped_postgres_backend(bank: Bank, ending: str) -> None:
     """The only participant never returns its transaction ID, so nothing can have been committed."""
 
     async def body(program: Program) -> Any:
@@ -163,12 +166,12 @@ def test_stopped_postgres_backend(bank: Bank, tmp_path: Path, ending: str) -> No
         with stopped(process):
             return await program.outcome(tx, getattr(tx, ending))
 
-    assert run_with_both_coordinators(bank, tmp_path, body) == [AbortedError if ending == "commit" else None] * 2
+    assert run_with_both_coordinators(bank, body) == [AbortedError if ending == "commit" else None] * 2
     until(lambda: bank.active_branches() == 0, "the stopped processes have ended")
     assert [balance(bank, "orders", account) for account in (1, 2)] == [1000, 1000]
 
 
-def test_pooled_connection_with_a_stopped_backend_is_discarded(bank: Bank, tmp_path: Path) -> None:
+def test_pooled_connection_with_a_stopped_backend_is_discarded(bank: Bank) -> None:
     async def body(program: Program) -> Any:
         (process,) = (await program.warm_up("orders")).values()
         tx = program.coordinator.transaction()
@@ -179,10 +182,10 @@ def test_pooled_connection_with_a_stopped_backend_is_discarded(bank: Bank, tmp_p
         assert process not in (await program.warm_up("orders")).values()
         return found
 
-    assert run_with_both_coordinators(bank, tmp_path, body) == [AbortedError, AbortedError]
+    assert run_with_both_coordinators(bank, body) == [AbortedError, AbortedError]
 
 
-def test_backend_stopped_after_the_decision(bank: Bank, tmp_path: Path) -> None:
+def test_backend_stopped_after_the_decision(bank: Bank) -> None:
     """Another connection commits the branch before the transaction's deadline."""
     own = threading.local()
     """Each coordinator has its own thread. The other coordinator's backend may still be preparing."""
@@ -205,7 +208,7 @@ def test_backend_stopped_after_the_decision(bank: Bank, tmp_path: Path) -> None:
         finally:
             os.kill(process, signal.SIGCONT)
 
-    run_with_both_coordinators(bank, tmp_path, body, watch)
+    run_with_both_coordinators(bank, body, watch)
     assert [balance(bank, "orders", account) for account in (1, 2)] == [1001, 1001]
     bank.check(moved=-2)
 
@@ -227,7 +230,7 @@ def waits_for_standby(bank: Bank) -> bool:
     return False
 
 
-def test_missing_synchronous_standby_leaves_the_commit_in_doubt(bank: Bank, tmp_path: Path) -> None:
+def test_missing_synchronous_standby_leaves_the_commit_in_doubt(bank: Bank) -> None:
     """PostgreSQL commits locally, but does not respond until the standby has the commit."""
 
     def replicate(to: str) -> None:
@@ -244,7 +247,7 @@ def test_missing_synchronous_standby_leaves_the_commit_in_doubt(bank: Bank, tmp_
         return await program.outcome(tx, tx.commit)
 
     try:
-        found = run_with_both_coordinators(bank, tmp_path, body)
+        found = run_with_both_coordinators(bank, body)
     finally:
         replicate("")
     assert found == [InDoubtError, InDoubtError]
@@ -252,7 +255,7 @@ def test_missing_synchronous_standby_leaves_the_commit_in_doubt(bank: Bank, tmp_
 
 
 @pytest.mark.parametrize("at", ["commit", "rollback", "enlist", "enlist, kept"])
-def test_stopped_mariadb_server(bank: Bank, tmp_path: Path, at: str) -> None:
+def test_stopped_mariadb_server(bank: Bank, at: str) -> None:
     server = bank.mariadb.process
     assert server is not None
     halt = threading.Barrier(2, lambda: stop(server.pid))
@@ -276,7 +279,7 @@ def test_stopped_mariadb_server(bank: Bank, tmp_path: Path, at: str) -> None:
         return found
 
     try:
-        found = run_with_both_coordinators(bank, tmp_path, body)
+        found = run_with_both_coordinators(bank, body)
     finally:
         os.kill(server.pid, signal.SIGCONT)
     assert found == [{"commit": InDoubtError, "rollback": None}.get(at, AbortedError)] * 2

@@ -37,9 +37,7 @@ AMOUNT = 7
 class TxnCli:
     """Runs `quorate txn` with a configuration file, as an operator would."""
 
-    def __init__(
-        self, bank: Bank, folder: Path, capture: pytest.CaptureFixture[str], decisions: str = "./decisions"
-    ) -> None:
+    def __init__(self, bank: Bank, folder: Path, capture: pytest.CaptureFixture[str], decisions: str) -> None:
         self.bank = bank
         self.folder = folder
         self.decisions = decisions
@@ -97,10 +95,9 @@ class TxnCli:
 
     def crash_transaction(self, when: str, point: str, account: int = 1, timeout: float = 2.0) -> str:
         """Run a transaction whose coordinator is killed at the given point, and return its ID."""
-        log = str(self.folder / self.decisions) if self.decisions.startswith(".") else self.decisions
         task: dict[str, Any] = {
-            "postgres": self.bank.postgres.conninfo, "mariadb": self.bank.mariadb.parameters, "decisions": log,
-            "account": account, "strike": [when, point], "timeout": timeout,
+            "postgres": self.bank.postgres.conninfo, "mariadb": self.bank.mariadb.parameters,
+            "decisions": self.decisions, "account": account, "strike": [when, point], "timeout": timeout,
         }  # fmt: skip
         known = self._known()
         words = [sys.executable, "-m", "tests.libraries.faults.chaos.transactions.transfer_worker", json.dumps(task)]
@@ -125,8 +122,8 @@ class TxnCli:
 
 
 @pytest.fixture
-def cli(bank: Bank, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> TxnCli:
-    return TxnCli(bank, tmp_path, capsys)
+def cli(bank: Bank, log_store: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> TxnCli:
+    return TxnCli(bank, tmp_path, capsys, log_store)
 
 
 def test_undecided_transaction_is_listed_shown_and_aborted(cli: TxnCli) -> None:
@@ -382,7 +379,6 @@ def test_acknowledge_needs_all_participants_reachable(cli: TxnCli) -> None:
 
 
 def test_foreign_branches_are_reported_and_left_alone(cli: TxnCli) -> None:
-    (cli.folder / "decisions").touch()
     with psycopg.connect(cli.bank.postgres.conninfo, autocommit=True) as connection:
         connection.execute("begin; update accounts set balance = balance where id = 9; prepare transaction 'theirs'")
     other = "q.elsewhere.01kbn5x0000000000000000000.1e8"
@@ -442,7 +438,6 @@ def test_unreachable_participant_is_reported_with_partial_results(cli: TxnCli) -
 
 
 def test_unknown_transaction(cli: TxnCli) -> None:
-    (cli.folder / "decisions").touch()
     gtid = "q.default.01kbn5x0000000000000000000.1e8"
     for words in (["--abort"], ["--commit"], ["--acknowledge"]):
         assert "unknown transaction" in cli.error_of("resolve", gtid, *words, "--reason", "x")
@@ -450,12 +445,6 @@ def test_unknown_transaction(cli: TxnCli) -> None:
     assert cli.run("list") == (0, "nothing is unfinished\n", "")
     assert cli.run("list", "--all") == (0, "no transactions\n", "")
     assert cli.run("sweep") == (0, "nothing to do\n", "")
-
-
-def test_missing_log_is_not_created(cli: TxnCli) -> None:
-    for words in (["list"], ["sweep"], ["serve"]):
-        assert "there is no decision log at" in cli.error_of(*words)
-    assert not (cli.folder / "decisions").exists()
 
 
 @pytest.fixture
@@ -656,5 +645,4 @@ def test_serve_reports_failed_sweeps(bank: Bank, tmp_path: Path, capsys: pytest.
 
 
 def test_serve_rejects_an_invalid_address(cli: TxnCli) -> None:
-    (cli.folder / "decisions").touch()
     assert "is not an address" in cli.error_of("serve", "--http", "9100")

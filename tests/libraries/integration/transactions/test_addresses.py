@@ -15,6 +15,7 @@ import sqlalchemy
 import wrapt
 from dbutils.pooled_db import PooledDB
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.databases import Postgres as Server
 from tests.support.databases import XaDatabase
 from tests.support.processes import free_ports
@@ -71,7 +72,7 @@ CONNINFOS: dict[str, str] = {
 def test_every_libpq_address_form_is_matched(
     kind: str,
     bank: Bank,
-    decisions: Path,
+    decisions: MemoryLog,
     other: Callable[[], list[Any]],
     environment: None,
     monkeypatch: pytest.MonkeyPatch,
@@ -111,7 +112,7 @@ def test_every_libpq_address_form_is_matched(
     assert bank.pg_run("select balance from accounts where id = 1") == [(1000 - 28,)]
 
 
-def test_multi_host_conninfo_selects_the_writable_server(bank: Bank, decisions: Path, tmp_path: Path) -> None:
+def test_multi_host_conninfo_selects_the_writable_server(bank: Bank, decisions: MemoryLog, tmp_path: Path) -> None:
     with Server(tmp_path / "standby", {"default_transaction_read_only": "on"}) as standby:
         conninfo = f"host=127.0.0.1,127.0.0.1 port={standby.port},{bank.postgres.port} user=postgres dbname=postgres"
         with (
@@ -135,7 +136,7 @@ def test_multi_host_conninfo_selects_the_writable_server(bank: Bank, decisions: 
 
 
 def test_ambiguous_or_unknown_connection_needs_a_participant_name(
-    bank: Bank, decisions: Path, other: Callable[[], list[Any]]
+    bank: Bank, decisions: MemoryLog, other: Callable[[], list[Any]]
 ) -> None:
     orders, stock = bank.participants()
     again = Postgres("again", bank.postgres.conninfo.replace("127.0.0.1", "localhost"))
@@ -189,7 +190,7 @@ def open_connections(bank: Bank, parameters: dict[str, Any]) -> list[Any]:
 
 @pytest.mark.parametrize("kind", PARAMETERS)
 def test_every_mariadb_address_form_is_matched(
-    kind: str, bank: Bank, decisions: Path, other: Callable[[], list[Any]], tmp_path: Path
+    kind: str, bank: Bank, decisions: MemoryLog, other: Callable[[], list[Any]], tmp_path: Path
 ) -> None:
     parameters = PARAMETERS[kind](bank, tmp_path)
 
@@ -222,7 +223,7 @@ def test_every_mariadb_address_form_is_matched(
 # ---- Connection wrappers
 
 
-def test_pooled_and_proxied_connections_are_enlisted(bank: Bank, decisions: Path) -> None:
+def test_pooled_and_proxied_connections_are_enlisted(bank: Bank, decisions: MemoryLog) -> None:
     engine = sqlalchemy.create_engine(bank.postgres.url)
     pooled = PooledDB(pymysql, 1, autocommit=True, **bank.mariadb.parameters)
     with (
@@ -246,7 +247,7 @@ def test_pooled_and_proxied_connections_are_enlisted(bank: Bank, decisions: Path
     assert bank.my_run("select balance from accounts where id = 1") == [(1000 + 7,)]
 
 
-def test_enlisting_a_non_connection_reports_its_type(bank: Bank, decisions: Path) -> None:
+def test_enlisting_a_non_connection_reports_its_type(bank: Bank, decisions: MemoryLog) -> None:
     async def main() -> None:
         async with AsyncCoordinator(
             decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT

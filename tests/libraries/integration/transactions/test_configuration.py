@@ -14,6 +14,7 @@ import psycopg
 import pymysql
 import pytest
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.databases import ON_MYSQL, Postgres, XaServer, xa_server
 
 from quorate import transactions
@@ -32,7 +33,7 @@ PG_OUT = "update accounts set balance = balance - 7 where id = 1"
 MY_IN = "update accounts set balance = balance + 7 where id = 1"
 
 
-def configuration_error(decisions: Path, participants: list[Any], what: Any, resource: str) -> str:
+def configuration_error(decisions: MemoryLog, participants: list[Any], what: Any, resource: str) -> str:
     """Return the message of the ConfigurationError that starting the coordinator or enlisting raises."""
     with (
         pytest.raises(ConfigurationError) as error,
@@ -44,7 +45,7 @@ def configuration_error(decisions: Path, participants: list[Any], what: Any, res
     return str(error.value)
 
 
-def assert_enlists(decisions: Path, participants: list[Any], what: Any, resource: str) -> None:
+def assert_enlists(decisions: MemoryLog, participants: list[Any], what: Any, resource: str) -> None:
     with Coordinator(decisions, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         tx = coordinator.transaction()
         tx.enlist(what, resource=resource)
@@ -78,7 +79,9 @@ def orders(bank: Bank, user: str = "postgres", database: str = "postgres") -> An
     return transactions.Postgres("orders", conninfo.replace("dbname=postgres", f"dbname={database}"))
 
 
-def test_recovery_user_must_be_able_to_end_prepared_transactions(bank: Bank, decisions: Path, as_user: Any) -> None:
+def test_recovery_user_must_be_able_to_end_prepared_transactions(
+    bank: Bank, decisions: MemoryLog, as_user: Any
+) -> None:
     connection = as_user("app")
     message = configuration_error(decisions, [orders(bank, "other")], connection, "orders")
     assert "the connection's user is app, and recovery's is other" in message
@@ -87,7 +90,7 @@ def test_recovery_user_must_be_able_to_end_prepared_transactions(bank: Bank, dec
     assert_enlists(decisions, [orders(bank, "postgres")], connection, "orders")
 
 
-def test_recovery_must_use_the_same_database(bank: Bank, decisions: Path) -> None:
+def test_recovery_must_use_the_same_database(bank: Bank, decisions: MemoryLog) -> None:
     bank.pg_run("create database elsewhere")
     try:
         with psycopg.connect(bank.postgres.conninfo, autocommit=True) as connection:
@@ -98,7 +101,7 @@ def test_recovery_must_use_the_same_database(bank: Bank, decisions: Path) -> Non
 
 
 def test_postgres_without_slots_wrong_server_and_standby_are_rejected(
-    bank: Bank, decisions: Path, tmp_path: Path
+    bank: Bank, decisions: MemoryLog, tmp_path: Path
 ) -> None:
     with Postgres(tmp_path / "postgres", {"max_prepared_transactions": "0"}) as other:
         assert isinstance(other, Postgres)
@@ -119,7 +122,7 @@ def test_postgres_without_slots_wrong_server_and_standby_are_rejected(
         assert "the server is a standby, which cannot prepare transactions" in message
 
 
-def test_exhausted_prepared_transaction_slots_abort(bank: Bank, decisions: Path) -> None:
+def test_exhausted_prepared_transaction_slots_abort(bank: Bank, decisions: MemoryLog) -> None:
     held = []
     ((slots,),) = bank.pg_run("select current_setting('max_prepared_transactions')::int")
     with bank.pg() as connection:
@@ -174,7 +177,7 @@ def grants(bank: Bank) -> Iterator[Callable[[str, str], "pymysql.Connection[Any]
         return connection
 
     # The first enlistment creates the witness table.
-    assert_enlists(bank.mariadb.folder / "decisions", [stock(bank.mariadb)], "stock", "stock")
+    assert_enlists(MemoryLog(), [stock(bank.mariadb)], "stock", "stock")
     yield grant
     for connection in opened:
         connection.close()
@@ -188,7 +191,7 @@ _KILL_PRIVILEGE = "CONNECTION_ADMIN" if ON_MYSQL else "CONNECTION ADMIN"
 _WITNESS_PRIVILEGES = "select, insert, delete on test.quorate_txn"
 
 
-def test_recovery_user_needs_privileges_on_the_witness_table(bank: Bank, decisions: Path, grants: Any) -> None:
+def test_recovery_user_needs_privileges_on_the_witness_table(bank: Bank, decisions: MemoryLog, grants: Any) -> None:
     lacks = "recovery's user lacks SELECT, INSERT and DELETE on the witness table test.quorate_txn"
     for user, privileges, expected in (
         ("none", "select on test.accounts", "the witness table test.quorate_txn is missing and cannot be created"),
@@ -201,7 +204,7 @@ def test_recovery_user_needs_privileges_on_the_witness_table(bank: Bank, decisio
     assert_enlists(decisions, [stock(bank.mariadb, "enough")], connection, "stock")
 
 
-def test_application_user_needs_insert_on_the_witness_table(bank: Bank, decisions: Path, grants: Any) -> None:
+def test_application_user_needs_insert_on_the_witness_table(bank: Bank, decisions: MemoryLog, grants: Any) -> None:
     connection = grants("app", _ACCOUNT_PRIVILEGES)
     message = configuration_error(decisions, [stock(bank.mariadb)], connection, "stock")
     assert "the connection's user app@% lacks INSERT on the witness table" in message
@@ -209,7 +212,7 @@ def test_application_user_needs_insert_on_the_witness_table(bank: Bank, decision
     assert_enlists(decisions, [stock(bank.mariadb)], connection, "stock")
 
 
-def test_recovery_user_needs_connection_admin(bank: Bank, decisions: Path, grants: Any) -> None:
+def test_recovery_user_needs_connection_admin(bank: Bank, decisions: MemoryLog, grants: Any) -> None:
     connection = grants("app", _ACCOUNT_PRIVILEGES, "insert on test.quorate_txn")
     grants("weak", _WITNESS_PRIVILEGES)
     grants("strong", _WITNESS_PRIVILEGES, f"{_KILL_PRIVILEGE} on *.*")
@@ -218,7 +221,7 @@ def test_recovery_user_needs_connection_admin(bank: Bank, decisions: Path, grant
     assert_enlists(decisions, [stock(bank.mariadb, "strong")], connection, "stock")
 
 
-def test_required_privileges_suffice_for_recovery(bank: Bank, decisions: Path, grants: Any) -> None:
+def test_required_privileges_suffice_for_recovery(bank: Bank, decisions: MemoryLog, grants: Any) -> None:
     """One user prepares the branch and stays connected, and the recovery user ends it."""
     connection = grants("app", _ACCOUNT_PRIVILEGES, "insert on test.quorate_txn")
     grants("strong", _WITNESS_PRIVILEGES, f"{_KILL_PRIVILEGE} on *.*")
@@ -237,7 +240,7 @@ def test_required_privileges_suffice_for_recovery(bank: Bank, decisions: Path, g
     bank.check(moved=0)
 
 
-def test_witness_table_that_cannot_be_created_is_reported(bank: Bank, decisions: Path, grants: Any) -> None:
+def test_witness_table_that_cannot_be_created_is_reported(bank: Bank, decisions: MemoryLog, grants: Any) -> None:
     administrator = root(bank.mariadb)
     with administrator.cursor() as cursor:
         cursor.execute("create database if not exists second")
@@ -253,7 +256,7 @@ def test_witness_table_that_cannot_be_created_is_reported(bank: Bank, decisions:
         administrator.close()
 
 
-def test_non_transactional_engine_is_rejected(bank: Bank, decisions: Path) -> None:
+def test_non_transactional_engine_is_rejected(bank: Bank, decisions: MemoryLog) -> None:
     bank.my_run("create table notes (id int) engine = MyISAM")
     try:
         message = configuration_error(decisions, [stock(bank.mariadb)], "stock", "stock")
@@ -264,7 +267,7 @@ def test_non_transactional_engine_is_rejected(bank: Bank, decisions: Path) -> No
 
 
 def test_read_only_or_wrong_mariadb_server_is_rejected(
-    bank: Bank, decisions: Path, tmp_path: Path, grants: Any, caplog: pytest.LogCaptureFixture
+    bank: Bank, decisions: MemoryLog, tmp_path: Path, grants: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The second server also writes a binary log, which causes a warning."""
     grants("app", _WITNESS_PRIVILEGES)
@@ -290,7 +293,7 @@ def test_read_only_or_wrong_mariadb_server_is_rejected(
         ]
 
 
-def test_excessive_clock_skew_is_rejected(bank: Bank, decisions: Path) -> None:
+def test_excessive_clock_skew_is_rejected(bank: Bank, decisions: MemoryLog) -> None:
     """The test shifts the server's clock for one connection. The clock matters because one-phase witness rows
     expire.
     """
@@ -311,7 +314,7 @@ def test_excessive_clock_skew_is_rejected(bank: Bank, decisions: Path) -> None:
             assert cursor.fetchall() == ((42,),)
 
 
-def test_unregistered_participant_is_rejected(bank: Bank, decisions: Path) -> None:
+def test_unregistered_participant_is_rejected(bank: Bank, decisions: MemoryLog) -> None:
     """Recovery would not search that participant for branches."""
     with (
         Coordinator(decisions, [orders(bank)], sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,

@@ -7,13 +7,13 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from inspect import isawaitable
-from pathlib import Path
 from typing import Any
 
 import psycopg
 import pytest
 from psycopg.rows import dict_row
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.databases import ON_MYSQL, why_no_postgres
 from tests.support.databases import Postgres as Server
 from tests.support.limits import TIMEOUT_S
@@ -58,7 +58,7 @@ def kill_connections(bank: Bank) -> None:
         bank.my_run(f"kill {thread}")
 
 
-def test_connections_closed_by_the_server_fail_no_transaction(bank: Bank, decisions: Path) -> None:
+def test_connections_closed_by_the_server_fail_no_transaction(bank: Bank, decisions: MemoryLog) -> None:
     with (
         Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator,
         ThreadPoolExecutor(4) as threads,
@@ -84,7 +84,7 @@ def test_connections_closed_by_the_server_fail_no_transaction(bank: Bank, decisi
     bank.check(moved=24)
 
 
-def test_concurrent_first_transactions_check_the_servers_once(bank: Bank, decisions: Path) -> None:
+def test_concurrent_first_transactions_check_the_servers_once(bank: Bank, decisions: MemoryLog) -> None:
     seen: Counter[str] = Counter()
     barrier = threading.Barrier(12)
 
@@ -114,7 +114,7 @@ def test_concurrent_first_transactions_check_the_servers_once(bank: Bank, decisi
     assert (seen["orders: check recovery"], seen["stock: check engines"]) == (1, 1)
 
 
-def test_sweep_skips_active_branches_of_its_own_coordinator(bank: Bank, decisions: Path) -> None:
+def test_sweep_skips_active_branches_of_its_own_coordinator(bank: Bank, decisions: MemoryLog) -> None:
     """Otherwise the sweep would use or break a connection on which another thread is committing."""
     swept: list[Any] = []
     points = [("before", "orders: commit")]
@@ -172,7 +172,7 @@ SESSION_STATE_QUERIES = {
 )
 @pytest.mark.parametrize("kind", [Coordinator, aio.Coordinator])
 def test_pooled_connection_is_reset_between_transactions(
-    bank: Bank, decisions: Path, kind: Any, name: str, own: dict[str, str]
+    bank: Bank, decisions: MemoryLog, kind: Any, name: str, own: dict[str, str]
 ) -> None:
     """Configured settings stay. The settings, locks and objects of the previous transaction are gone."""
     bank.pg_run("drop role if exists nobody")
@@ -220,7 +220,7 @@ def test_pooled_connection_is_reset_between_transactions(
     bank.my_run("drop database elsewhere")
 
 
-def test_application_may_deallocate_all_statements(bank: Bank, decisions: Path) -> None:
+def test_application_may_deallocate_all_statements(bank: Bank, decisions: MemoryLog) -> None:
     """This includes Quorate's statements, which the vote and the next transaction would use."""
     orders = Postgres("orders", bank.postgres.conninfo, max_open=1)
     with Coordinator(
@@ -238,7 +238,7 @@ def test_application_may_deallocate_all_statements(bank: Bank, decisions: Path) 
     bank.check(moved=2)
 
 
-def test_savepoint_rollback_after_a_prepared_statement(bank: Bank, decisions: Path) -> None:
+def test_savepoint_rollback_after_a_prepared_statement(bank: Bank, decisions: MemoryLog) -> None:
     """psycopg then deallocates all statements without going through a cursor."""
     orders = Postgres("orders", bank.postgres.conninfo, max_open=1)
     with Coordinator(
@@ -283,13 +283,13 @@ def count(server: Server, name: str) -> int:
 
 
 @pytest.mark.parametrize("max_open", [2, 10])
-def test_request_burst_waits_for_connections_and_slots(small: Server, tmp_path: Path, max_open: int) -> None:
+def test_request_burst_waits_for_connections_and_slots(small: Server, max_open: int) -> None:
     """None of 60 concurrent transactions fails, whichever limit is reached."""
 
     def participants() -> list[Postgres]:
         return [Postgres(name, f"{small.conninfo} dbname={name}", max_open=max_open) for name in ("one", "two")]
 
-    with Coordinator(tmp_path / "decisions", participants(), timeout=TRANSACTION_TIMEOUT) as coordinator:
+    with Coordinator(MemoryLog(), participants(), timeout=TRANSACTION_TIMEOUT) as coordinator:
 
         def request(number: int) -> None:
             with coordinator.transaction() as tx:
@@ -301,7 +301,7 @@ def test_request_burst_waits_for_connections_and_slots(small: Server, tmp_path: 
     assert [count(small, name) for name in ("one", "two")] == [REQUESTS, REQUESTS]
 
     async def main() -> None:
-        async with aio.Coordinator(tmp_path / "decisions", participants(), timeout=TRANSACTION_TIMEOUT) as coordinator:
+        async with aio.Coordinator(MemoryLog(), participants(), timeout=TRANSACTION_TIMEOUT) as coordinator:
 
             async def request(number: int) -> None:
                 async with coordinator.transaction() as tx:
@@ -314,7 +314,7 @@ def test_request_burst_waits_for_connections_and_slots(small: Server, tmp_path: 
     assert [count(small, name) for name in ("one", "two")] == [REQUESTS, REQUESTS]
 
 
-def test_pool_timeout_reports_max_open(bank: Bank, decisions: Path) -> None:
+def test_pool_timeout_reports_max_open(bank: Bank, decisions: MemoryLog) -> None:
     orders = Postgres("orders", bank.postgres.conninfo, max_open=1)
     with Coordinator(decisions, [orders], sweep_every=None) as coordinator:
         with coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx:
@@ -339,7 +339,7 @@ def test_max_open_must_be_a_positive_integer(wrong: Any) -> None:
 # ---- Startup
 
 
-def start_coordinator(kind: Any, decisions: Path, participants: list[Any]) -> None:
+def start_coordinator(kind: Any, decisions: MemoryLog, participants: list[Any]) -> None:
     if kind is Coordinator:
         with Coordinator(decisions, participants, sweep_every=None):
             return
@@ -353,13 +353,13 @@ def start_coordinator(kind: Any, decisions: Path, participants: list[Any]) -> No
 
 @pytest.mark.parametrize("kind", [Coordinator, aio.Coordinator])
 def test_unusable_server_is_reported_at_startup(
-    small: Server, tmp_path: Path, kind: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    small: Server, kind: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("quorate.transactions.engine.CHECK_TIMEOUT", MINUTE)
     (port,) = free_ports(1)
     unreachable = Postgres("away", f"host=127.0.0.1 port={port} dbname=shop user=app")
     with caplog.at_level(logging.WARNING, "quorate.transactions"):
-        start_coordinator(kind, tmp_path / "decisions", [unreachable])
+        start_coordinator(kind, MemoryLog(), [unreachable])
     assert "away cannot be checked now" in caplog.text
     if kind is Coordinator:
         # Restart the server only for the first parameter.
@@ -367,4 +367,4 @@ def test_unusable_server_is_reported_at_startup(
         small.settings["max_prepared_transactions"] = "0"
         small.start()
     with pytest.raises(ConfigurationError, match="max_prepared_transactions is 0"):
-        start_coordinator(kind, tmp_path / "decisions", [Postgres("orders", small.conninfo)])
+        start_coordinator(kind, MemoryLog(), [Postgres("orders", small.conninfo)])

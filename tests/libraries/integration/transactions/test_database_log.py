@@ -13,13 +13,11 @@ import pytest
 from tests.libraries.support.bank import START, TRANSACTION_TIMEOUT, Bank, until
 from tests.libraries.support.decisions import decide_only, drop_database_logs, stored_records
 from tests.support import snippets
-from tests.support.matrices import sliced
 
 from quorate import transactions
 from quorate.errors import QuorateError, UsageError
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.database_log.losses import MISSING, LossCheck
-from quorate.transactions.engine import finished
 from quorate.transactions.errors import (
     AbortedError,
     ConnectionBrokenError,
@@ -31,7 +29,7 @@ from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.commit import decide
 from quorate.transactions.protocol.participant import Outcome
-from quorate.transactions.protocol.records import Decision, DecisionRecord
+from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
 from quorate.transactions.sync import Coordinator
 
 OUT = "update accounts set balance = balance - 7 where id = 1"
@@ -79,10 +77,10 @@ def once_at(point: tuple[str, str], act: Callable[[], Any]) -> Callable[[str, st
     return watch
 
 
-@sliced(home=["orders", "stock"], acknowledge=["applied", "decided"])
-def test_only_the_other_database_prepares(bank: Bank, home: str, acknowledge: str) -> None:
+@HOMES
+def test_only_the_other_database_prepares(bank: Bank, home: str) -> None:
     steps: list[str] = []
-    with coordinator_in(bank, home, acknowledge=acknowledge, watch=lambda _, step: steps.append(step)) as coordinator:
+    with coordinator_in(bank, home, watch=lambda _, step: steps.append(step)) as coordinator:
         with coordinator.transaction() as tx:
             move(tx)
         assert [branch.participant for branch in stored_records(coordinator)[0].branches] == [OTHER[home]]
@@ -244,7 +242,7 @@ def test_late_note_of_the_coordinator_keeps_the_report_of_a_loss(bank: Bank) -> 
         bank.pg_run("delete from quorate.quorate_decisions")
         seem_restarted(bank)
         assert other.sweep().unresolved == [(tx.gtid, "orders", MISSING)]
-        coordinator.executor.run(coordinator.engine.log.amend([finished(record)]))
+        coordinator.executor.run(coordinator.engine.log.amend([amended(record, done=True)]))
         assert other.sweep().unresolved == [(tx.gtid, "orders", MISSING)]
 
 
@@ -279,7 +277,7 @@ def test_late_note_of_the_coordinator_does_not_replace_an_abort(bank: Bank) -> N
         (record,) = stored_records(coordinator)
         bank.pg_run("delete from quorate.quorate_decisions")
         abort(coordinator, tx.gtid)
-        coordinator.executor.run(coordinator.engine.log.amend([finished(record)]))
+        coordinator.executor.run(coordinator.engine.log.amend([amended(record, done=True)]))
         assert coordinator.sweep().unresolved == [(tx.gtid, "orders", MISSING)]
         assert stored_records(coordinator)[0].decision is Decision.ABORT
 
@@ -464,15 +462,15 @@ def test_branch_is_still_shown_as_committed_after_its_witness_is_deleted(bank: B
         def commit() -> Any:
             tx = coordinator.transaction()
             move(tx)
-            ended = execute(tx._txn.commit())
+            record = execute(tx._txn.commit())
             tx._txn.return_sessions()
-            return ended.decided
+            return record
 
         gtid = commit().gtid
         engine.log.commits.clear()
         (bank.pg_run if home == "orders" else bank.my_run)(f"delete from {engine.log._sql.decisions}")
         assert coordinator.sweep().unresolved == [(gtid.text, home, MISSING)]
-        execute(engine.log.amend([finished(execute(engine.log.read(gtid))), finished(commit())]))
+        execute(engine.log.amend([amended(one, done=True) for one in (execute(engine.log.read(gtid)), commit())]))
         engine.keep = -2 * TRANSACTION_TIMEOUT
         assert coordinator.sweep().forgotten == 1
         assert execute(engine.participants[OTHER[home]].witnesses(engine.space, 0.0)) == {}
@@ -505,12 +503,11 @@ def test_branch_that_commits_after_the_first_sweep_is_reported(bank: Bank) -> No
     with coordinator_in(bank, "stock") as old, coordinator_in(bank, "stock") as new:
         tx = old.transaction()
         move(tx)
-        ended = decide_only(tx)
+        finish = decide_only(tx)
         old.engine.log.commits.clear()
         bank.my_run("delete from quorate_decisions")
         old.executor.run(new.engine._losses.witnesses(new.engine.participants, "new"))
-        old.executor.run(tx._txn.apply(ended))
-        tx._txn.return_sessions()
+        finish()
         assert new.sweep().unresolved == [(tx.gtid, "stock", MISSING)]
 
 

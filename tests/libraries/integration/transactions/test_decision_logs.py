@@ -1,4 +1,4 @@
-"""Tests of the decision log contract for a file, databases, Quorate's store, and Apache's and Quorate's ZooKeeper.
+"""Tests of the decision log contract for the databases and Quorate's store.
 
 Each user of a log opens its own instance, as separate processes would.
 """
@@ -8,28 +8,22 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from itertools import count
-from pathlib import Path
 from typing import Any
 
 import pytest
-from kazoo.client import KazooClient
 from tests.libraries.support.bank import Bank
 from tests.libraries.support.decisions import drop_database_logs
-from tests.support.clusters import running_cluster, running_ensemble, store_client
-from tests.support.ensembles import OURS, THEIRS
+from tests.support.clusters import running_cluster, store_client
 from tests.support.limits import TIMEOUT_S
 
 from quorate.clients.kv.sync import Client
-from quorate.errors import QuorateError, RemoteProtocolError, UsageError
+from quorate.errors import RemoteProtocolError, UsageError
 from quorate.testing import KvService
 from quorate.transactions.database_log.log import DatabaseLog
-from quorate.transactions.drivers.ensemble import replace
 from quorate.transactions.executors.aio import StepHook, no_hook
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid, new
-from quorate.transactions.logs.kv import KvLog
-from quorate.transactions.logs.local import LocalLog
-from quorate.transactions.logs.zookeeper import ZooKeeperLog
+from quorate.transactions.kv_log import KvLog
 from quorate.transactions.protocol.decision_log import REGISTER_BYTES_MAX, TOO_LATE, Register, all_records
 from quorate.transactions.protocol.flow import invoke
 from quorate.transactions.protocol.participant import Branch
@@ -45,15 +39,12 @@ _random = count(1)
 class LogStorage:
     """The storage of one decision log, with its own space. Each call of ``open`` returns an independent instance."""
 
-    def __init__(self, open_: Callable[[str], Any], ended: ExitStack) -> None:
+    def __init__(self, open_: Callable[[str], Any]) -> None:
         self.space = f"space-{next(_spaces)}"
         self._open = open_
-        self._ended = ended
 
     def open(self, space: str = "") -> Any:
-        log = self._open(space or self.space)
-        self._ended.callback(log.close)
-        return log
+        return self._open(space or self.space)
 
     def gtid(self, began: float = BEGAN) -> Gtid:
         return new(self.space, began, TIMEOUT, next(_random))
@@ -65,27 +56,10 @@ def store() -> Iterator[KvService]:
         yield running.kv
 
 
-@pytest.fixture(scope="module")
-def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with running_ensemble(OURS, tmp_path_factory.mktemp(OURS)) as ensemble:
-        yield ensemble
-
-
-@pytest.fixture(scope="module")
-def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with running_ensemble(THEIRS, tmp_path_factory.mktemp(THEIRS)) as ensemble:
-        yield ensemble
-
-
-ON_APACHE = pytest.param("theirs", marks=[pytest.mark.compat, pytest.mark.soak])
-
-
-@pytest.fixture(params=["local", "store", "ours", ON_APACHE, "orders", pytest.param("stock", marks=pytest.mark.slow)])
-def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LogStorage]:
+@pytest.fixture(params=["store", "orders", pytest.param("stock", marks=pytest.mark.slow)])
+def place(request: pytest.FixtureRequest) -> Iterator[LogStorage]:
     with ExitStack() as ended:
-        if request.param == "local":
-            yield LogStorage(lambda space: LocalLog(tmp_path / "decisions", space), ended)
-        elif request.param in ("orders", "stock"):
+        if request.param in ("orders", "stock"):
             bank = Bank(*request.getfixturevalue("servers"))
             ended.callback(drop_database_logs, bank)
 
@@ -94,13 +68,10 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LogStorage
                 ended.callback(database.close)
                 return DatabaseLog(database, space)
 
-            yield LogStorage(open_in_database, ended)
-        elif request.param == "store":
-            cluster: KvService = request.getfixturevalue("store")
-            yield LogStorage(lambda space: KvLog(ended.enter_context(store_client(cluster)), space), ended)
+            yield LogStorage(open_in_database)
         else:
-            ensemble: str = request.getfixturevalue(request.param)
-            yield LogStorage(lambda space: ZooKeeperLog(f"zookeeper://{ensemble}", space), ended)
+            cluster: KvService = request.getfixturevalue("store")
+            yield LogStorage(lambda space: KvLog(ended.enter_context(store_client(cluster)), space))
 
 
 def do(log: Any, method: str, *arguments: Any, watch: StepHook = no_hook) -> Any:
@@ -414,47 +385,18 @@ class TestContract:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("place", ["store", "ours", ON_APACHE], indirect=True)
+@pytest.mark.parametrize("place", ["store"], indirect=True)
 def test_corrupt_record_is_skipped_and_reported(place: LogStorage) -> None:
     """One corrupt record does not block the recovery of other transactions."""
     log = place.open()
     good, bad = place.gtid(), place.gtid()
     for gtid in (good, bad):
         do(log, "decide", commit(gtid))
-    if isinstance(log, KvLog):
-        assert isinstance(log.client, Client)
-        log.client.coordinator.decisions(log.client.put, log.key(bad), b"hello")
-    else:
-        log.ensemble.multi([replace(log._path(bad), b"hello")])
+    assert isinstance(log.client, Client)
+    log.client.coordinator.decisions(log.client.put, log.key(bad), b"hello")
     assert packed(do(log, "records")) == packed([commit(good)])
     (message,) = log.unreadable
     assert bad.text in message
     assert "invalid decision record" in message
     with pytest.raises(RemoteProtocolError, match="invalid decision record"):
         do(log, "read", bad)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("place", ["local", "ours", ON_APACHE], indirect=True)
-def test_closed_log_raises(place: LogStorage) -> None:
-    log = place.open()
-    do(log, "decide", commit(place.gtid()))
-    log.close()
-    log.close()
-    with pytest.raises(QuorateError, match="closed"):
-        do(log, "decide", commit(place.gtid()))
-
-
-@pytest.mark.slow
-def test_closing_the_log_leaves_a_user_client_open(ours: str) -> None:
-    client = KazooClient(ours)
-    client.start()
-    try:
-        log = ZooKeeperLog(client, "users")
-        gtid = new("users", BEGAN, TIMEOUT, 1)
-        do(log, "decide", commit(gtid))
-        log.close()
-        assert do(ZooKeeperLog(client, "users"), "read", gtid).decision is Decision.COMMIT
-    finally:
-        client.stop()
-        client.close()

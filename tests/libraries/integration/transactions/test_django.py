@@ -28,6 +28,7 @@ from django.test import Client
 from django.urls import path
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.libraries.support.decisions import drop_database_logs
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support import snippets
 from tests.support.databases import ON_MYSQL
 from tests.support.processes import free_ports
@@ -126,7 +127,7 @@ def stock() -> Any:
 
 
 @pytest.fixture
-def coordinator(shop: Any, decisions: Path) -> Iterator[Coordinator]:
+def coordinator(shop: Any, decisions: MemoryLog) -> Iterator[Coordinator]:
     with Coordinator(decisions, [participant(), stock()], sweep_every=None, timeout=TRANSACTION_TIMEOUT) as made:
         yield made
 
@@ -352,7 +353,9 @@ def test_transaction_stays_in_one_thread(shop: tuple[Any, Any], coordinator: Coo
     assert not connections["default"].in_atomic_block
 
 
-def test_invalid_enlistments_are_rejected(shop: tuple[Any, Any], coordinator: Coordinator, decisions: Path) -> None:
+def test_invalid_enlistments_are_rejected(
+    shop: tuple[Any, Any], coordinator: Coordinator, decisions: MemoryLog
+) -> None:
     with transaction.atomic(), pytest.raises(UsageError, match=r"in an atomic block already.*non_atomic_requests"):
         coordinator.transaction().enlist(connections["default"])
     transaction.set_autocommit(False, using="stock")
@@ -434,7 +437,7 @@ def test_participant_is_created_while_its_server_is_down(shop: Any, monkeypatch:
 
 @pytest.mark.parametrize("alias", ["default", "stock"])
 def test_connection_that_the_server_has_closed_is_replaced(
-    shop: tuple[Any, Any], bank: Bank, decisions: Path, alias: str, monkeypatch: pytest.MonkeyPatch
+    shop: tuple[Any, Any], bank: Bank, decisions: MemoryLog, alias: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A worker has no requests, between which Django would test its connections."""
     wrapper = connections[alias]

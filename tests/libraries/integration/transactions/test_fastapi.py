@@ -3,7 +3,6 @@
 import asyncio
 import socket
 from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Annotated, Any
 
 import pytest
@@ -12,6 +11,7 @@ from httpx import ASGITransport, AsyncClient
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank, until
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support import snippets
 from tests.support.processes import ROOT
 
@@ -35,7 +35,9 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_status_follows_the_outcome(bank: Bank, decisions: Path, fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_status_follows_the_outcome(
+    bank: Bank, decisions: MemoryLog, fault: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     engine = create_async_engine(bank.postgres.url.replace("psycopg", "asyncpg"))
     coordinator = Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT)
     app, apply = FastAPI(), protocol.apply

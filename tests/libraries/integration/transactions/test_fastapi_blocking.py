@@ -6,7 +6,6 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Annotated, Any
 
 import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
@@ -21,6 +20,7 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, sessionmaker
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank, until
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support import snippets
 
 from quorate.errors import UsageError
@@ -57,7 +57,7 @@ def in_process(app: FastAPI) -> httpx.AsyncClient:
 
 
 @pytest.fixture
-def coordinator(bank: Bank, decisions: Path) -> Iterator[Coordinator]:
+def coordinator(bank: Bank, decisions: MemoryLog) -> Iterator[Coordinator]:
     with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as made:
         yield made
 
@@ -218,8 +218,8 @@ def test_cancelled_request_is_atomic(bank: Bank, coordinator: Coordinator, durin
     bank.check(moved=7 if during == "commit" else 0)
 
 
-def test_coordinator_of_the_other_kind_is_refused(bank: Bank, coordinator: Coordinator, tmp_path: Path) -> None:
-    asynchronous = aio.Coordinator(tmp_path / "other", bank.participants(), sweep_every=None, space="other")
+def test_coordinator_of_the_other_kind_is_refused(bank: Bank, coordinator: Coordinator) -> None:
+    asynchronous = aio.Coordinator(MemoryLog(), bank.participants(), sweep_every=None, space="other")
     app, ran = FastAPI(), []
     async_tx = transactional(asynchronous, TRANSACTION_TIMEOUT)
 
@@ -259,7 +259,7 @@ def test_coordinator_of_the_other_kind_is_refused(bank: Bank, coordinator: Coord
     bank.check(moved=0)
 
 
-def test_session_does_not_commit_alone_after_a_forgotten_await(bank: Bank, decisions: Path) -> None:
+def test_session_does_not_commit_alone_after_a_forgotten_await(bank: Bank, decisions: MemoryLog) -> None:
     async def main() -> None:
         engine = create_async_engine(bank.postgres.url)
         async with (
@@ -282,7 +282,7 @@ def test_session_does_not_commit_alone_after_a_forgotten_await(bank: Bank, decis
     bank.check(moved=0)
 
 
-def test_connection_of_the_other_kind(bank: Bank, coordinator: Coordinator, tmp_path: Path) -> None:
+def test_connection_of_the_other_kind(bank: Bank, coordinator: Coordinator) -> None:
     engine, async_engine = create_engine(bank.postgres.url), create_async_engine(bank.postgres.url)
     parameters = dict(bank.mariadb.parameters)
 
@@ -300,7 +300,7 @@ def test_connection_of_the_other_kind(bank: Bank, coordinator: Coordinator, tmp_
         await connections[1].close()
         await connections[2].ensure_closed()
         async with (
-            aio.Coordinator(tmp_path / "other", bank.participants(), sweep_every=None, space="other") as asynchronous,
+            aio.Coordinator(MemoryLog(), bank.participants(), sweep_every=None, space="other") as asynchronous,
             asynchronous.transaction(TRANSACTION_TIMEOUT) as tx,
         ):
             for what in (engine, Session(engine), sessionmaker(engine)):

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import signal
-from pathlib import Path
 
 import psycopg
 import pymysql
@@ -28,9 +27,9 @@ def transfer(coordinator: Coordinator) -> None:
             cursor.execute(MY_IN)
 
 
-def test_coordinator_works_in_a_forked_process(bank: Bank, decisions: Path) -> None:
+def test_coordinator_works_in_a_forked_process(bank: Bank, log_store: str) -> None:
     """The parent has an open transaction during the fork, and the child does not affect it."""
-    with Coordinator(decisions, bank.participants(), sweep_every=0.1, timeout=TRANSACTION_TIMEOUT) as coordinator:
+    with Coordinator(log_store, bank.participants(), sweep_every=0.1, timeout=TRANSACTION_TIMEOUT) as coordinator:
         transfer(coordinator)
         with coordinator.transaction(timeout=30) as tx:
             tx.enlist("orders").execute("update accounts set balance = balance - 7 where id = 2")
@@ -53,12 +52,12 @@ def test_coordinator_works_in_a_forked_process(bank: Bank, decisions: Path) -> N
     bank.check(moved=35)
 
 
-def test_branches_end_with_the_parent_while_its_child_lives(bank: Bank, decisions: Path) -> None:
+def test_branches_end_with_the_parent_while_its_child_lives(bank: Bank, log_store: str) -> None:
     """The child's copies of the sockets must not keep the connections and their locks alive after the parent dies."""
     stay, end = os.pipe()
     parent = os.fork()
     if not parent:
-        coordinator = Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT)
+        coordinator = Coordinator(log_store, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT)
         tx = coordinator.transaction(timeout=30)
         tx.enlist("orders").execute(PG_OUT)
         with tx.enlist("stock").cursor() as cursor:
@@ -86,8 +85,8 @@ def locked(bank: Bank) -> bool:
     return False
 
 
-def test_async_coordinator_created_before_fork_works_in_both_processes(bank: Bank, decisions: Path) -> None:
-    coordinator = AsyncCoordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT)
+def test_async_coordinator_created_before_fork_works_in_both_processes(bank: Bank, log_store: str) -> None:
+    coordinator = AsyncCoordinator(log_store, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT)
 
     async def move() -> None:
         async with coordinator.transaction() as tx:

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,6 +16,7 @@ from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.libraries.support.deadlines import SLACK, slow_coordinator_clock
 from tests.libraries.support.decisions import decide_only, stored_records
 from tests.libraries.support.intents import SPACE, Steps, no_wait_for_locks
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support import snippets
 from tests.support.clusters import http_addresses, running_cluster, store_client
 from tests.support.kv_status import group_status
@@ -35,7 +35,7 @@ from quorate.transactions import AbortedError, HeuristicOutcomeError, Kv, Outcom
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import parse
-from quorate.transactions.logs.kv import KvLog
+from quorate.transactions.kv_log import KvLog
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.sync import Coordinator
@@ -290,10 +290,10 @@ def _put(key: str) -> Write:
 # ---- External decision log
 
 
-def test_store_participant_with_a_file_log(kv: Client, cluster: KvService, tmp_path: Path) -> None:
+def test_store_participant_with_an_external_log(kv: Client, cluster: KvService) -> None:
     addresses = cluster.hosts
     with Coordinator(
-        tmp_path / "log", [Kv("inventory", addresses)], space="file", sweep_every=None, timeout=TRANSACTION_TIMEOUT
+        MemoryLog(), [Kv("inventory", addresses)], space="external", sweep_every=None, timeout=TRANSACTION_TIMEOUT
     ) as co:
         with co.transaction() as tx:
             store = tx.enlist("inventory")
@@ -308,7 +308,7 @@ def test_store_participant_with_a_file_log(kv: Client, cluster: KvService, tmp_p
         store.put("n", b"no")
         with pytest.raises(AbortedError, match="conflict"):
             lost.commit()
-        with co.transaction() as one, pytest.raises(UsageError, match="not in a store"):
+        with co.transaction() as one, pytest.raises(UsageError, match="not in the key-value store"):
             one.kv.put("a", b"")
         with co.transaction() as one:
             one.enlist("inventory").put("a", b"one")
@@ -319,11 +319,11 @@ def test_store_participant_with_a_file_log(kv: Client, cluster: KvService, tmp_p
     assert values(kv) == [b"one", b"new", b"new"]
 
 
-def test_two_store_participants_with_asyncio(kv: Client, cluster: KvService, tmp_path: Path) -> None:
+def test_two_store_participants_with_asyncio(kv: Client, cluster: KvService) -> None:
     async def work() -> None:
         stores = [Kv("one", cluster.addresses), Kv("two", cluster.hosts)]
         async with AsyncCoordinator(
-            tmp_path / "log", stores, space="file", sweep_every=None, timeout=TRANSACTION_TIMEOUT
+            MemoryLog(), stores, space="external", sweep_every=None, timeout=TRANSACTION_TIMEOUT
         ) as co:
             async with co.transaction() as tx:
                 one, two = await tx.enlist("one"), await tx.enlist(stores[1])
@@ -347,11 +347,11 @@ def test_two_store_participants_with_asyncio(kv: Client, cluster: KvService, tmp
 
 
 def test_recovery_commits_intents_whose_decision_is_stored_elsewhere(
-    kv: Client, cluster: KvService, tmp_path: Path
+    kv: Client, cluster: KvService, decisions: MemoryLog
 ) -> None:
     for point, when, expected in (("log: ", "", b"new"), ("inventory: commit", "before", b"newer")):
         dead = Coordinator(
-            tmp_path / "log", [Kv("inventory", cluster.addresses)], space="file", sweep_every=None,
+            decisions, [Kv("inventory", cluster.addresses)], space="external", sweep_every=None,
             watch=crash_at(point, when) if when else crash_at("log: decide", "after"),
         )  # fmt: skip
         tx = dead.transaction(timeout=30.0)
@@ -364,9 +364,9 @@ def test_recovery_commits_intents_whose_decision_is_stored_elsewhere(
         with no_wait_for_locks(), pytest.raises(LockedError, match=f"{tx.gtid}"):
             kv.put("a", b"mine")
         with Coordinator(
-            tmp_path / "log",
+            decisions,
             [Kv("inventory", cluster.addresses)],
-            space="file",
+            space="external",
             sweep_every=None,
             timeout=TRANSACTION_TIMEOUT,
         ) as co:
@@ -376,9 +376,9 @@ def test_recovery_commits_intents_whose_decision_is_stored_elsewhere(
         dead.close()
 
 
-def test_recovery_aborts_and_fences(kv: Client, cluster: KvService, tmp_path: Path) -> None:
+def test_recovery_aborts_and_fences(kv: Client, cluster: KvService, decisions: MemoryLog) -> None:
     dead = Coordinator(
-        tmp_path / "log", [Kv("inventory", cluster.addresses)], space="file", sweep_every=None,
+        decisions, [Kv("inventory", cluster.addresses)], space="external", sweep_every=None,
         watch=crash_at("inventory: prepare", "after"),
     )  # fmt: skip
     with slow_coordinator_clock():
@@ -389,9 +389,9 @@ def test_recovery_aborts_and_fences(kv: Client, cluster: KvService, tmp_path: Pa
         with pytest.raises(SimulatedCrash):
             tx.prepare()
     with Coordinator(
-        tmp_path / "log",
+        decisions,
         [Kv("inventory", cluster.addresses)],
-        space="file",
+        space="external",
         sweep_every=None,
         timeout=TRANSACTION_TIMEOUT,
     ) as co:
@@ -438,12 +438,10 @@ class LossyClient:
 
 
 @pytest.mark.parametrize("done", [True, False])
-def test_outcome_is_queried_after_a_lost_one_phase_response(
-    kv: Client, cluster: KvService, tmp_path: Path, done: bool
-) -> None:
+def test_outcome_is_queried_after_a_lost_one_phase_response(kv: Client, cluster: KvService, done: bool) -> None:
     lossy: Any = LossyClient(kv, done)
     with Coordinator(
-        tmp_path / "log", [Kv("inventory", lossy)], space="file", sweep_every=None, timeout=TRANSACTION_TIMEOUT
+        MemoryLog(), [Kv("inventory", lossy)], space="external", sweep_every=None, timeout=TRANSACTION_TIMEOUT
     ) as co:
         tx = co.transaction()
         participant = co.engine.participants["inventory"]
@@ -477,13 +475,13 @@ def test_outcomes_are_kept_until_cleanup(kv: Client, cluster: KvService) -> None
             kv.coordinator.prepare(f"{tx.gtid}/{STORE}", branch.gtid.deadline, [], [_put("a")])
 
 
-def test_usage_errors(kv: Client, cluster: KvService, tmp_path: Path) -> None:
+def test_usage_errors(kv: Client, cluster: KvService) -> None:
     with pytest.raises(UsageError, match="'nowhere' is not a valid member address"):
-        Coordinator(tmp_path / "log", [Kv("inventory", "nowhere")])
+        Coordinator(MemoryLog(), [Kv("inventory", "nowhere")])
     with pytest.raises(
         UsageError, match="inventory: its client and the coordinator must both be asyncio or both be blocking"
     ):
-        AsyncCoordinator(tmp_path / "log", [Kv("inventory", kv)])
+        AsyncCoordinator(MemoryLog(), [Kv("inventory", kv)])
     with pytest.raises(UsageError, match="is not registered with a coordinator"):
         assert Kv("inventory", "127.0.0.1:1").client
     with pytest.raises(UsageError, match=f"there are two participants named '{STORE}'"):
@@ -511,26 +509,23 @@ def test_decision_written_while_the_horizon_advances_is_found(kv: Client) -> Non
     assert record.decision is Decision.COMMIT
 
 
-def test_a_sweep_leaves_a_running_commit_to_its_own_process(tmp_path: Path) -> None:
+def test_a_sweep_leaves_a_running_commit_to_its_own_process() -> None:
     """It would otherwise log a recovery although nothing has crashed."""
     with (
         running_cluster(kv=1) as stock,
-        Coordinator(tmp_path / "decisions", [Kv("stock", stock.kv.hosts)], sweep_every=None) as coordinator,
+        Coordinator(MemoryLog(), [Kv("stock", stock.kv.hosts)], sweep_every=None) as coordinator,
     ):
         tx = coordinator.transaction(TRANSACTION_TIMEOUT)
         tx.enlist("stock").put("a", b"new")
         tx.prepare()
-        decided = decide_only(tx)
+        finish = decide_only(tx)
         assert coordinator.sweep().committed == []
-        tx._apply(decided)
+        finish()
 
 
-def test_the_documented_participant(
-    kv: Client, cluster: KvService, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)
+def test_the_documented_participant(kv: Client, cluster: KvService) -> None:
     kv.put("apples", b"7")
     code = snippets.snippet("guides/transactions/participants.md", 'Kv("inventory"')
-    names = {"Coordinator": partial(Coordinator, timeout=TRANSACTION_TIMEOUT), "Kv": Kv, "Path": Path}
+    names = {"Coordinator": partial(Coordinator, timeout=TRANSACTION_TIMEOUT), "Kv": Kv, "orders": MemoryLog()}
     exec(code.replace("10.0.0.1:7002,10.0.0.2:7002", cluster.hosts), names)
     assert values(kv, "apples") == [b"6"]

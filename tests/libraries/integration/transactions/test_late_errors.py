@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Iterator
 from contextlib import closing, nullcontext
-from pathlib import Path
 from typing import Any
 
 import asyncpg
@@ -12,6 +11,7 @@ import pytest
 from tests.libraries.integration.transactions.test_database_log import IN, OUT, coordinator_in, move, run
 from tests.libraries.support.bank import START, TRANSACTION_TIMEOUT, Bank, until
 from tests.libraries.support.decisions import drop_database_logs, stored_records
+from tests.libraries.unit.transactions.memory import MemoryLog
 
 from quorate import transactions
 from quorate.errors import QuorateError, UsageError
@@ -160,10 +160,8 @@ def test_xa_error_after_its_effect(
 
 
 @pytest.mark.slow
-def test_rollback_leaves_a_prepared_transaction_that_was_committed_by_hand(bank: Bank, tmp_path: Path) -> None:
-    with Coordinator(
-        tmp_path / "log", bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT
-    ) as coordinator:
+def test_rollback_leaves_a_prepared_transaction_that_was_committed_by_hand(bank: Bank) -> None:
+    with Coordinator(MemoryLog(), bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         tx = coordinator.transaction()
         move(tx)
         tx.prepare()

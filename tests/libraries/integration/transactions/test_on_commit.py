@@ -1,13 +1,13 @@
 """Tests of ``on_commit`` hooks, as the documentation shows them."""
 
 import asyncio
-from pathlib import Path
 
 import pytest
 from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support import snippets
 from tests.support.limits import TIMEOUT_S
 
@@ -17,7 +17,7 @@ from quorate.transactions.sync import Coordinator
 pytestmark = pytest.mark.slow
 
 
-def test_notify_after_commit(bank: Bank, decisions: Path) -> None:
+def test_notify_after_commit(bank: Bank, decisions: MemoryLog) -> None:
     bank.pg_run("drop table if exists orders")
     bank.pg_run("create table orders (item text, amount int)")
     bank.my_run("drop table if exists stock")
@@ -50,7 +50,7 @@ PG_OUT = text("update accounts set balance = balance - 7 where id = 1")
 MY_IN = "update accounts set balance = balance + 7 where id = 1"
 
 
-def test_hook_can_use_the_enlisted_session(bank: Bank, decisions: Path) -> None:
+def test_hook_can_use_the_enlisted_session(bank: Bank, decisions: MemoryLog) -> None:
     """When the hook runs, SQLAlchemy has seen the commit and the session is free."""
     seen: list[int] = []
     engine = create_engine(bank.postgres.url)

@@ -3,13 +3,13 @@
 import re
 from contextlib import closing
 from importlib.metadata import version
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from packaging.version import Version
 from tests.libraries.support.bank import Bank
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.processes import ROOT
 
 from quorate.transactions import ConfigurationError
@@ -23,12 +23,12 @@ pytestmark = pytest.mark.slow
 
 
 def test_a_coordinator_does_not_start_with_a_driver_that_lacks_a_name(
-    bank: Bank, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(private_apis, "PYMYSQL", private_apis.PYMYSQL._replace(names=("_sock", "_renamed")))
         message = f"needs Connection._renamed, which PyMySQL {version('PyMySQL')} lacks; expected PyMySQL 1."
-        coordinator = Coordinator(tmp_path / "decisions", bank.participants(), sweep_every=None)
+        coordinator = Coordinator(MemoryLog(), bank.participants(), sweep_every=None)
         with closing(coordinator), pytest.raises(ConfigurationError, match=message):
             coordinator.start()
 

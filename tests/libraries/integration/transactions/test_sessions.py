@@ -6,7 +6,6 @@ A connection with an unread response must never be reused: it would return that 
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import asyncpg
@@ -15,6 +14,7 @@ import pytest
 from psycopg.rows import dict_row
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.libraries.support.deadlines import SLACK, Clock, coordinator_clock
+from tests.libraries.unit.transactions.memory import MemoryLog
 
 from quorate.transactions import AbortedError, Postgres
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
@@ -84,7 +84,7 @@ def test_asyncpg_close_during_a_statement_is_not_a_response(bank: Bank, statemen
     asyncio.run(main())
 
 
-def test_connections_use_the_configured_options(bank: Bank, decisions: Path) -> None:
+def test_connections_use_the_configured_options(bank: Bank, decisions: MemoryLog) -> None:
     postgres = Postgres("orders", bank.postgres.conninfo, row_factory=dict_row, prepare_threshold=None)
     # a dict of several types
     mariadb = bank.mariadb.participant("stock", cursorclass=pymysql.cursors.DictCursor)
@@ -145,7 +145,9 @@ def blocker(bank: Bank) -> Iterator[PrepareBlocker]:
         yield made
 
 
-def test_timed_out_connection_returns_no_stale_response(bank: Bank, decisions: Path, blocker: PrepareBlocker) -> None:
+def test_timed_out_connection_returns_no_stale_response(
+    bank: Bank, decisions: MemoryLog, blocker: PrepareBlocker
+) -> None:
     with Coordinator(
         decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=blocker.watch
     ) as coordinator:
@@ -166,12 +168,12 @@ def test_timed_out_connection_returns_no_stale_response(bank: Bank, decisions: P
 
 
 def test_timed_out_async_connection_returns_no_stale_response(
-    bank: Bank, decisions: Path, blocker: PrepareBlocker
+    bank: Bank, decisions: MemoryLog, blocker: PrepareBlocker
 ) -> None:
     asyncio.run(_check_timed_out_async_connection(bank, decisions, blocker))
 
 
-async def _check_timed_out_async_connection(bank: Bank, decisions: Path, blocker: PrepareBlocker) -> None:
+async def _check_timed_out_async_connection(bank: Bank, decisions: MemoryLog, blocker: PrepareBlocker) -> None:
     import aiomysql  # type: ignore[import-untyped]  # no type stubs
 
     parameters = dict(bank.mariadb.parameters)

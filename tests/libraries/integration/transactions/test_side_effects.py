@@ -15,7 +15,7 @@ import pytest
 from tests.libraries.support.bank import INNODB_SECONDS, TRANSACTION_TIMEOUT, Bank, until
 from tests.libraries.support.bank_fixtures import only_mariadb
 from tests.libraries.support.decisions import stored_records
-from tests.libraries.unit.transactions.memory import Memory, Store
+from tests.libraries.unit.transactions.memory import Memory, MemoryLog, Store
 from tests.support.databases import Postgres
 from tests.support.limits import TIMEOUT_S
 
@@ -60,7 +60,7 @@ def no_voter() -> Memory:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("through", ["the coordinator", "SQLAlchemy"])
-def test_foreign_table_write_is_rolled_back_on_abort(ledger: Bank, decisions: Path, through: str) -> None:
+def test_foreign_table_write_is_rolled_back_on_abort(ledger: Bank, decisions: MemoryLog, through: str) -> None:
     from sqlalchemy import create_engine, text
 
     def work(coordinator: Coordinator) -> None:
@@ -83,7 +83,7 @@ def test_foreign_table_write_is_rolled_back_on_abort(ledger: Bank, decisions: Pa
 
 
 @pytest.mark.slow
-def test_single_participant_may_use_features_that_cannot_be_prepared(ledger: Bank, decisions: Path) -> None:
+def test_single_participant_may_use_features_that_cannot_be_prepared(ledger: Bank, decisions: MemoryLog) -> None:
     """If the response to the commit is lost, the application still gets the outcome."""
     losing: list[str] = []
 
@@ -115,7 +115,7 @@ GUARDS = [
 
 
 @pytest.mark.parametrize("guard", GUARDS)
-def test_lock_in_one_database_guards_rows_in_another(bank: Bank, decisions: Path, guard: str) -> None:
+def test_lock_in_one_database_guards_rows_in_another(bank: Bank, decisions: MemoryLog, guard: str) -> None:
     """The lock is released only after the new value is visible."""
     with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
 
@@ -139,7 +139,7 @@ def test_lock_in_one_database_guards_rows_in_another(bank: Bank, decisions: Path
 # ---- Declared options
 
 
-def test_read_only_branch_keeps_its_locks_and_is_not_prepared(ledger: Bank, decisions: Path) -> None:
+def test_read_only_branch_keeps_its_locks_and_is_not_prepared(ledger: Bank, decisions: MemoryLog) -> None:
     free: dict[str, bool] = {}
 
     def watch(when: str, point: str) -> None:
@@ -173,7 +173,7 @@ def test_read_only_branch_keeps_its_locks_and_is_not_prepared(ledger: Bank, deci
 
 
 @pytest.mark.slow
-def test_isolation_level_can_be_chosen(bank: Bank, decisions: Path) -> None:
+def test_isolation_level_can_be_chosen(bank: Bank, decisions: MemoryLog) -> None:
     known: list[str] = []
 
     def levels(tx: Transaction) -> tuple[str, str]:
@@ -263,7 +263,7 @@ EFFECT_QUERIES = {
 
 @pytest.mark.slow
 @only_mariadb
-def test_documented_limits_match_the_servers(scene: Bank, decisions: Path) -> None:
+def test_documented_limits_match_the_servers(scene: Bank, decisions: MemoryLog) -> None:
     orders, _ = scene.participants()
     stock = MariaDB("stock", ignore_tables=["loose"], **scene.mariadb.parameters)
     seen: dict[str, int] = {}

@@ -10,7 +10,6 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from pathlib import Path
 from typing import Any, cast
 
 import pytest
@@ -22,6 +21,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sess
 from sqlalchemy.orm.attributes import instance_state
 from tests.libraries.support.bank import START, Bank, until
 from tests.libraries.support.decisions import stored_records
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.matrices import sliced
 
 from quorate import transactions
@@ -79,13 +79,13 @@ class Shop:
         inject: a hook that is called before and after each step.
     """
 
-    def __init__(self, bank: Bank, path: Path, mysql: str = "pymysql") -> None:
+    def __init__(self, bank: Bank, decisions: MemoryLog, mysql: str = "pymysql") -> None:
         self.bank = bank
         self.orders: Engine = sqlalchemy.create_engine(bank.postgres.url)
         self.stock: Engine = sqlalchemy.create_engine(bank.mariadb.url.replace("pymysql", mysql))
         self.points: list[str] = []
         self.inject: Callable[[str, str], None] = lambda when, point: None
-        self.coordinator = Coordinator(path, bank.participants(), sweep_every=None, timeout=30, watch=self._watch)
+        self.coordinator = Coordinator(decisions, bank.participants(), sweep_every=None, timeout=30, watch=self._watch)
 
     def _watch(self, when: str, point: str) -> None:
         if when == "before":
@@ -127,7 +127,7 @@ class Shop:
 
 
 @pytest.fixture
-def shop(bank: Bank, decisions: Path) -> Iterator[Shop]:
+def shop(bank: Bank, decisions: MemoryLog) -> Iterator[Shop]:
     made = Shop(bank, decisions)
     yield made
     made.close()
@@ -147,7 +147,7 @@ def transfer(session: Session) -> tuple[Out, In]:
 
 @pytest.mark.parametrize("mysql", BLOCKING)
 @pytest.mark.parametrize("twophase", [False, True])
-def test_session_over_two_databases(bank: Bank, decisions: Path, mysql: str, twophase: bool) -> None:
+def test_session_over_two_databases(bank: Bank, decisions: MemoryLog, mysql: str, twophase: bool) -> None:
     shop = Shop(bank, decisions, mysql)
     if twophase or mysql == "mysqldb":
         shop.bind()
@@ -289,7 +289,7 @@ def test_direct_rollback_aborts_the_transaction(shop: Shop, misuse: Callable[[Se
     shop.bank.check(moved=0)
 
 
-def test_usage_errors_are_raised_immediately(shop: Shop, bank: Bank, decisions: Path) -> None:
+def test_usage_errors_are_raised_immediately(shop: Shop, bank: Bank, decisions: MemoryLog) -> None:
     coordinator = shop.coordinator
     with shop.session() as session, coordinator.transaction() as tx:
         session.get(Out, 1, with_for_update=True)
@@ -815,14 +815,18 @@ def test_conflict_is_retried(shop: Shop, way: str) -> None:
 
 
 class AsyncShop:
-    def __init__(self, bank: Bank, path: Path, drivers: tuple[str, str]) -> None:
+    def __init__(self, bank: Bank, decisions: MemoryLog, drivers: tuple[str, str]) -> None:
         postgres, mysql = drivers
         self.bank = bank
         self.orders: AsyncEngine = create_async_engine(bank.postgres.url.replace("psycopg", postgres))
         self.stock: AsyncEngine = create_async_engine(bank.mariadb.url.replace("pymysql", mysql))
         self.inject: Callable[[str, str], None] = lambda when, point: None
         self.coordinator = transactions.Coordinator(
-            path, bank.participants(), sweep_every=None, timeout=30, watch=lambda when, point: self.inject(when, point)
+            decisions,
+            bank.participants(),
+            sweep_every=None,
+            timeout=30,
+            watch=lambda when, point: self.inject(when, point),
         )
 
     def session(self, **options: Any) -> AsyncSession:
@@ -856,7 +860,7 @@ def drivers(request: pytest.FixtureRequest) -> tuple[str, str]:
     return found
 
 
-def test_async_sessions(bank: Bank, decisions: Path, drivers: tuple[str, str]) -> None:
+def test_async_sessions(bank: Bank, decisions: MemoryLog, drivers: tuple[str, str]) -> None:
     async def main() -> None:
         shop = AsyncShop(bank, decisions, drivers)
         async with shop.session() as session:
@@ -903,7 +907,7 @@ def test_async_sessions(bank: Bank, decisions: Path, drivers: tuple[str, str]) -
     bank.check(moved=14)
 
 
-def test_async_two_phase(bank: Bank, decisions: Path, drivers: tuple[str, str]) -> None:
+def test_async_two_phase(bank: Bank, decisions: MemoryLog, drivers: tuple[str, str]) -> None:
     async def main() -> None:
         shop = AsyncShop(bank, decisions, drivers)
         assert shop.coordinator.bind(shop.orders, "orders") is shop.orders
@@ -932,7 +936,7 @@ def test_async_two_phase(bank: Bank, decisions: Path, drivers: tuple[str, str]) 
 
 @sliced(twophase=[False, True], point=["orders: prepare transaction", "log: decide", "stock: xa commit"])
 def test_cancelled_commit_stays_atomic(
-    bank: Bank, decisions: Path, drivers: tuple[str, str], twophase: bool, point: str
+    bank: Bank, decisions: MemoryLog, drivers: tuple[str, str], twophase: bool, point: str
 ) -> None:
     """No connection that is still in use returns to its pool."""
 

@@ -4,7 +4,6 @@ import asyncio
 import importlib.util
 from collections.abc import Iterator
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,6 +12,7 @@ from sqlalchemy import Engine, create_engine, event, make_url, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker
 from tests.libraries.support.bank import START, TRANSACTION_TIMEOUT, Bank, until
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.databases import XaDatabase
 from tests.support.processes import free_ports
 
@@ -53,7 +53,7 @@ def close_all_connections(bank: Bank) -> None:
 
 
 @pytest.fixture
-def coordinator(bank: Bank, decisions: Path) -> Iterator[Coordinator]:
+def coordinator(bank: Bank, decisions: MemoryLog) -> Iterator[Coordinator]:
     participants = [Postgres("orders", url_of(bank, "asyncpg")), XaDatabase("stock", make_url(bank.mariadb.url))]
     with Coordinator(decisions, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as made:
         yield made
@@ -71,7 +71,7 @@ def engine(request: pytest.FixtureRequest, bank: Bank) -> Iterator[Engine]:
 
 @pytest.mark.parametrize("fault", ["restart", "overload"])
 @pytest.mark.parametrize("driver", ASYNCHRONOUS)
-def test_async_pool_recovers_after_one_failure(bank: Bank, decisions: Path, driver: str, fault: str) -> None:
+def test_async_pool_recovers_after_one_failure(bank: Bank, decisions: MemoryLog, driver: str, fault: str) -> None:
     async def run() -> None:
         engine = create_async_engine(url_of(bank, driver))
         cancelled: list[asyncio.Task[None]] = []
@@ -133,7 +133,7 @@ def test_blocking_pool_recovers_after_one_failure(
 
 
 @pytest.mark.parametrize("driver", ASYNCHRONOUS)
-def test_database_that_is_down_raises_our_error(bank: Bank, decisions: Path, driver: str) -> None:
+def test_database_that_is_down_raises_our_error(bank: Bank, decisions: MemoryLog, driver: str) -> None:
     (port,) = free_ports(1)
     engine = create_async_engine(make_url(url_of(bank, driver)).set(port=port, password="secret"))
 

@@ -8,7 +8,6 @@ import contextlib
 from collections.abc import Callable
 from functools import partial
 from importlib.util import find_spec
-from pathlib import Path
 from typing import Any
 
 import asyncpg
@@ -16,6 +15,7 @@ import psycopg
 import pytest
 from psycopg import sql
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.libraries.unit.transactions.memory import MemoryLog
 
 from quorate.errors import UsageError
 from quorate.transactions import AbortedError, HeuristicOutcomeError
@@ -67,7 +67,7 @@ def mysql_control_calls(connection: Any) -> dict[str, Callable[[], Any]]:
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "PyMySQL", *(["mysqlclient"] if find_spec("MySQLdb") else [])])
-def test_blocking_connection_cannot_end_the_transaction(bank: Bank, decisions: Path, driver: str) -> None:
+def test_blocking_connection_cannot_end_the_transaction(bank: Bank, decisions: MemoryLog, driver: str) -> None:
     with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         orders: Any = bank.pg()
         stock: Any = bank.my()
@@ -127,11 +127,11 @@ async def _connect_async(bank: Bank, driver: str) -> Any:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg", "aiomysql", "asyncmy"])
-def test_async_connection_cannot_end_the_transaction(bank: Bank, decisions: Path, driver: str) -> None:
+def test_async_connection_cannot_end_the_transaction(bank: Bank, decisions: MemoryLog, driver: str) -> None:
     asyncio.run(_check_async_connection(bank, decisions, driver))
 
 
-async def _check_async_connection(bank: Bank, decisions: Path, driver: str) -> None:
+async def _check_async_connection(bank: Bank, decisions: MemoryLog, driver: str) -> None:
     given = await _connect_async(bank, driver)
     is_postgres = driver in ("psycopg", "asyncpg")
     async with AsyncCoordinator(
@@ -183,7 +183,7 @@ def execute_unguarded(connection: Any, *statements: str) -> None:
 @pytest.mark.parametrize("then", [(), ("begin",), ("begin", PG_OUT)])
 @pytest.mark.parametrize("way", ["commit", "rollback"])
 def test_bypassing_the_guard_reports_the_actual_outcome(
-    bank: Bank, decisions: Path, way: str, then: tuple[str, ...], alone: bool
+    bank: Bank, decisions: MemoryLog, way: str, then: tuple[str, ...], alone: bool
 ) -> None:
     def work(tx: Transaction) -> None:
         connection = tx.enlist("orders")
@@ -207,7 +207,7 @@ def test_bypassing_the_guard_reports_the_actual_outcome(
     bank.check(moved=0)
 
 
-def test_exception_after_a_direct_commit_raises_heuristic_outcome(bank: Bank, decisions: Path) -> None:
+def test_exception_after_a_direct_commit_raises_heuristic_outcome(bank: Bank, decisions: MemoryLog) -> None:
     def work(tx: Transaction) -> None:
         connection = tx.enlist("orders")
         connection.execute(PG_OUT)
@@ -223,7 +223,7 @@ def test_exception_after_a_direct_commit_raises_heuristic_outcome(bank: Bank, de
 
 
 @pytest.mark.slow
-def test_closing_a_connection_aborts_the_transaction(bank: Bank, decisions: Path) -> None:
+def test_closing_a_connection_aborts_the_transaction(bank: Bank, decisions: MemoryLog) -> None:
     def work(tx: Transaction, closed: str) -> None:
         tx.enlist("orders").execute(PG_OUT)
         with tx.enlist("stock").cursor() as cursor:
@@ -261,7 +261,7 @@ def test_transaction_control_statements_are_detected(text: str, found: str) -> N
 
 
 @pytest.mark.slow
-def test_pymysql_connection_is_restored_after_rollback(bank: Bank, decisions: Path) -> None:
+def test_pymysql_connection_is_restored_after_rollback(bank: Bank, decisions: MemoryLog) -> None:
     with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         connection = bank.my()
         with contextlib.suppress(ValueError), coordinator.transaction() as tx:

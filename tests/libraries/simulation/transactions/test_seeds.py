@@ -90,7 +90,7 @@ def test_retry_of_a_forgotten_commit_is_not_reported_as_aborted() -> None:
         "sweep_every": 500 * MILLISECOND,
         "delay": MILLISECOND // 10,
         "think": 50 * MILLISECOND,
-        "early": 1.0,
+        "impatient": 1.0,
         "read_only": 0.2,
         "effects": 0.2,
         "ends_itself": 0.05,

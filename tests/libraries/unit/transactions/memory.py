@@ -4,6 +4,7 @@
 runs flows to completion and records their calls.
 """
 
+import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -12,7 +13,7 @@ from quorate.transactions.gtid import Gtid, new
 from quorate.transactions.protocol.decision_log import Register, check_register, presumed_abort
 from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
-from quorate.transactions.protocol.records import DecisionRecord, amended
+from quorate.transactions.protocol.records import DecisionRecord, amended, merged
 
 EPOCH = 1_700_000_000.0
 
@@ -138,6 +139,8 @@ class MemoryLog:
     """
 
     last_resource = None
+    _lock = threading.Lock()
+    """It belongs to the class, so that tests can copy a log."""
 
     def __init__(self) -> None:
         self.kept: dict[str, DecisionRecord] = {}
@@ -178,7 +181,7 @@ class MemoryLog:
 
     def records(self) -> list[DecisionRecord]:
         self._called("records")
-        return [amended(record) for record in self.kept.values() if not record.settled]
+        return [amended(record) for record in list(self.kept.values()) if not record.settled]
 
     def finished(self, after: str, limit: int) -> list[DecisionRecord]:
         self._called("finished")
@@ -189,21 +192,20 @@ class MemoryLog:
     def amend(self, records: Sequence[DecisionRecord]) -> None:
         self._called("amend")
         for record in records:
-            stands = self.kept.get(record.gtid.text)
-            if stands is not None:
-                self.kept[record.gtid.text] = amended(
-                    stands, done=record.done, heuristic=record.heuristic, branches=record.branches
-                )
+            with self._lock:
+                if record.gtid.text in self.kept:
+                    self.kept[record.gtid.text] = merged(self.kept[record.gtid.text], record)
 
     def forget(self, gtids: Sequence[Gtid], horizon: float) -> None:
         self._called("forget")
         self.horizon = max(self.horizon, horizon)
         for gtid in gtids:
-            self.kept.pop(gtid.text, None)
+            with self._lock:
+                self.kept.pop(gtid.text, None)
 
     def registers(self, participant: str) -> list[Register]:
         self._called("registers")
-        return sorted(found for (owner, _), found in self.stored_registers.items() if owner == participant)
+        return sorted(found for (owner, _), found in list(self.stored_registers.items()) if owner == participant)
 
     def read_register(self, participant: str, name: str) -> Register | None:
         self._called("read register")
@@ -212,14 +214,12 @@ class MemoryLog:
     def write_register(self, participant: str, name: str, version: int, value: bytes) -> bool:
         check_register(name, value)
         self._called("write register")
-        found = self.stored_registers.get((participant, name))
-        if version != (0 if found is None else found.version):
-            return False
-        self.stored_registers[participant, name] = Register(name, version + 1, value)
+        with self._lock:
+            found = self.stored_registers.get((participant, name))
+            if version != (0 if found is None else found.version):
+                return False
+            self.stored_registers[participant, name] = Register(name, version + 1, value)
         return True
-
-    def close(self) -> None:
-        return
 
 
 class World:

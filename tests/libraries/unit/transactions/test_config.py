@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 GOOD = """
 [transactions]
 space = "shop"
-decisions = "./decisions"
+decisions = "store:7002"
 
 [[participants]]
 name = "orders"
@@ -46,8 +46,8 @@ def written(folder: Path, text: str) -> Path:
 
 def test_valid_file_is_parsed(tmp_path: Path) -> None:
     found = config.load(written(tmp_path, GOOD))
-    assert (found.space, found.decisions) == ("shop", tmp_path / "decisions")
-    assert (found.timeout, found.acknowledge, found.sweep_every, found.keep) == (5.0, "applied", 10.0, 60.0)
+    assert (found.space, found.decisions) == ("shop", "store:7002")
+    assert (found.timeout, found.sweep_every, found.keep) == (5.0, 10.0, 60.0)
     orders, stock, inventory = found.participants()
     assert isinstance(orders, transactions.Postgres)
     assert (orders.name, orders.conninfo, orders.database) == (
@@ -69,28 +69,25 @@ def test_valid_file_is_parsed(tmp_path: Path) -> None:
 
 
 def test_coordinator_is_built_from_file(tmp_path: Path) -> None:
-    text = GOOD.replace("[[participants]]", 'timeout = 2\nacknowledge = "decided"\nkeep = 5.5\n[[participants]]', 1)
+    text = GOOD.replace("[[participants]]", "timeout = 2\nkeep = 5.5\n[[participants]]", 1)
     with Coordinator.from_file(written(tmp_path, text), sweep_every=None, keep=7.0) as coordinator:
         engine = coordinator.engine
-        assert (engine.space, engine.timeout, engine.early, engine.keep) == ("shop", 2.0, True, 7.0)
+        assert (engine.space, engine.timeout, engine.keep) == ("shop", 2.0, 7.0)
         assert engine.sweep_every is None
         assert list(engine.participants) == ["orders", "stock", "inventory"]
-    assert (tmp_path / "decisions").exists()
 
 
-@pytest.mark.parametrize(
-    "decisions", ["10.0.0.1:7002", "a:1,b:2,[::1]:3", "zookeeper://a:2181,b:2181", "zookeeper://a:2181/chroot"]
-)
+@pytest.mark.parametrize("decisions", ["10.0.0.1:7002", "a:1,b:2,[::1]:3", "orders"])
 def test_decision_log_addresses_are_accepted(decisions: str, tmp_path: Path) -> None:
-    assert config.load(written(tmp_path, GOOD.replace("./decisions", decisions))).decisions == decisions
+    assert config.load(written(tmp_path, GOOD.replace("store:7002", decisions))).decisions == decisions
 
 
 def test_paths_are_relative_to_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    written(tmp_path, GOOD.replace("./decisions", "../shop/decisions"))
+    written(tmp_path, GOOD.replace("[[participants]]", 'key = "../shop/key"\n[[participants]]', 1))
     monkeypatch.chdir(tmp_path)
     found = config.load("transactions.toml")
-    assert isinstance(found.decisions, Path)
-    assert found.decisions.resolve() == tmp_path.parent / "shop" / "decisions"
+    assert isinstance(found.key, Path)
+    assert found.key.resolve() == tmp_path.parent / "shop" / "key"
     stock = found.participants()[1]
     assert isinstance(stock, transactions.MariaDB)
     assert stock.parameters["password"] == "geheim"
@@ -101,14 +98,14 @@ def test_paths_are_relative_to_the_file(tmp_path: Path, monkeypatch: pytest.Monk
     [
         ('space = "shop"', "", "transactions.space is missing, expected a non-empty string"),
         ('space = "shop"', 'space = "Shop!"', "transactions.space: 'Shop!' is not a valid space name"),
-        ('decisions = "./decisions"', "", "transactions.decisions is missing"),
-        ('"./decisions"', '"db1"', 'transactions.decisions: expected "host:port"'),
-        ('"./decisions"', '"zk://bob:secret@db1:2181"', "found 'zk://***@db1:2181'"),
-        ('"./decisions"', '"db1:70000"', "which begins with / or ./, found 'db1:70000'"),
+        ('decisions = "store:7002"', "", "transactions.decisions is missing"),
+        ('"store:7002"', '"db1"', 'transactions.decisions: expected "host:port"'),
+        ('"store:7002"', '"zk://bob:secret@db1:2181"', "found 'zk://***@db1:2181'"),
+        ('"store:7002"', '"db1:70000"', "or the name of a database participant, found 'db1:70000'"),
         (
             'space = "shop"',
             'space = "shop"\nsweep = 3',
-            "transactions.sweep is not known; the keys here are: acknowledge, decisions",
+            "transactions.sweep is not known; the keys here are: decisions",
         ),
         (
             'space = "shop"',
@@ -116,11 +113,7 @@ def test_paths_are_relative_to_the_file(tmp_path: Path, monkeypatch: pytest.Monk
             "transactions.timeout: expected a number of seconds from 0.001 to 86400, found '5s'",
         ),
         ('space = "shop"', 'space = "shop"\ntimeout = true', "transactions.timeout: expected a number of seconds"),
-        (
-            'space = "shop"',
-            'space = "shop"\nacknowledge = "soon"',
-            "transactions.acknowledge: expected one of applied, decided, found 'soon'",
-        ),
+        ('"store:7002"', '"./decisions"', 'transactions.decisions: expected "host:port"'),
         ('name = "stock"', 'name = "orders"', "participants[1].name: there are two participants named 'orders'"),
         ('name = "stock"', 'name = "Stock"', "participants[1].name: 'Stock' is not a valid participant name"),
         ('kind = "mariadb"', 'kind = "oracle"', "participants[1].kind: expected one of postgres, mariadb, mysql, kv"),

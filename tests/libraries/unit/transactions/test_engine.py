@@ -2,7 +2,6 @@
 
 import asyncio
 import inspect
-import threading
 import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +10,6 @@ from fractions import Fraction
 import pytest
 from tests.libraries.unit.transactions.coordinators import Async, Pair, Sync
 from tests.libraries.unit.transactions.memory import Memory, MemoryLog, Store
-from tests.support.limits import TIMEOUT_S
 
 from quorate.clients.kv.transaction import AsyncTransaction
 from quorate.common.time_units import MINUTE
@@ -20,10 +18,9 @@ from quorate.transactions import Branch, Transaction, Vote
 from quorate.transactions.drivers.session import BranchOptions
 from quorate.transactions.errors import AbortedError, ConnectionBrokenError
 from quorate.transactions.gtid import parse
-from quorate.transactions.participants.znodes import AsyncZnodes
+from quorate.transactions.participants.kv import AsyncKv
 from quorate.transactions.protocol.flow import Flow, call
 from quorate.transactions.sync import Coordinator
-from quorate.transactions.write_set import AsyncKv
 
 
 @pytest.fixture(params=[Sync, Async])
@@ -103,20 +100,6 @@ def test_state_follows_decision_despite_heuristic_outcome(pair: Pair) -> None:
     assert pair.transact() == "aborted"
     assert counts(pair) == (2, 0, 0, 0, 2)
     assert [record.heuristic for record in pair.log.kept.values()] == [{"a": "rolled back"}, {"a": "committed"}]
-
-
-def test_early_acknowledged_commit_is_applied_and_counted_later() -> None:
-    for kind in (Sync, Async):
-        pair = kind(acknowledge="decided")
-        pair.a.hook = lambda method, pair=pair: (  # type: ignore[misc]  # the default argument binds the loop variable
-            pair.a.store.branches.update(dict.fromkeys(pair.a.store.branches, "rolled back"))
-            if method == "commit"
-            else None
-        )
-        assert pair.transact() == "committed"
-        pair.close()
-        assert counts(pair) == (1, 1, 0, 0, 1), kind
-        assert [record.heuristic for record in pair.log.kept.values()] == [{"a": "rolled back"}], kind
 
 
 # ---- hooks
@@ -215,7 +198,7 @@ def test_commit_after_a_forgotten_await_rolls_back(method: str, end: str) -> Non
 
 def test_every_coroutine_of_a_transaction_is_tracked() -> None:
     """A new coroutine method needs ``must_await``. The exceptions are called only by the integrations."""
-    for kind in (Transaction, AsyncKv, AsyncZnodes, AsyncTransaction):
+    for kind in (Transaction, AsyncKv, AsyncTransaction):
         untracked = {name for name, _ in inspect.getmembers(kind, inspect.iscoroutinefunction) if name[0] != "_"}
         assert untracked <= {"end_by_commit", "end_by_rollback", "finish"}
 
@@ -269,33 +252,6 @@ def test_coordinator_is_thread_safe() -> None:
     assert counts(pair) == (320, 320, 0, 0, 0)
     assert len(pair.log.kept) == 320
     assert all(record.done for record in pair.log.kept.values())
-
-
-class Blocks(Memory):
-    """A participant whose commit blocks until 16 threads have reached it."""
-
-    blocks = True
-    gate = threading.Barrier(16)
-
-    def commit(self, branch: Branch) -> None:
-        self.gate.wait(TIMEOUT_S)
-        super().commit(branch)
-
-
-def test_deferred_commits_do_not_deadlock_thread_pool() -> None:
-    """There are as many concurrent commits as pool threads, and each commit needs further threads."""
-    stores = [Store("a"), Store("b")]
-    log = MemoryLog()
-    coordinator = Coordinator(log, [Blocks(store) for store in stores], sweep_every=None, acknowledge="decided")
-    for _ in range(16):
-        with coordinator.transaction() as tx:
-            tx.enlist("a")
-            tx.enlist("b")
-    closing = threading.Thread(target=coordinator.close, daemon=True)
-    closing.start()
-    closing.join(TIMEOUT_S)
-    assert not closing.is_alive()
-    assert all(set(store.branches.values()) == {"committed"} for store in stores)
 
 
 def test_only_one_of_concurrent_commit_and_rollback_wins() -> None:
@@ -419,16 +375,6 @@ def test_interrupt_during_commit_leaves_transaction_in_doubt(at: str) -> None:
     pair.close()
 
 
-# ---- shutdown
-
-
-def test_close_waits_for_pending_commits() -> None:
-    pair = Sync(acknowledge="decided")
-    assert pair.transact() == "committed"
-    pair.close()
-    assert [list(store.branches.values()) for store in pair.stores.values()] == [["committed"], ["committed"]]
-
-
 # ---- caller-owned connections
 
 
@@ -438,11 +384,10 @@ class Session:
 
 
 class Bound(Memory):
-    """A participant whose branches are either bound to their connection (MariaDB) or not (PostgreSQL)."""
+    """A participant whose branches run on the caller's connection."""
 
-    def __init__(self, store: Store, bound: bool) -> None:
+    def __init__(self, store: Store) -> None:
         super().__init__(store)
-        self.bound_to_session = bound
         self.held: dict[str, Session] = {}
 
     def begin_on(self, branch: Branch, session: Session, seconds: float, modes: BranchOptions) -> Flow[None]:
@@ -457,47 +402,16 @@ class Bound(Memory):
         self.held.pop(branch.gtid.text, None)
 
 
-@pytest.mark.parametrize("bound", [False, True])
-def test_caller_connection_is_released_when_commit_returns(bound: bool) -> None:
-    """Even with acknowledgement at the decision, the coordinator no longer uses the connection."""
-    gate = threading.Event()
+@pytest.mark.parametrize("end", ["commit", "rollback"])
+def test_ending_a_transaction_releases_its_sessions(end: str) -> None:
     store = Store("a")
-    participant = Bound(store, bound)
-    at_commit: list[bool] = []
-
-    def commits(method: str) -> None:
-        if method == "commit":
-            if not bound:
-                assert gate.wait(TIMEOUT_S)
-            at_commit.append(bool(participant.held))
-
-    participant.hook = commits
-    other = Memory(Store("b"))
-    log = MemoryLog()
-    coordinator = Coordinator(log, [participant, other], sweep_every=None, acknowledge="decided")
-    tx = coordinator.transaction()
-    # a minimal fake session
-    coordinator.executor.run(tx._txn.begin(participant, Session("mine")))  # type: ignore[arg-type]
-    tx.enlist("b")
-    tx.commit()
-    assert participant.held == {}
-    assert store.branches[tx.gtid] == ("committed" if bound else "prepared")
-    gate.set()
-    coordinator.close()
-    assert store.branches[tx.gtid] == "committed"
-    assert at_commit == [bound]
-
-
-def test_rollback_releases_sessions() -> None:
-    """Rolling back an uncommitted transaction releases its sessions."""
-    store = Store("a")
-    participant = Bound(store, True)
+    participant = Bound(store)
     coordinator = Coordinator(MemoryLog(), [participant], sweep_every=None)
     for _ in range(10):
         tx = coordinator.transaction()
         # a minimal fake session
         coordinator.executor.run(tx._txn.begin(participant, Session("mine")))  # type: ignore[arg-type]
-        tx.rollback()
+        getattr(tx, end)()
     assert participant.held == {}
     coordinator.close()
 

@@ -24,7 +24,7 @@ BEARER = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "OAUTHBEARER"
 FILE = """
 [transactions]
 space = "shop"
-decisions = "./decisions"
+decisions = "store:7002"
 
 [[participants]]
 name = "events"

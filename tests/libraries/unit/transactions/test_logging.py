@@ -3,11 +3,11 @@
 import logging
 import time
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.libraries.unit.transactions.fake_participant import NO, FakeParticipant
+from tests.libraries.unit.transactions.memory import MemoryLog
 
 from quorate.transactions import AbortedError, Branch, Outcome, Prepared
 from quorate.transactions import gtid as gtids
@@ -28,7 +28,7 @@ def fields(line: logging.LogRecord, *names: str) -> list[Any]:
     return [getattr(line, name) for name in names]
 
 
-def test_each_finished_transaction_logs_one_record(lines: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+def test_each_finished_transaction_logs_one_record(lines: pytest.LogCaptureFixture) -> None:
     one, other, dissenter = FakeParticipant("one"), FakeParticipant("other"), FakeParticipant("against", NO)
     names: list[str] = []
 
@@ -40,7 +40,7 @@ def test_each_finished_transaction_logs_one_record(lines: pytest.LogCaptureFixtu
             if fails:
                 raise ZeroDivisionError
 
-    with Coordinator(tmp_path / "decisions", [one, other, dissenter], sweep_every=None) as coordinator:
+    with Coordinator(MemoryLog(), [one, other, dissenter], sweep_every=None) as coordinator:
         move(one, other)
         with pytest.raises(AbortedError):
             move(one, dissenter)
@@ -65,7 +65,7 @@ def test_each_finished_transaction_logs_one_record(lines: pytest.LogCaptureFixtu
     assert fields(rolled_back, "levelname", "gtid", "outcome", "seconds") == ["DEBUG", names[2], "aborted", None]
 
 
-def test_recovery_logs_the_same_fields(lines: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+def test_recovery_logs_the_same_fields(lines: pytest.LogCaptureFixture) -> None:
     one, gone = FakeParticipant("one"), FakeParticipant("gone")
 
     def unreachable() -> list[Any]:
@@ -74,7 +74,7 @@ def test_recovery_logs_the_same_fields(lines: pytest.LogCaptureFixture, tmp_path
     gone.recover = unreachable  # type: ignore[method-assign]  # simulates an outage
     old = gtids.new("default", time.time() - 100, 1.0, 5)
     one.prepared[old.text] = Branch(old, "one")
-    with Coordinator(tmp_path / "decisions", [one, gone], sweep_every=None) as coordinator:
+    with Coordinator(MemoryLog(), [one, gone], sweep_every=None) as coordinator:
         coordinator.sweep()
     (ended,) = (line for line in lines.records if "rolled" in line.getMessage())
     assert fields(ended, "levelname", "gtid", "participant") == ["WARNING", old.text, "one"]
@@ -93,12 +93,12 @@ class Idempotent(FakeParticipant):
 
 @pytest.mark.parametrize(("end", "late"), [("commit", False), ("commit", True), ("rollback", True)])
 def test_transaction_that_ends_during_a_sweep_is_not_recovered(
-    lines: pytest.LogCaptureFixture, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str, late: bool
+    lines: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, end: str, late: bool
 ) -> None:
     """With ``late``, the sweep is paused until after the deadline."""
     one = Idempotent("one")
     monkeypatch.setattr(recovery, "_is_late", lambda *_: late)
-    with Coordinator(tmp_path / "decisions", [one], sweep_every=None, timeout=600.0) as coordinator:
+    with Coordinator(MemoryLog(), [one], sweep_every=None, timeout=600.0) as coordinator:
         tx = coordinator.transaction()
         tx.enlist(one)
         tx.prepare()
@@ -115,11 +115,11 @@ def test_transaction_that_ends_during_a_sweep_is_not_recovered(
     assert [line.getMessage() for line in lines.records if line.levelno > logging.DEBUG] == []
 
 
-def test_overtaking_another_process_is_no_warning(lines: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+def test_overtaking_another_process_is_no_warning(lines: pytest.LogCaptureFixture) -> None:
     one = FakeParticipant("one")
     gtid = gtids.new("default", time.time(), 600.0, 5)
     one.prepared[gtid.text] = Branch(gtid, "one")
-    with Coordinator(tmp_path / "decisions", [one], sweep_every=None) as coordinator:
+    with Coordinator(MemoryLog(), [one], sweep_every=None) as coordinator:
         coordinator.engine.log.decide(DecisionRecord(gtid, Decision.COMMIT, [Branch(gtid, "one")], gtid.began, "other"))
         coordinator.sweep()
     assert [(line.levelname, line.getMessage()) for line in lines.records] == [

@@ -1,11 +1,11 @@
 """The coordinator's Prometheus metrics, read back with the Prometheus client's parser."""
 
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.libraries.unit.transactions.fake_participant import NO, FakeParticipant
+from tests.libraries.unit.transactions.memory import MemoryLog
 
 from quorate.transactions import AbortedError, HeuristicOutcomeError, Outcome
 from quorate.transactions.metrics import BOUNDS, Metrics
@@ -45,9 +45,9 @@ def test_initial_values() -> None:
     assert "process_cpu_seconds_total" in found
 
 
-def test_transactions_are_counted_and_phases_timed(tmp_path: Path) -> None:
+def test_transactions_are_counted_and_phases_timed() -> None:
     one, other, dissenter = FakeParticipant("one"), FakeParticipant("other"), FakeParticipant("against", NO)
-    with Coordinator(tmp_path / "decisions", [one, other, dissenter], sweep_every=None) as coordinator:
+    with Coordinator(MemoryLog(), [one, other, dissenter], sweep_every=None) as coordinator:
         for _ in range(3):
             move(coordinator, one, other)
         with pytest.raises(AbortedError):
@@ -160,14 +160,14 @@ def test_participant_that_fails_after_listing_keeps_in_doubt_gauges() -> None:
     assert found["unreachable"] == {("orders",): 1, ("stock",): 1}
 
 
-def test_sweep_exports_participant_gauges(tmp_path: Path) -> None:
+def test_sweep_exports_participant_gauges() -> None:
     one, other = FakeParticipant("one"), FakeParticipant("other")
     one.foreign = [
         "theirs",
         "q.shop.01kbn5x0000000000000000000.1e8/other",
         "q.shop.01kbn5x0000000000000000000.1e8/third",
     ]
-    with Coordinator(tmp_path / "decisions", [one, other], sweep_every=None, space="shop") as coordinator:
+    with Coordinator(MemoryLog(), [one, other], sweep_every=None, space="shop") as coordinator:
         with coordinator.transaction() as tx:
             tx.enlist(one)
             tx.enlist(other)

@@ -13,7 +13,6 @@ from quorate.transactions.protocol.records import (
     DecisionRecord,
     Resolution,
     amended,
-    is_settled,
     merged,
     unpack,
 )
@@ -108,7 +107,7 @@ LOST = {"a": "rolled back"}
 )
 def test_record_is_settled_when_it_is_done_and_acknowledged(more: dict[str, Any], settled: bool) -> None:
     packed = record(**more).pack()
-    assert (unpack(packed).settled, is_settled(packed)) == (settled, settled)
+    assert unpack(packed).settled == settled
     assert json.loads(packed).keys() - {"v", "gtid", "decision", "branches", "at", "by"} == more.keys()
 
 

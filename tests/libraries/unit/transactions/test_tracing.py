@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 
 import pytest
 from opentelemetry import trace
@@ -10,6 +9,7 @@ from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from tests.libraries.unit.transactions.fake_participant import NO, FakeParticipant
+from tests.libraries.unit.transactions.memory import MemoryLog
 
 from quorate import transactions
 from quorate.transactions import AbortedError, Vote, sync, tracing
@@ -55,12 +55,12 @@ COMMITTED = [
 ]
 
 
-def test_each_participant_phase_has_a_span(exporter: InMemorySpanExporter, tmp_path: Path) -> None:
+def test_each_participant_phase_has_a_span(exporter: InMemorySpanExporter) -> None:
     one, other = FakeParticipant("one"), FakeParticipant("other")
     # Make the coordinator run these participants' calls in its thread pool.
     one.blocks = other.blocks = True
     tracer = trace.get_tracer("test")
-    with sync.Coordinator(tmp_path / "decisions", [one, other], sweep_every=None) as coordinator:
+    with sync.Coordinator(MemoryLog(), [one, other], sweep_every=None) as coordinator:
         with tracer.start_as_current_span("request"), coordinator.transaction() as tx:
             tx.enlist(one)
             tx.enlist(other)
@@ -84,20 +84,20 @@ def test_each_participant_phase_has_a_span(exporter: InMemorySpanExporter, tmp_p
         assert (by_name[name].end_time or 0) <= (decided.start_time or 0)
 
 
-def test_concurrent_async_transactions_have_separate_spans(exporter: InMemorySpanExporter, tmp_path: Path) -> None:
+def test_concurrent_async_transactions_have_separate_spans(exporter: InMemorySpanExporter) -> None:
     one, other = FakeParticipant("one"), FakeParticipant("other")
 
-    async def move(coordinator: transactions.Coordinator, name: str, early: bool) -> str:
+    async def move(coordinator: transactions.Coordinator, name: str) -> str:
         with trace.get_tracer("test").start_as_current_span(name):
-            async with coordinator.transaction(acknowledge="decided" if early else None) as tx:
+            async with coordinator.transaction() as tx:
                 await tx.enlist(one)
                 await tx.enlist(other)
                 await asyncio.sleep(0)
             return tx.gtid
 
     async def both() -> list[str]:
-        async with transactions.Coordinator(tmp_path / "decisions", [one, other], sweep_every=None) as coordinator:
-            return list(await asyncio.gather(move(coordinator, "request", False), move(coordinator, "request", True)))
+        async with transactions.Coordinator(MemoryLog(), [one, other], sweep_every=None) as coordinator:
+            return list(await asyncio.gather(move(coordinator, "request"), move(coordinator, "request")))
 
     gtids = asyncio.run(both())
     spans = exporter.get_finished_spans()
@@ -108,13 +108,12 @@ def test_concurrent_async_transactions_have_separate_spans(exporter: InMemorySpa
         (request,) = (
             span for span in spans if span.context is not None and span.context.span_id == whole.parent.span_id
         )
-        # Work after the decision has the same parent span.
         assert tree([*mine, request]) == sorted([*COMMITTED, ("request", "", "-")])
 
 
-def test_errors_are_recorded(exporter: InMemorySpanExporter, tmp_path: Path) -> None:
+def test_errors_are_recorded(exporter: InMemorySpanExporter) -> None:
     one, dissenter = FakeParticipant("one"), FakeParticipant("against", NO)
-    with sync.Coordinator(tmp_path / "decisions", [one, dissenter], sweep_every=None) as coordinator:
+    with sync.Coordinator(MemoryLog(), [one, dissenter], sweep_every=None) as coordinator:
         with pytest.raises(AbortedError):
             _move(coordinator, one, dissenter)
         found = {span.name: span for span in exporter.get_finished_spans()}
@@ -154,7 +153,7 @@ def _move(coordinator: sync.Coordinator, *participants: FakeParticipant, fails: 
             raise ZeroDivisionError
 
 
-def test_spans_end_when_commit_is_abandoned(exporter: InMemorySpanExporter, tmp_path: Path) -> None:
+def test_spans_end_when_commit_is_abandoned(exporter: InMemorySpanExporter) -> None:
     """The event loop shuts down during a call to a participant."""
 
     class Slow(FakeParticipant):
@@ -165,7 +164,7 @@ def test_spans_end_when_commit_is_abandoned(exporter: InMemorySpanExporter, tmp_
             return Vote.YES
 
     async def abandon() -> None:
-        coordinator = transactions.Coordinator(tmp_path / "decisions", [slow], sweep_every=None)
+        coordinator = transactions.Coordinator(MemoryLog(), [slow], sweep_every=None)
         tx = coordinator.transaction(timeout=600)
         await tx.enlist(slow)
         task = asyncio.create_task(tx.commit())

@@ -244,8 +244,9 @@ def test_faults(zookeeper):
 def test_transactions(kv):
     with psycopg.connect(CONNINFO, autocommit=True) as connection:
         connection.execute("create table orders (item text)")
-        for space, log in (("file", Path("decisions")), ("store", kv.hosts)):
+        for space in ("database", "store"):
             databases = [Postgres(name, CONNINFO) for name in ("a", "b")]
+            log = kv.hosts if space == "store" else databases[0]
             with Coordinator(log, databases, space=space) as coordinator, coordinator.transaction(timeout=120) as tx:
                 for database in databases:
                     tx.enlist(database).execute("insert into orders values ('apples')")

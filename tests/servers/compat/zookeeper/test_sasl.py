@@ -5,7 +5,6 @@ import struct
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from urllib.parse import quote
 
 import pytest
 from kazoo.client import KazooClient
@@ -26,8 +25,6 @@ from quorate.common.jute import Reader, pack_buffer, pack_string
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.servers.registry.curator.ensemble import Ensemble as Registry
 from quorate.servers.zookeeper.protocol.constants import AUTH_XID, PING_XID, Code, KeeperState, Op
-from quorate.transactions.drivers.ensemble import create
-from quorate.transactions.drivers.zookeeper import OwnConnection
 
 NULL = b"\xff" * 4
 
@@ -131,13 +128,6 @@ def test_quorate_commands_and_libraries_log_in(tmp_path: Path) -> None:
         (member,) = server.members
         assert "jaas.conf holds passwords and can be read by everybody" in member.process.output()
         assert main(["backup", "zookeeper", str(member.config), str(tmp_path / "backup")]) == 0
-        # The connection that the transaction coordinator uses for its decision log.
-        address = OwnConnection(f"zookeeper://bob:{quote(USERS['bob'], safe='')}@{member.address}")
-        try:
-            (reply,) = address.request([create("/decisions", b"")], TIMEOUT_S)
-            assert reply.code == 0
-        finally:
-            address.close()
 
         async def registry() -> None:
             opened = asyncio.Event()

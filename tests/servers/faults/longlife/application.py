@@ -10,7 +10,6 @@ import os
 import signal
 import sys
 import threading
-from pathlib import Path
 
 from quorate.cli import logs
 from quorate.transactions import MariaDB, Postgres
@@ -35,7 +34,7 @@ def transact(coordinator: Coordinator, space: str, action: str, number: int) -> 
     """Insert ``number`` into both databases, and with the store's log also into two of its keys."""
     timeout = _TIMEOUTS.get(action, _TIMEOUT)
     try:
-        with coordinator.transaction(timeout, acknowledge="decided" if action == "early" else None) as tx:
+        with coordinator.transaction(timeout) as tx:
             tx.enlist("orders").execute("insert into ledger values (%s)", (number,))
             with tx.enlist("stock").cursor() as cursor:
                 cursor.execute("insert into ledger values (%s)", (number,))
@@ -63,13 +62,14 @@ def crash(coordinator: Coordinator, space: str, action: str, number: int) -> str
     return "crashed" if killed else "aborted"
 
 
-def main(postgres: str, mariadb: str, store: str, ensemble: str, file: str) -> None:
+def main(postgres: str, mariadb: str, store: str) -> None:
     logs.configure("info", None)
-    decisions: dict[str, str | Path] = {"kv": store, "zookeeper": f"zookeeper://{ensemble}", "file": Path(file)}
     with contextlib.ExitStack() as stack:
         coordinators = {}
-        for space, log in decisions.items():
-            participants = [Postgres("orders", postgres), MariaDB("stock", **json.loads(mariadb))]
+        for space in ("kv", "database"):
+            orders = Postgres("orders", postgres)
+            log = store if space == "kv" else orders
+            participants = [orders, MariaDB("stock", **json.loads(mariadb))]
             coordinator = Coordinator(log, participants, space=space, sweep_every=1.0, keep=KEEP, watch=_watch)
             coordinators[space] = stack.enter_context(coordinator)
         for line in sys.stdin:

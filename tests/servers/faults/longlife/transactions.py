@@ -8,16 +8,15 @@ import time
 import pytest
 from psycopg.errors import LockNotAvailable
 from tests.libraries.support.bank import Bank, until
-from tests.servers.faults.longlife import application, kv, zookeeper
+from tests.servers.faults.longlife import application, kv
 from tests.servers.faults.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_postgres
-from tests.support.ensembles import OURS, Ensemble
 from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ROOT
 
 from quorate.transactions.gtid import parse
 
-_SPACES = ("kv", "zookeeper", "file")
+_SPACES = ("kv", "database")
 
 
 class Transactions(Workload):
@@ -27,7 +26,6 @@ class Transactions(Workload):
     )
     SLOW_JOBS = ("witness row removal", "outcome expiry")
     EXPECTED = (r"recovery committed \S+ at ", r"recovery rolled \S+ back at ")
-    EXPECTED_AT_START = (zookeeper.OPEN_PORT,)
 
     def start(self) -> None:
         if reason := why_no_postgres() or why_no_mariadb():
@@ -35,11 +33,9 @@ class Transactions(Workload):
         enter = self.stack.enter_context
         self.store = enter(KvCluster(self.folder, 1, settings=kv.SETTINGS, started=False))
         kv.start_all(self.store)
-        self.ensemble = enter(Ensemble([OURS], self.folder / "ensemble", zookeeper.SETTINGS))
         self.bank = Bank(enter(Postgres(self.folder / "postgres")), enter(MariaDB(self.folder / "mariadb")))
         for run in (self.bank.pg_run, self.bank.my_run):
             run("create table ledger (id int primary key)")
-        (self.folder / "file").mkdir()
         self._start_application()
         self.stack.callback(self._kill_application)
         self.committed: set[int] = set()
@@ -53,8 +49,7 @@ class Transactions(Workload):
 
     def _start_application(self) -> None:
         databases = [self.bank.postgres.conninfo, json.dumps(self.bank.mariadb.parameters)]
-        logs = [self.store.addresses[0], self.ensemble.addresses, str(self.folder / "file" / "decisions")]
-        command = [sys.executable, "-m", application.__name__, *databases, *logs]
+        command = [sys.executable, "-m", application.__name__, *databases, self.store.addresses[0]]
         with (self.folder / "application.log").open("ab") as log:
             pipe = subprocess.PIPE
             self.application = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=log, text=True, cwd=ROOT)
@@ -66,7 +61,7 @@ class Transactions(Workload):
 
     def servers(self) -> dict[str, Server]:
         coordinator = Server(self.application.pid, self.folder / "application.log")
-        return {"coordinator": coordinator} | kv.servers_of(self.store) | zookeeper.servers_of(self.ensemble)
+        return {"coordinator": coordinator} | kv.servers_of(self.store)
 
     def _execute(self, space: str, action: str, number: int = 0) -> str:
         assert self.application.stdout is not None
@@ -77,9 +72,9 @@ class Transactions(Workload):
 
     def round(self, number: int) -> None:
         for space in _SPACES:
-            self.transact(space, ("commit", "early", "commit", "rollback")[number % 4])
+            self.transact(space, ("commit", "commit", "commit", "rollback")[number % 4])
         if number % 4 == 0:
-            self.transact(_SPACES[number % 3], "crash-after" if number % 8 else "crash-before")
+            self.transact(_SPACES[number // 8 % 2], "crash-after" if number % 8 else "crash-before")
         for space in _SPACES:
             job, records = f"decision expiry ({space})", self._execute(space, "records").split()
             self.observe_expiry(job, records)
@@ -147,5 +142,4 @@ class Transactions(Workload):
     def restart(self) -> None:
         self._kill_application()
         kv.restart_all(self.store)
-        zookeeper.restart_all(self.ensemble)
         self._start_application()

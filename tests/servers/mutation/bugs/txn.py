@@ -15,7 +15,7 @@ from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.drivers.session import BROKEN, SqlError
 from quorate.transactions.errors import AbortedError, InDoubtError, UnknownBranchError
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.logs.kv import KvLog, KvWrites
+from quorate.transactions.kv_log import KvLog, KvWrites
 from quorate.transactions.participants.mariadb import MariaDBParticipant
 from quorate.transactions.participants.postgres import (
     _VOTE_QUERY,
@@ -506,7 +506,7 @@ BUGS: Final = Catalog(
         Patch(commits, "apply", _apply_or_abort),
         issue="SQLAlchemy, transaction",
         faults=("reset", "crash"),
-        options={**_BOTH, "reset_rate": 0.1, "early": 0.0},
+        options={**_BOTH, "reset_rate": 0.1},
     ),
     _bug(
         "rides-alone",
@@ -586,7 +586,6 @@ BUGS: Final = Catalog(
         options={
             **_SHORT,
             **_BOTH,
-            "early": 0.0,
             "think": 200 * MILLISECOND,
             "strands": 3,
             "transactions": 100,

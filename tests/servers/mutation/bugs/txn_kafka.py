@@ -221,7 +221,7 @@ KAFKA_BUGS: Final = (
         "kafka_loss",
         "leader_change",
         issue="a former Quorate bug",
-        early=1.0,
+        impatient=1.0,
     ),
     _bug(
         "refused-abort-is-done",

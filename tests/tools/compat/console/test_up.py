@@ -218,7 +218,7 @@ def test_a_prepared_transaction_is_shown(cluster: Running, page: Page, tmp_path:
                 await store.coordinator.finish(id, False, gtid.deadline)
 
     (tmp_path / "txn.toml").write_text(
-        f'[transactions]\nspace = "shop"\ndecisions = "zookeeper://{",".join(cluster.endpoints["zookeeper"])}"\n'
+        f'[transactions]\nspace = "shop"\ndecisions = "{address}"\n'
         f'[[participants]]\nname = "stock"\nkind = "kv"\naddresses = "{address}"\n'
     )
     asyncio.run(branch(True))

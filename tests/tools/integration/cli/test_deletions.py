@@ -8,16 +8,12 @@ import threading
 from pathlib import Path
 
 import pytest
-from tests.libraries.unit.transactions.local_logs import NOW, fill, gtid
 from tests.servers.integration.kafka.raw_requests import Topic
 from tests.support.kafka import OURS, Cluster
 from tests.support.kv_cluster import KvCluster
 from tests.support.limits import TIMEOUT_S
 
 from quorate.cluster.admin_client import sockets
-from quorate.transactions.logs import local
-from quorate.transactions.logs.local import LocalLog
-from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 pytestmark = pytest.mark.slow
 
@@ -92,25 +88,3 @@ def test_export_moves_old_kafka_metadata_aside(tmp_path: Path) -> None:
     assert [path for path in folder.iterdir() if path.is_file()] == [snapshot]
     [kept] = folder.glob("quorate-*/before-quorum-state")
     assert kept.read_text() == "from before the takeover"
-
-
-def test_sweep_compacts_the_decision_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    path = tmp_path / "decisions"
-    limit = local._REWRITE_BYTES
-    monkeypatch.setattr(local, "_REWRITE_BYTES", 1 << 40)  # in this process alone
-    with contextlib.closing(LocalLog(path)) as log:
-        fill(log, 50, "x" * (limit // 50))
-        finished = DecisionRecord(gtid(100), Decision.COMMIT, [], NOW, "the test", done=True)
-        log.decide(finished)
-        log.amend([finished])
-    config = tmp_path / "transactions.toml"
-    with KvCluster(tmp_path, 1) as store:
-        config.write_text(
-            f'[transactions]\nspace = "unit"\ndecisions = "{path}"\n'
-            f'[[participants]]\nname = "a"\nkind = "kv"\naddresses = "{store.addresses[0]}"\nkey = "1.key"\n'
-        )
-        quorate("txn", "sweep", "--config", config)
-    assert path.stat().st_size < limit
-    with contextlib.closing(LocalLog(path)) as log:
-        assert not log.records()
-        assert not log.finished("", 1)

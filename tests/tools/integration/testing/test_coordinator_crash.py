@@ -29,32 +29,32 @@ def store() -> Iterator[KvService]:
         yield cluster.kv
 
 
-def coordinator_of(hosts: str, log: Path, **options: Any) -> Coordinator:
+def coordinator_of(hosts: str, space: str, **options: Any) -> Coordinator:
     participants = [Kv("left", hosts), Kv("right", hosts)]
-    return Coordinator(log, participants, space=log.name, timeout=TRANSACTION_TIMEOUT, sweep_every=None, **options)
+    return Coordinator(hosts, participants, space=space, timeout=TRANSACTION_TIMEOUT, sweep_every=None, **options)
 
 
-def write_twice(hosts: str, log: Path, **options: Any) -> None:
-    with coordinator_of(hosts, log, **options) as coordinator:
+def write_twice(hosts: str, space: str, **options: Any) -> None:
+    with coordinator_of(hosts, space, **options) as coordinator:
         for number in range(2):
             with coordinator.transaction() as tx:
                 for name in ("left", "right"):
-                    tx.enlist(name).put(f"{log.name}/{number}/{name}", b"")
+                    tx.enlist(name).put(f"{space}/{number}/{name}", b"")
 
 
-def test_recovery_finishes_the_transaction(store: KvService, tmp_path: Path) -> None:
-    log = tmp_path / "decided"
-    crash_coordinator(write_twice, store.hosts, log, after="log: dec*", skip=1)
-    with store_client(store) as client, coordinator_of(store.hosts, log) as coordinator:
+def test_recovery_finishes_the_transaction(store: KvService) -> None:
+    space = "decided"
+    crash_coordinator(write_twice, store.hosts, space, after="log: dec*", skip=1)
+    with store_client(store) as client, coordinator_of(store.hosts, space) as coordinator:
         assert len(client.list("decided/0/")) == 2
         assert len(client.coordinator.held()) == 2, "both branches of the second transaction are prepared"
         wait_until(lambda: not ((one := coordinator.sweep()).in_doubt or one.unreachable), TIMEOUT_S, "recovery")
         assert len(client.list("decided/1/")) == 2
 
 
-def test_the_requests_of_a_step_are_not_counted(store: KvService, tmp_path: Path) -> None:
+def test_the_requests_of_a_step_are_not_counted(store: KvService) -> None:
     """The store's participant gives its request to the store the name of the step."""
-    crash_coordinator(write_twice, store.hosts, tmp_path / "second", before="left: prepare", skip=1)
+    crash_coordinator(write_twice, store.hosts, "second", before="left: prepare", skip=1)
     with store_client(store) as client:
         assert [item.key for item in client.list("second/")] == ["second/0/left", "second/0/right"]
 
@@ -70,11 +70,11 @@ def test_an_asynchronous_program() -> None:
         crash_coordinator(decide_and_exit, after="log: amend")
 
 
-def test_a_crash_that_never_fired_fails_the_test(store: KvService, tmp_path: Path) -> None:
+def test_a_crash_that_never_fired_fails_the_test(store: KvService) -> None:
     with pytest.raises(
         AssertionError, match=r"never fired: the program returned, .*left: prepare.*log: decide.*: commit"
     ):
-        crash_coordinator(write_twice, store.hosts, tmp_path / "missed", before="middle: prepare")
+        crash_coordinator(write_twice, store.hosts, "missed", before="middle: prepare")
     with pytest.raises(AssertionError, match="never fired: the program raised TypeError"):
         crash_coordinator(write_twice, before="*")
     with pytest.raises(UsageError, match="either"):

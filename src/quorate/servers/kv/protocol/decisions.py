@@ -1,6 +1,6 @@
 """The layout of transaction decisions in the store.
 
-The decision log (``transactions.logs.kv``) writes them::
+The decision log (``transactions.kv_log``) writes them::
 
     quorate/txn/<space>/d/<gtid>    the decision record, JSON (docs/internals/formats.md)
     quorate/txn/<space>/f/<gtid>    the record once it is settled, so that recovery need not list it

@@ -8,12 +8,10 @@ from collections.abc import Mapping
 
 from quorate.common.time_units import SECOND
 from quorate.transactions.admin.doctor import postgres, xa
-from quorate.transactions.admin.doctor.report import CRASH, ERROR, FAILOVER, OK, WARNING, Checkup, Diagnosis
+from quorate.transactions.admin.doctor.report import CRASH, ERROR, FAILOVER, OK, Checkup, Diagnosis
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.errors import describe
-from quorate.transactions.logs.kv import KvLog
-from quorate.transactions.logs.local import LocalLog
-from quorate.transactions.logs.zookeeper import ZooKeeperLog
+from quorate.transactions.kv_log import KvLog
 from quorate.transactions.participants.kv import Kv
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres import PostgresParticipant
@@ -75,11 +73,7 @@ def _examine(checkup: Checkup, participant: Participant, timeout: float, prepare
 def _examine_log(checkup: Checkup, log: DecisionLog) -> Flow[None]:
     yield from invoke("doctor log: read", log, log.read_register, enrollments.OWNER, "00")
     checkup.add("setup", OK, "it can be read")
-    if isinstance(log, LocalLog):
-        checkup.add("replication", WARNING, "it is a file, so all coordinators must run here, with a persistent disk")
-        checkup.promise(CRASH, True, "no decision is lost")
-        checkup.promise(FAILOVER, False, "without this file, an operator must decide the prepared transactions")
-    elif isinstance(log, (KvLog, ZooKeeperLog)):
+    if isinstance(log, KvLog):
         _promise_majority(checkup, "decision")
 
 

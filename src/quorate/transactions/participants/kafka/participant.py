@@ -382,9 +382,9 @@ class KafkaParticipant(LogBackedParticipant):
     def _await_turn(self, active: _ActiveBranch, offsets: Sequence[Offset], until: float) -> Flow[None]:
         """Wait until this process has released its earlier branches with offsets of these partitions.
 
-        An earlier branch can still be open if its commit returned early (``acknowledge="decided"``). If Kafka aborted
-        that branch, its offsets would be committed again after the newer offsets of this branch. Or the consumer could
-        have gone back to the offsets from before the earlier branch.
+        An earlier branch can still be open, because an asyncio commit continues when its caller is cancelled. If Kafka
+        aborted that branch, its offsets would be committed again after the newer offsets of this branch. Or the
+        consumer could have gone back to the offsets from before the earlier branch.
         """
         keys = frozenset(offset.key for offset in offsets)
         pause = _POLL_INTERVAL / SECOND

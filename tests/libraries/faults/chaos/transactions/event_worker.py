@@ -99,8 +99,7 @@ def coordinator_of(task: Task, watch: Callable[[str, str], None] = lambda when, 
         transactions.MySQL("stock", **task["mysql"]),
         transactions.Kafka("events", task["kafka"], transaction_timeout=task["kafka_timeout"]),
     ]
-    decisions = Path(task["decisions"], task["space"]) if task["decisions"].startswith("/") else task["decisions"]
-    decisions = next((one for one in participants if one.name == decisions), decisions)
+    decisions = next((one for one in participants if one.name == task["decisions"]), task["decisions"])
     return Coordinator(
         decisions, participants, space=task["space"], timeout=task["timeout"], sweep_every=None, watch=watch
     )
@@ -276,7 +275,7 @@ def run(task: Task, reach: Callable[[Point], None]) -> dict[str, str]:
 
 def preload() -> None:
     """Do what each forked process would otherwise repeat: import the drivers, and compile a transfer's codecs."""
-    for module in ("kafka", "databases", "drivers.psycopg", "drivers.pymysql", "logs.local"):
+    for module in ("kafka", "databases", "drivers.psycopg", "drivers.pymysql"):
         importlib.import_module(f"quorate.transactions.{module}")
     for api, version in _KAFKA_VERSIONS.items():
         compile_ahead(f"{api}Request", version, ())

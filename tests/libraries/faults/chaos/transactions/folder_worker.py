@@ -8,7 +8,6 @@ A task has this form::
 import os
 import signal
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 from examples.folder import Folder
@@ -20,7 +19,7 @@ from quorate.transactions.sync import Coordinator
 
 def coordinator_of(task: dict[str, Any], watch: Callable[[str, str], None] = lambda when, point: None) -> Coordinator:
     participants = [transactions.Postgres("orders", task["postgres"]), Folder("reports", task["folder"])]
-    return Coordinator(Path(task["decisions"]), participants, timeout=SLACK, sweep_every=None, watch=watch)
+    return Coordinator(task["decisions"], participants, timeout=SLACK, sweep_every=None, watch=watch)
 
 
 def write(coordinator: Coordinator, key: str) -> None:

@@ -57,7 +57,7 @@ def participants(store: str | Sequence[str]) -> list[Kv]:
 async def in_two_phases(coordinator: Coordinator, steps: Steps) -> Steps:
     lists = Lists()
     try:
-        async with coordinator.transaction(acknowledge=random.choice(("decided", "applied"))) as tx:
+        async with coordinator.transaction() as tx:
             for kind, key, element in steps:
                 prefix = key.partition("/")[0]
                 keys = await tx.enlist(prefix) if prefix in PARTICIPANTS else tx.kv

@@ -7,7 +7,6 @@ nothing is prepared or locked.
 
 import threading
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from tests.libraries.faults.chaos.transactions.crash_runner import crash_each
@@ -16,7 +15,6 @@ from tests.libraries.support.bank import ACCOUNTS, START, Bank, until
 from tests.libraries.support.decisions import drop_database_logs
 from tests.support.clusters import running_cluster, steady_leader
 from tests.support.databases import Postgres, why_no_mariadb, why_no_postgres, xa_server
-from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.limits import TIMEOUT_S
 
 from quorate.errors import QuorateError
@@ -46,18 +44,6 @@ def store() -> Iterator[KvService]:
     with running_cluster(kv=3) as running:
         steady_leader(running.kv)
         yield running.kv
-
-
-@pytest.fixture(scope="module")
-def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    with Ensemble([OURS] * 3, tmp_path_factory.mktemp(OURS)) as ensemble:
-        yield ensemble
-
-
-@pytest.fixture(scope="module")
-def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    with Ensemble([THEIRS] * 3, tmp_path_factory.mktemp(THEIRS)) as ensemble:
-        yield ensemble
 
 
 class Setup:
@@ -129,27 +115,11 @@ class Setup:
             )
 
 
-@pytest.fixture(params=["local", "replicated", "ours", "theirs"])
-def stage(request: pytest.FixtureRequest, bank: Bank, tmp_path: Path) -> Setup:
-    """The parameters ``ours`` and ``theirs`` keep the decision log in a ZooKeeper ensemble."""
-    if request.param == "local":
-        return Setup(bank, str(tmp_path / "decisions"))
-    if request.param == "replicated":
-        cluster: KvService = request.getfixturevalue("store")
-        return Setup(bank, cluster.hosts)
-    ensemble: Ensemble = request.getfixturevalue(request.param)
-    made = Setup(bank, f"zookeeper://{ensemble.addresses}")
-    # All coordinators open their sessions at the same time.
-    made.task["timeout"] = 5.0
-    return made
+@pytest.fixture
+def stage(bank: Bank, store: KvService) -> Setup:
+    return Setup(bank, store.hosts)
 
 
-@pytest.mark.parametrize(
-    "stage",
-    # test_znodes covers the same points with an ensemble.
-    ["replicated", *[pytest.param(kind, marks=pytest.mark.soak) for kind in ("local", "ours", "theirs")]],
-    indirect=True,
-)
 def test_coordinator_crash_at_every_point(stage: Setup) -> None:
     crash_at_every_point(stage)
 
@@ -222,17 +192,7 @@ class BlockedTransfers:
             assert not thread.is_alive()
 
 
-# The coordinator crash tests cover every decision log, so these tests use only two.
-@pytest.mark.parametrize(
-    ("stage", "victim"),
-    [
-        ("local", "postgres"),
-        ("replicated", "mariadb"),
-        pytest.param("local", "mariadb", marks=pytest.mark.soak),
-        pytest.param("replicated", "postgres", marks=pytest.mark.soak),
-    ],
-    indirect=["stage"],
-)
+@pytest.mark.parametrize("victim", ["postgres", "mariadb"])
 def test_database_crash_at_every_point(stage: Setup, victim: str) -> None:
     stage.task["timeout"] = 20.0
     points = stage.points()
@@ -262,23 +222,6 @@ def test_store_leader_crash_at_every_point(bank: Bank, store: KvService) -> None
     assert set(blocked.reported.values()) == {"committed"}
 
 
-@pytest.mark.parametrize("kind", ["ours", pytest.param("theirs", marks=pytest.mark.soak)])
-def test_ensemble_leader_crash_at_every_point(request: pytest.FixtureRequest, bank: Bank, kind: str) -> None:
-    ensemble: Ensemble = request.getfixturevalue(kind)
-    stage = Setup(bank, f"zookeeper://{ensemble.addresses}")
-    stage.task["timeout"] = 20.0
-    points = stage.points()
-    blocked = BlockedTransfers(stage, points)
-    leader = ensemble.leader()
-    leader.kill()
-    blocked.end()
-    ensemble.start()
-    stage.recover()
-    stage.verify(points, blocked.reported)
-    assert set(blocked.reported.values()) == {"committed"}
-
-
-@pytest.mark.parametrize("stage", ["local", pytest.param("replicated", marks=pytest.mark.soak)], indirect=True)
 def test_coordinator_paused_at_every_point_until_after_recovery(stage: Setup) -> None:
     """The coordinator resumes to find a different decision in the log, or its branch already committed."""
     points = stage.points()

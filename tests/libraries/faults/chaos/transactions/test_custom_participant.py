@@ -13,9 +13,12 @@ from examples.folder import Folder
 from tests.libraries.faults.chaos.transactions.crash_runner import crash_each
 from tests.libraries.faults.chaos.transactions.folder_worker import coordinator_of, write
 from tests.libraries.support.bank import until
+from tests.libraries.support.bank_fixtures import log_store
 from tests.support.databases import Postgres, why_no_postgres
 
 from quorate.transactions import AbortedError
+
+__all__ = ["log_store"]
 
 
 @pytest.fixture(scope="module")
@@ -27,7 +30,7 @@ def postgres(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Postgres]:
 
 
 @pytest.fixture
-def task(postgres: Postgres, tmp_path: Path) -> dict[str, Any]:
+def task(postgres: Postgres, log_store: str, tmp_path: Path) -> dict[str, Any]:
     with psycopg.connect(postgres.conninfo) as connection:
         connection.execute("drop table if exists reports")
         connection.execute("create table reports (key text)")
@@ -35,7 +38,7 @@ def task(postgres: Postgres, tmp_path: Path) -> dict[str, Any]:
     return {
         "postgres": postgres.conninfo,
         "folder": str(tmp_path / "reports"),
-        "decisions": str(tmp_path / "decisions"),
+        "decisions": log_store,
     }
 
 
@@ -72,7 +75,7 @@ def test_commit_is_atomic_at_every_crash_point(task: dict[str, Any]) -> None:
     outcomes = [there(task, f"k{number}") for number in range(len(crash_points))]
     assert all(len(outcome) == 1 for outcome in outcomes), outcomes
     ends = [outcome == {True} for outcome in outcomes]
-    decided = crash_points.index(["after", "log: decide"])
+    decided = crash_points.index(["after", "log: commit"])
     assert ends == [number >= decided for number in range(len(crash_points))]
 
 

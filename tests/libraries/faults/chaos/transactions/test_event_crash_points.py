@@ -290,9 +290,8 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
 
 @pytest.fixture
 def stage(request: pytest.FixtureRequest, bank: Bank, brokers: SharedCluster, tmp_path: Path) -> Stage:
-    """One broker goes with a decision log in a file, and three brokers with one in the replicated store."""
     kind, size, all_steps = request.param
-    decisions = str(tmp_path) if size == 1 else ",".join(request.getfixturevalue("store").addresses)
+    decisions = ",".join(request.getfixturevalue("store").addresses)
     return Stage(bank, brokers.get(kind, size), decisions, tmp_path, all_steps)
 
 

@@ -4,7 +4,7 @@ Its only argument is a task in JSON::
 
     {"postgres": …, "mariadb": {…}, "decisions": …, "account": 1, "strike": ["before", "log: decide"]}
 
-``strike`` is the crash point. With ``znodes``, a path, the money goes from PostgreSQL to a child of that znode.
+``strike`` is the crash point.
 Without ``strike`` the worker keeps transferring 1 on random accounts, and prints ``<outcome> <account>`` for
 each transfer.
 """
@@ -16,7 +16,6 @@ import signal
 import sys
 import threading
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import psycopg
@@ -36,17 +35,16 @@ def coordinator_of(task: dict[str, Any], watch: Callable[[str, str], None] = lam
     if "mariadb" in task:
         participants.append(XaDatabase("stock", **task["mariadb"]))
     decisions = task["decisions"]
-    chosen = Path(decisions) if decisions.startswith("/") else decisions
-    chosen = next((one for one in participants if one.name == decisions), chosen)
+    chosen = next((one for one in participants if one.name == decisions), decisions)
     return Coordinator(
         chosen, participants, timeout=task.get("timeout", 2.0), sweep_every=task.get("sweep_every"), watch=watch
     )
 
 
-def move(coordinator: Coordinator, account: int, amount: int, early: bool = False) -> str:
+def move(coordinator: Coordinator, account: int, amount: int) -> str:
     """Transfer the amount, and return the outcome that the application sees."""
     try:
-        with coordinator.transaction(acknowledge="decided" if early else None) as tx:
+        with coordinator.transaction() as tx:
             pg = tx.enlist("orders")
             pg.execute("update accounts set balance = balance - %s where id = %s", (amount, account))
             with tx.enlist("stock").cursor() as cursor:
@@ -62,20 +60,10 @@ def move(coordinator: Coordinator, account: int, amount: int, early: bool = Fals
     return "committed"
 
 
-def move_to_znode(coordinator: Coordinator, znodes: str, account: int, amount: int) -> None:
-    """Transfer the amount from PostgreSQL to the account's znode below ``znodes``."""
-    path = f"{znodes}/{account}"
-    with coordinator.transaction() as tx:
-        pg = tx.enlist("orders")
-        pg.execute("update accounts set balance = balance - %s where id = %s", (amount, account))
-        balance = int(tx.znodes.get(path) or b"0")
-        tx.znodes.set(path, b"%d" % (balance + amount))
-
-
-def warm_up(coordinator: Coordinator, *names: str) -> None:
+def warm_up(coordinator: Coordinator) -> None:
     """Open and check the connections in advance, so that those steps are no part of the transaction under test."""
     first = coordinator.transaction(timeout=60.0)
-    for name in names or ("orders", "stock"):
+    for name in ("orders", "stock"):
         first.enlist(name)
     first.rollback()
 
@@ -90,12 +78,9 @@ def die(task: dict[str, Any]) -> None:
 
     coordinator = coordinator_of(task | {"timeout": task["timeout"] + SLACK}, watch)
     with slow_coordinator_clock():
-        warm_up(coordinator, *(["orders"] if "znodes" in task else []))
+        warm_up(coordinator)
         armed = True
-        if "znodes" in task:
-            move_to_znode(coordinator, task["znodes"], task["account"], AMOUNT)
-        else:
-            sys.stdout.write(f"{move(coordinator, task['account'], AMOUNT)}\n")
+        sys.stdout.write(f"{move(coordinator, task['account'], AMOUNT)}\n")
 
 
 def work(task: dict[str, Any]) -> None:
@@ -109,7 +94,7 @@ def work(task: dict[str, Any]) -> None:
         stream = random.Random(task["seed"] * 100 + number)
         while not ended.is_set():
             account = stream.randint(1, task["accounts"])
-            outcome = move(coordinator, account, 1, early=stream.random() < 0.3)
+            outcome = move(coordinator, account, 1)
             with output:
                 sys.stdout.write(f"{outcome} {account}\n")
                 sys.stdout.flush()

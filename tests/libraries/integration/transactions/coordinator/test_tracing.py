@@ -11,11 +11,11 @@ pytestmark = pytest.mark.slow
 
 WITHOUT_TRACING = """
 import sys
-from pathlib import Path
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.libraries.unit.transactions.fake_participant import FakeParticipant
 from quorate.transactions import sync
 one, other = FakeParticipant("one"), FakeParticipant("other")
-with sync.Coordinator(Path(sys.argv[1]), [one, other], sweep_every=None) as coordinator:
+with sync.Coordinator(MemoryLog(), [one, other], sweep_every=None) as coordinator:
     with coordinator.transaction() as tx:
         tx.enlist(one)
         tx.enlist(other)
@@ -24,10 +24,10 @@ print(sorted(name for name in sys.modules if name.startswith(("opentelemetry", "
 """
 
 
-def test_telemetry_packages_are_not_imported_unless_used(tmp_path: Path) -> None:
+def test_telemetry_packages_are_not_imported_unless_used() -> None:
     root = Path(__file__).parents[5]
     done = subprocess.run(
-        [sys.executable, "-c", WITHOUT_TRACING, str(tmp_path / "decisions")],
+        [sys.executable, "-c", WITHOUT_TRACING],
         cwd=root,
         capture_output=True,
         text=True,

@@ -244,7 +244,3 @@ class KvLog:
         except ConflictError:
             return False
         return True
-
-    def close(self) -> Any:
-        """Do nothing, because the caller owns the client."""
-        return
