@@ -95,7 +95,7 @@ def sentinel_footprint(column: int) -> Result:
 
 
 def transactions(table: str, column: int, ratio_column: int) -> Result:
-    ours, manual = (cells("transactions", row, table) for row in ("**Quorate**, local log", "manual, unsafe"))
+    ours, manual = (cells("transactions", row, table) for row in ("**Quorate**, log in PostgreSQL", "manual, unsafe"))
     return Result([ours[column]], manual[column], [float(ours[ratio_column])])
 
 
@@ -207,7 +207,7 @@ SERVICES: dict[tuple[str, str], dict[str, Source]] = {
         "memory with 100 masters, MB": (sentinel_footprint, 0),
         "CPU with 100 masters, % of a core": (sentinel_footprint, 1),
     },
-    ("Two-phase commit (local log) vs. manual", "transactions"): {
+    ("Two-phase commit (log in PostgreSQL) vs. manual", "transactions"): {
         "median latency, 1 worker, ms": (transactions, "**1 worker, one process**", 0, 2),
         "transactions/s, 8 workers": (transactions, "**8 workers, one process**", 3, 4),
         "median latency, 1 worker, flushes 4 ms slower, ms": (

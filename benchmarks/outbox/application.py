@@ -35,7 +35,7 @@ class Settings(NamedTuple):
     """The settings of an application process.
 
     Attributes:
-        decisions: The store's address or the absolute path of a file. If it is empty, the process uses the outbox.
+        decisions: The store's address. If it is empty, the process uses the outbox.
         output: The file for the commits of the latest slice, one per line as JSON.
     """
 
@@ -90,8 +90,7 @@ def with_two_phases(settings: Settings) -> Iterator[PlaceOrder]:
     from quorate.transactions.sync import Coordinator
 
     orders, events = Postgres("orders", settings.conninfo), Kafka("events", settings.bootstrap)
-    decisions = Path(settings.decisions) if settings.decisions.startswith("/") else settings.decisions
-    with Coordinator(decisions, [orders, events], space=Path(settings.output).stem, timeout=60) as coordinator:
+    with Coordinator(settings.decisions, [orders, events], space=Path(settings.output).stem, timeout=60) as coordinator:
 
         @contextmanager
         def place(order: int) -> Iterator[None]:

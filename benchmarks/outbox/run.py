@@ -32,8 +32,7 @@ def warm_up(servers: Servers, seconds: float) -> None:
     """Make the JVMs compile Debezium's code, and the broker's code for plain and for transactional writes."""
     with servers.turn("tuned", TUNINGS[0]):
         servers.run("tuned", 8, seconds)
-    for mode in TWO_PHASE:
-        servers.run(mode, 8, seconds / 4)
+    servers.run(TWO_PHASE, 8, seconds / 4)
 
 
 def tune(servers: Servers, seconds: float) -> Mapping[str, str]:

@@ -27,7 +27,7 @@ from benchmarks.outbox.consumer import Consumer
 from benchmarks.usage import resident_mib
 from quorate import outbox
 
-TWO_PHASE = ("store", "file")
+TWO_PHASE = "store"
 """The modes that use two-phase commit. The others use the outbox."""
 _ORDERS_PER_SLICE = 10**9
 
@@ -77,7 +77,7 @@ class Servers:
 
     def turn(self, mode: str, tuning: Mapping[str, str]) -> AbstractContextManager[int | None]:
         """Run the mode's relay, if it has one. The value is the id of the mode's additional process."""
-        if mode in TWO_PHASE:
+        if mode == TWO_PHASE:
             return nullcontext(self._store.processes[1].pid if mode == "store" else None)
         if mode == "relay":
             return relays.relay(self.postgres.url, self.kafka.bootstrap, self._folder)
@@ -85,11 +85,10 @@ class Servers:
 
     def _application(self, mode: str) -> "subprocess.Popen[str]":
         if mode not in self._applications:
-            decisions = str(self._folder / "decisions") if mode == "file" else self._store.addresses[0]
             settings = Settings(
                 self.postgres.conninfo,
                 self.kafka.bootstrap,
-                decisions if mode in TWO_PHASE else "",
+                self._store.addresses[0] if mode == TWO_PHASE else "",
                 str(self._folder / f"{mode}.jsonl"),
             )
             command = [sys.executable, "-m", "benchmarks.outbox.application", json.dumps(settings)]

@@ -12,7 +12,6 @@ NAMES = {
     "tuned": "outbox, Debezium tuned",
     "default": "outbox, Debezium's defaults",
     "store": "two-phase commit, key-value store",
-    "file": "two-phase commit, file log",
 }
 
 

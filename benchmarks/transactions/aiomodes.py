@@ -68,15 +68,12 @@ class Manual(Mode):
 
 class Quorate(Mode):
     replicated = False
-    acknowledge = "applied"
 
     async def start(self) -> None:
-        decisions: Any = ",".join(self.endpoints.kv) if self.replicated else self.endpoints.folder / "decisions"
         self._pg = Postgres("orders", self.endpoints.conninfo)
         self._my = MariaDB("stock", **self.endpoints.mariadb)
-        self._coordinator = Coordinator(
-            decisions, [self._pg, self._my], space="bench", timeout=30, acknowledge=self.acknowledge
-        )
+        decisions = ",".join(self.endpoints.kv) if self.replicated else self._pg
+        self._coordinator = Coordinator(decisions, [self._pg, self._my], space="bench", timeout=30)
         self._coordinator.start()
 
     async def open(self) -> RunTransaction:
@@ -100,13 +97,8 @@ class QuorateReplicated(Quorate):
     replicated = True
 
 
-class QuorateEarly(Quorate):
-    acknowledge = "decided"
-
-
 MODES: dict[str, type[Mode]] = {
     "aio-hand": Manual,
-    "aio-local": Quorate,
-    "aio-early": QuorateEarly,
+    "aio-database": Quorate,
     "aio-replicated": QuorateReplicated,
 }

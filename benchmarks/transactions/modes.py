@@ -149,21 +149,17 @@ class Quorate(Mode):
     """Quorate as an application uses it: one coordinator per process, which opens and pools the connections."""
 
     replicated = False
-    inside = False
-    """True if the decisions are in PostgreSQL."""
-    acknowledge = "applied"
+    """True if the decisions are in the key-value store, and not in PostgreSQL."""
 
     def __init__(self, endpoints: Endpoints) -> None:
         super().__init__(endpoints)
-        decisions: Any = ",".join(endpoints.kv) if self.replicated else endpoints.folder / "decisions"
         self._pg = Postgres("orders", endpoints.conninfo)
         self._my = MariaDB("stock", **endpoints.mariadb)
         self._coordinator = Coordinator(
-            self._pg if self.inside else decisions,
+            ",".join(endpoints.kv) if self.replicated else self._pg,
             [self._pg, self._my],
             space="bench",
             timeout=30,
-            acknowledge=self.acknowledge,
         )
         self._coordinator.start()
 
@@ -186,26 +182,11 @@ class QuorateReplicated(Quorate):
     replicated = True
 
 
-class QuorateInside(Quorate):
-    inside = True
-
-
-class QuorateEarly(Quorate):
-    acknowledge = "decided"
-
-
-class QuorateReplicatedEarly(QuorateReplicated):
-    acknowledge = "decided"
-
-
 MODES: dict[str, type[Mode]] = {
     "alone": PostgresAlone,
     "dual": DualWrite,
     "hand": Manual,
     "hand-log": ManualWithLog,
-    "local": Quorate,
-    "database": QuorateInside,
-    "early": QuorateEarly,
+    "database": Quorate,
     "replicated": QuorateReplicated,
-    "replicated-early": QuorateReplicatedEarly,
 }

@@ -140,11 +140,10 @@ class Servers:
 
     def clean_up(self) -> None:
         """Resolve the transactions that a round left to recovery, and delete the records of finished ones."""
-        for decisions in (self.endpoints.folder / "decisions", ",".join(self.endpoints.kv)):
-            participants = [
-                transactions.Postgres("orders", self.postgres.conninfo),
-                transactions.MariaDB("stock", **self.mariadb.parameters),
-            ]
+        for replicated in (False, True):
+            orders = transactions.Postgres("orders", self.postgres.conninfo)
+            participants = [orders, transactions.MariaDB("stock", **self.mariadb.parameters)]
+            decisions = ",".join(self.endpoints.kv) if replicated else orders
             with Coordinator(decisions, participants, space="bench", sweep_every=None, keep=0.0) as coordinator:
                 coordinator.sweep()
 

@@ -16,24 +16,20 @@ Samples = dict[Load, list[Numbers]]
 """The samples of each load, one per round."""
 
 
-THREADS = ("alone", "dual", "hand", "hand-log", "local", "database", "early", "replicated", "replicated-early")
-ASYNC = ("aio-hand", "aio-local", "aio-early", "aio-replicated")
-MULTI_PROCESS = ("hand", "hand-log", "local", "database", "early", "replicated")
-SLOWED = (*THREADS, "aio-hand", "aio-local")
+THREADS = ("alone", "dual", "hand", "hand-log", "database", "replicated")
+ASYNC = ("aio-hand", "aio-database", "aio-replicated")
+MULTI_PROCESS = ("hand", "hand-log", "database", "replicated")
+SLOWED = (*THREADS, "aio-hand", "aio-database")
 
 NAMES = {
     "alone": "PostgreSQL alone",
     "dual": "dual write, not atomic",
     "hand": "manual, unsafe",
     "hand-log": "manual, with a log",
-    "local": "**Quorate**, local log",
     "database": "**Quorate**, log in PostgreSQL",
-    "early": "**Quorate**, local log, early",
     "replicated": "**Quorate**, replicated log",
-    "replicated-early": "**Quorate**, replicated log, early",
     "aio-hand": "asyncio: manual, unsafe",
-    "aio-local": "asyncio: **Quorate**, local log",
-    "aio-early": "asyncio: **Quorate**, local log, early",
+    "aio-database": "asyncio: **Quorate**, log in PostgreSQL",
     "aio-replicated": "asyncio: **Quorate**, replicated log",
 }
 _SEQUENCES = {
@@ -41,11 +37,8 @@ _SEQUENCES = {
     "dual": ["PG commit", "MariaDB commit"],
     "hand": ["PG prepare", "MariaDB prepare", "PG commit", "MariaDB commit"],
     "hand-log": ["PG prepare", "MariaDB prepare", "log", "PG commit", "MariaDB commit"],
-    "local": ["both prepare", "log", "both commit"],
     "database": ["MariaDB prepare", "PG commit", "MariaDB commit"],
-    "early": ["both prepare", "log"],
     "replicated": ["both prepare", "log quorum", "both commit"],
-    "replicated-early": ["both prepare", "log quorum"],
 }
 """The sequential steps of each mode, according to ``transactions.protocol.commit`` and ``modes``.
 
@@ -138,7 +131,7 @@ def slowed(samples: Samples, counted: dict[str, Numbers], ms: float, binlog: boo
                 "PostgreSQL",
                 "`wal_sync`",
                 "MariaDB",
-                "local log",
+                "manual log",
                 "three members",
                 "in sequence",
                 f"p50 ÷ {ms:g} ms",
@@ -189,7 +182,7 @@ def points(panel: str, samples: Samples) -> list[report.Point]:
     return [
         report.Point(panel, NAMES[mode].replace("**", ""), workers, numbers["per_second"])
         for (mode, workers, processes), rounds in samples.items()
-        if processes == 1 and mode in ("hand", "hand-log", "local", "replicated")
+        if processes == 1 and mode in ("hand", "hand-log", "database", "replicated")
         for numbers in rounds
     ]
 

@@ -26,7 +26,7 @@ import uvloop
 from benchmarks.transactions import aiomodes, modes
 
 ROWS = 64
-"""Rows per worker. With early acknowledgement, the previous transaction's row may still be locked."""
+"""Rows per worker."""
 WARM_UP_PER_WORKER = 8
 """The minimum number of warm-up transactions per worker. They open and check the connections."""
 WARM_UP_TOTAL = 48
