@@ -1,4 +1,4 @@
-# Three images, which differ only in their user, folders and commands:
+# Three images, which differ only in their user, folders and commands, and in the outbox relay's packages:
 #
 #     podman build --format docker -t quorate .    # or: docker build -f Containerfile -t quorate .
 #     podman build --target kafka -t quorate-kafka .            # replaces apache/kafka in a compose file
@@ -70,16 +70,24 @@ VOLUME /data /datalog /var/lib/zookeeper/data /var/lib/zookeeper/log
 EXPOSE 2181 2888 3888 8080
 CMD ["zkServer.sh", "start-foreground"]
 
-# The default image runs any server:
+# Only the default image has these packages. Its base needs glibc, because confluent-kafka has no wheels for musl.
+FROM build AS relay
+COPY requirements/relay.txt requirements/
+RUN /opt/tools/bin/pip --python /opt/quorate install --only-binary :all: --prefix /opt/relay -r requirements/relay.txt
+
+# The default image runs any server, or the outbox's relay:
 #
 #     podman run -v ./conf:/conf:ro -v zookeeper:/data -p 2181:2181 quorate zookeeper /conf/zoo.cfg
+#     podman run --no-healthcheck -e DATABASE_URL -e KAFKA_BOOTSTRAP_SERVERS quorate outbox relay
 FROM runtime
+COPY --from=relay /opt/relay/lib /opt/quorate/lib
 # The server's user owns /data, and therefore also a new volume that is mounted there.
 RUN useradd --system --uid 10001 --home-dir /data --create-home quorate
 USER quorate
 WORKDIR /data
 VOLUME /data
 # SERVES is the address that the health check probes. Set it to the port of the server that the container runs.
+# A relay is no server, so its container must disable the health check.
 ENV SERVES=127.0.0.1:2181
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["sh", "-c", "exec quorate status --members-only \"$SERVES\""]
 ENTRYPOINT ["quorate"]

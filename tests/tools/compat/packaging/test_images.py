@@ -20,11 +20,14 @@ from typing import Any
 import pytest
 from confluent_kafka import Producer
 from kazoo.client import KazooClient
+from tests.libraries.support.outboxes import Database
+from tests.support import databases
 from tests.support.limits import TIMEOUT_S
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import ROOT, ServerProcess, wait_until
 
 from quorate.cli.commands.tool import TOOLS
+from quorate.testing import Cluster
 
 BASE = ROOT / ".deps/base-image"
 
@@ -194,3 +197,31 @@ def test_the_default_image_has_a_health_check(buildah: Buildah, network: Network
     assert (kind, server.run(*check).returncode) == ("CMD", 1)
     with server.serving(tmp_path / "log", check, 10001, "zookeeper", "/conf/zoo.cfg"):
         assert server.shell("quorate --version").endswith("(default build)\n")
+
+
+def test_the_default_image_runs_the_relay(buildah: Buildah, tmp_path: Path) -> None:
+    """The container shares this machine's network, because the databases listen on the loopback address."""
+    if reason := databases.why_no_postgres() or databases.why_no_mariadb():
+        pytest.skip(reason)
+    buildah.build("relay")
+    run = [*buildah.command, "run", "--isolation=chroot", buildah("from", "--pull-never", "localhost/relay"), "--"]
+
+    def publish_one_event(server: databases.Postgres | databases.XaServer, kafka: str) -> None:
+        with server, Database(server).tables() as database:
+            database.add("order", (17, "apples"))
+            command = ["quorate", "outbox", "relay", "--database", database.url, "--bootstrap-server", kafka]
+            relay = ServerProcess(command, tmp_path / f"{database.dialect}.log", run)
+
+            def is_published() -> bool:
+                assert relay.alive, relay.output()
+                return not database.payloads()
+
+            relay.start()
+            try:
+                wait_until(is_published, TIMEOUT_S, "the relay publishes the event")
+            finally:
+                relay.stop()
+
+    with Cluster(kafka=1) as cluster:
+        publish_one_event(databases.Postgres(tmp_path / "postgres"), cluster.kafka.hosts)
+        publish_one_event(databases.xa_server(tmp_path / "mysql"), cluster.kafka.hosts)

@@ -57,6 +57,16 @@ def test_every_requirement_has_a_runtime_pin(monkeypatch: pytest.MonkeyPatch) ->
         assert pins[requirement.name.replace("_", "-")] in requirement.specifier
 
 
+def test_the_image_has_the_relays_packages_in_the_tested_versions() -> None:
+    relay, test, demo = ((ROOT / f"requirements/{name}.txt").read_text() for name in ("relay", "test", "demo"))
+    pins = [line for line in relay.splitlines() if not line.startswith("#")]
+    assert set(pins) <= {*test.splitlines(), *demo.splitlines()}
+    versions = dict(pin.split("==") for pin in pins)
+    for requirement in map(Requirement, extras.requirements("outbox", "postgres", "mysql")):
+        if requirement.name != "aiomysql":  # The relay uses PyMySQL.
+            assert versions[requirement.name] in requirement.specifier
+
+
 def test_the_containerfile_copies_all_that_the_build_needs() -> None:
     """``test_builds`` builds the package from ``src`` and ``FILES`` alone."""
     text = (ROOT / "Containerfile").read_text()
