@@ -1,5 +1,10 @@
 """The tables, and the SQL that differs between PostgreSQL and MySQL. MariaDB uses MySQL's.
 
+Programs in other languages insert into the outbox directly (docs/guides/outbox-contract.md), so its constraints repeat
+the checks of ``add``. They also reject the nil UUID, which is the value of an unset id in Go: an inbox would skip all
+such events but the first. The statements contain no percent sign or backslash, because drivers and SQL modes differ in
+how they treat those.
+
 Source: "Basic outbox table" in the documentation of Debezium's outbox event router, for the first five columns.
 """
 
@@ -30,6 +35,7 @@ class Dialect(NamedTuple):
 
 POSTGRESQL: Final = Dialect(
     ddl=(
+        # The check of the headers replaces escaped null characters, which are valid in a header but not in jsonb.
         """create table if not exists quorate_outbox (
     id uuid not null,
     aggregatetype varchar(255) not null,
@@ -41,7 +47,14 @@ POSTGRESQL: Final = Dialect(
     headers text,
     sequence_number bigint generated always as identity primary key,
     created_at timestamptz not null default statement_timestamp(),
-    error text
+    error text,
+    constraint quorate_outbox_id_is_uuid check (id <> '00000000-0000-0000-0000-000000000000'),
+    constraint quorate_outbox_aggregatetype_fits_topic check (aggregatetype ~ '^[A-Za-z0-9._-]+$'),
+    constraint quorate_outbox_names_not_empty check (aggregateid <> '' and type <> ''),
+    constraint quorate_outbox_headers_are_object check (
+        jsonb_typeof(replace(headers, 'u0000', 'u0001')::jsonb) = 'object'
+        and not replace(headers, 'u0000', 'u0001')::jsonb @@ 'strict $.*.type() != "string"'
+    )
 )""",
         """create table if not exists quorate_outbox_lease (
     id integer primary key,
@@ -86,7 +99,18 @@ MYSQL: Final = Dialect(
     headers longtext,
     sequence_number bigint not null auto_increment primary key,
     created_at datetime(6) not null default (utc_timestamp(6)),
-    error text
+    error text,
+    constraint quorate_outbox_id_is_uuid check (
+        id regexp '^[0-9A-Fa-f]{8}(-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12}$'
+        and id <> '00000000-0000-0000-0000-000000000000'
+    ),
+    constraint quorate_outbox_aggregatetype_fits_topic check (
+        char_length(aggregatetype) > 0 and aggregatetype not regexp '[^A-Za-z0-9._-]'
+    ),
+    constraint quorate_outbox_names_not_empty check (char_length(aggregateid) > 0 and char_length(type) > 0),
+    constraint quorate_outbox_headers_are_object check (
+        headers is null or (json_valid(headers) and json_type(headers) = 'OBJECT')
+    )
 ) engine = InnoDB character set utf8mb4 collate utf8mb4_bin""",
         """create table if not exists quorate_outbox_lease (
     id integer primary key,

@@ -549,9 +549,12 @@ def test_error_of_confluent_kafka_is_no_message(kafka: KafkaService, order: str)
 
 @pytest.mark.slow
 def test_rows_that_the_producer_rejects_block_only_their_keys(mysql: Database, kafka: KafkaService, order: str) -> None:
+    """MySQL before 8.0.16 ignores the constraints that would reject these rows."""
     mysql.run(
+        "alter table quorate_outbox drop constraint quorate_outbox_aggregatetype_fits_topic, "
+        "drop constraint quorate_outbox_headers_are_object",
         "insert into quorate_outbox (id, aggregatetype, aggregateid, type, headers) "
-        f"values (uuid(), concat('a', char(0)), '1', 'changed', null), (uuid(), '{order}', '1 ', 'changed', '[]')"
+        f"values (uuid(), concat('a', char(0)), '1', 'changed', null), (uuid(), '{order}', '1 ', 'changed', '[]')",
     )
     with relay_of(mysql, kafka):
         until(lambda: Backlog(mysql.url).status().failing == 2, "both rows have failed")

@@ -237,7 +237,7 @@ def test_discard_spares_another_event_with_the_same_number(database: Database) -
     execute = Table.execute
 
     def after_failover(table: Table, sql: str, *parameters: object) -> int:
-        database.run("update quorate_outbox set id = '00000000-0000-0000-0000-000000000000'")
+        database.run("update quorate_outbox set id = '00000000-0000-0000-0000-000000000001'")
         return execute(table, sql, *parameters)
 
     with patch.object(Table, "execute", after_failover):
