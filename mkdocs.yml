@@ -86,6 +86,7 @@ nav:
       - guides/optimistic.md
       - guides/outbox.md
       - guides/consumer.md
+      - guides/outbox-contract.md
       - guides/debezium.md
       - guides/locks.md
       - guides/caches-and-locks.md
