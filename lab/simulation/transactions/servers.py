@@ -315,6 +315,9 @@ class SimSession:
             return sessions.BROKEN
         return sessions.OPEN if self.attached and isinstance(self.server, SimMariaDB) else self.status
 
+    def reported(self, setting: str) -> None:
+        """Report no settings, as PostgreSQL 13 or a proxy may do."""
+
     def attach(self, reason: str) -> None:
         self.attached = True
 

@@ -166,6 +166,7 @@ async def _nested_in_django(adapter: Adapter) -> AsyncIterator[None]:
 @asynccontextmanager
 async def committing(adapter: Adapter, name: object) -> AsyncIterator[None]:
     """Run the block in a transaction of its own. An error is a conflict only if nothing was committed."""
+    current.refuse_inside_distributed(name)
     try:
         with _sqlite_conflicts(name):
             async with adapter.transaction():

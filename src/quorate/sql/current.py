@@ -1,7 +1,8 @@
 """The record of the transactions and retried attempts that enclose the running code. All three libraries share it.
 
 An ``Attempt`` learns of everything that Quorate commits inside it, so that it is never repeated afterwards. A ``Block``
-is an open transaction, which a nested block joins or is refused by.
+is an open transaction, which a nested block joins. A ``Distributed`` transaction can neither join nor be joined, so
+such nesting is refused.
 
 The record is in a context variable, so it also reaches the tasks and threads that the code starts. Their commits count
 for the attempt. They never join a block, because a connection must not be used concurrently.
@@ -12,6 +13,8 @@ import threading
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any, Final, Self
+
+from quorate.errors import UsageError
 
 
 class _Scope:
@@ -54,7 +57,7 @@ class Block(_Scope):
     """An open transaction of the running task or thread.
 
     Attributes:
-        connection: The connection, the session, or the transaction of two-phase commit.
+        connection: The connection or the session.
     """
 
     def __init__(self, connection: Any) -> None:
@@ -68,6 +71,30 @@ class Block(_Scope):
                 return
             if isinstance(scope, Attempt):
                 scope.has_joined = True
+
+
+class Distributed(_Scope):
+    """The ``with`` block of a two-phase commit. Entering it raises UsageError inside any other transaction."""
+
+    def __init__(self, name: str, is_active: Callable[[], bool]) -> None:
+        self.name = name
+        self.is_active = is_active
+
+    def __enter__(self) -> Self:
+        refuse_inside_distributed(self.name)
+        if blocks():
+            raise UsageError(f"{self.name} would commit even if the transaction around it fails; expected only one")
+        return super().__enter__()
+
+
+def refuse_inside_distributed(name: object) -> None:
+    """Raise UsageError if a two-phase commit encloses the running code, which is about to begin a transaction."""
+    for scope in _open_scopes():
+        if isinstance(scope, Distributed) and scope.is_active():
+            raise UsageError(
+                f"{name} would commit even if {scope.name} around it fails; pass that transaction on and enlist in it, "
+                "or use its on_commit"
+            )
 
 
 def blocks() -> list[Block]:

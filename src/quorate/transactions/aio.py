@@ -142,7 +142,7 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
             timeout: The time limit in seconds (0.001 to 86,400), counted from this call, or None for the coordinator's.
 
         Raises:
-            UsageError: An argument is invalid.
+            UsageError: An argument is invalid. Entering the block raises this error inside another transaction.
         """
         return Transaction(self, self.engine.new_gtid(timeout))
 
@@ -348,7 +348,7 @@ class Transaction(BaseTransaction):
         if self._kv is None:
             self._kv = AsyncKv(self._kv_client(Client))
             self._kv._calls = self._calls
-            self._txn.write_set = self._kv.write_set
+            self._txn.savepoints.write_set = self._kv.write_set
         return self._kv
 
     @must_await("tx", ends=True)

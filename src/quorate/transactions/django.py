@@ -9,29 +9,26 @@ Example::
 
 To Django, the transaction is an outermost ``atomic`` block. Quorate enters a real ``atomic`` block when the connection
 is enlisted, and leaves it when the transaction has ended. So Django behaves as it does inside such a block: ``atomic``
-creates savepoints, ``select_for_update`` works, and ``transaction.commit`` is rejected. The block itself sends nothing
-to the server, because the coordinator owns the branch. A rollback to a savepoint also drops the Kafka events that were
-sent after the savepoint.
+creates savepoints, ``select_for_update`` works, and ``transaction.commit`` is rejected. The coordinator has ended the
+branch before the block is left. See ``savepoints`` for the rollback of an inner block.
 
 ``participant`` creates the participant for a database in the settings.
 """
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from quorate.common.extras import importing
 from quorate.errors import UsageError
 from quorate.transactions.databases import Database, MariaDB, MySQL, Postgres
-from quorate.transactions.drivers import private_apis
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Session
 from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
 from quorate.transactions.framework_api import BlockingTransactionApi
-from quorate.transactions.savepoints import EventSavepoint
 
 with importing("django", "quorate.transactions.django"):
-    from django.db import OperationalError, connections, transaction
+    from django.db import Error, InterfaceError, OperationalError, connections, transaction
     from django.db.backends.base.base import BaseDatabaseWrapper
     from django.utils.connection import ConnectionProxy
 
@@ -96,12 +93,17 @@ class AtomicBlock:
     """
 
     def __init__(self, tx: BlockingTransactionApi, wrapper: Any, resource: Any) -> None:
-        private_apis.DJANGO.check(wrapper)
         self.wrapper = wrapper
-        self._atomic = transaction.Atomic(wrapper.alias, True, False)
+        self._savepoints = tx._txn.savepoints
         self._session: Session | None = None
-        with self._quiet():
+        self._atomic = transaction.atomic(wrapper.alias)
+        try:
             self._atomic.__enter__()
+        except (InterfaceError, OperationalError) as error:
+            wrapper.close()
+            raise ConnectionBrokenError(f"{wrapper.alias}: {' '.join(str(error).split())}") from error
+        # Django removes the application's own wrappers from the end of this list.
+        wrapper.execute_wrappers.insert(0, self._execute)
         try:
             self._session = tx.take(wrapper.connection, resource)
         except BaseException as error:
@@ -112,39 +114,13 @@ class AtomicBlock:
                     wrapper.close()
             self.leave(False)
             raise
-        self._watch_savepoints(tx)
+        self._name = tx._txn.branches[-1].name
+        self._savepoints.watch(self._name)
 
-    def _watch_savepoints(self, tx: BlockingTransactionApi) -> None:
-        """Extend Django's savepoints to the transaction's events."""
-        wrapper = self.wrapper
-        create, roll_back = wrapper._savepoint, wrapper._savepoint_rollback
-        savepoints: dict[str, EventSavepoint] = {}
-
-        def savepoint(sid: str) -> None:
-            create(sid)
-            savepoints[sid] = EventSavepoint(tx._txn)
-
-        def savepoint_rollback(sid: str) -> None:
-            roll_back(sid)
-            if sid in savepoints:
-                savepoints[sid].roll_back(tx._txn)
-
-        vars(wrapper).update(_savepoint=savepoint, _savepoint_rollback=savepoint_rollback)
-
-    @contextmanager
-    def _quiet(self) -> Iterator[None]:
-        """Let Django change its own state without sending anything to the server."""
-        own = vars(self.wrapper)
-        own["_commit"] = own["_rollback"] = lambda: None
-        if self.wrapper.vendor == "mysql":
-            # Do this only for MySQL. psycopg keeps autocommit on the client side, and Django's server-side cursors read
-            # it there.
-            own["_set_autocommit"] = lambda autocommit: None
-        try:
-            yield
-        finally:
-            for name in ("_commit", "_rollback", "_set_autocommit"):
-                own.pop(name, None)
+    def _execute(self, execute: Callable[..., Any], statement: Any, *arguments: Any) -> Any:
+        result = execute(statement, *arguments)
+        self._savepoints.executed(self._name, str(statement))
+        return result
 
     def why_not(self) -> tuple[str, BaseException | None] | None:
         """Return the reason why Django would not commit, and its cause. Return None if it would commit."""
@@ -162,16 +138,16 @@ class AtomicBlock:
         wrapper = self.wrapper
         hooks = [hook for _, hook, *_ in wrapper.run_on_commit] if committed else []
         wrapper.run_on_commit = []
-        for name in ("_savepoint", "_savepoint_rollback"):
-            vars(wrapper).pop(name, None)
+        wrapper.execute_wrappers.remove(self._execute)
         # Inner blocks that are still open must find that the transaction has ended.
         wrapper.savepoint_ids, wrapper.atomic_blocks = [], [self._atomic]
         if self._session is not None and self._session.state() != sessions.IDLE:
             with suppress(Exception):
                 wrapper.close()
-        with self._quiet():
-            error = None if committed else transaction.TransactionManagementError()
-            self._atomic.__exit__(None if error is None else type(error), error, None)
+        # The connection is outside any transaction, so this rollback undoes nothing, and its failure is harmless.
+        wrapper.needs_rollback = True
+        with suppress(Error):
+            self._atomic.__exit__(None, None, None)
         return hooks
 
 

@@ -19,6 +19,7 @@ from typing import Any, cast
 
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
+from quorate.sql import current
 from quorate.transactions import gtid as gtids
 from quorate.transactions.admin.survey import why_foreign_name
 from quorate.transactions.database_log.log import DatabaseLog
@@ -57,6 +58,7 @@ from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
 from quorate.transactions.protocol.sweep_claims import claim_sweep
 from quorate.transactions.protocol.timings import AHEAD_MAX, GRACE, QUERY_TIMEOUT
+from quorate.transactions.savepoints import Savepoints
 from quorate.transactions.tracing import trace_of
 
 log = logging.getLogger("quorate.transactions")
@@ -441,8 +443,6 @@ class TransactionState:
         """The branches that voted yes, once the transaction is prepared."""
         self._borrowed: list[tuple[Pool, Session]] = []
         """The pooled connections that the transaction uses."""
-        self.write_set: WriteSet | None = None
-        """The reads and writes of ``tx.kv``, which commit with the decision, or None."""
         self._hooks: list[Callable[[], Any]] = []
         """The hooks of ``on_commit``."""
         self.cause: BaseException | None = None
@@ -452,7 +452,14 @@ class TransactionState:
 
         In that case, the rollback closes the connections.
         """
+        self.savepoints = Savepoints(self.branches)
         self._trace = trace_of(gtid.text)
+        self._block: current.Distributed | None = None
+
+    @property
+    def write_set(self) -> WriteSet | None:
+        """The reads and writes of ``tx.kv``, which commit with the decision, or None."""
+        return self.savepoints.write_set
 
     def on_commit(self, hook: Callable[[], Any]) -> None:
         self.check_active()
@@ -651,6 +658,7 @@ class TransactionState:
             self.busy = True
         started = time.perf_counter()
         try:
+            yield from self._check_savepoints()
             flow = prepare(self.gtid, self.branches, self.engine.log, self.engine.by, self.engine.enrollments)
             self.voted_yes = yield from self._observed(flow)
         except BaseException as error:
@@ -671,6 +679,7 @@ class TransactionState:
             if was_prepared:
                 flow = commit_prepared(self.gtid, self.voted_yes, decisions, by, attached_writes)
             else:
+                yield from self._check_savepoints()
                 flow = commit(self.gtid, self.branches, decisions, by, attached_writes, self.engine.enrollments)
             record = yield from self._observed(flow)
             yield from self._end_readers()
@@ -691,6 +700,13 @@ class TransactionState:
             raise
         finally:
             self.let_go()
+
+    def _check_savepoints(self) -> Flow[None]:
+        """Roll back and raise AbortedError if a rollback to a savepoint has undone only a part of its block."""
+        if reason := self.savepoints.why_not_atomic():
+            decisions, by = self.engine.log, self.engine.by
+            yield from self._observed(abort_transaction(self.gtid, self.branches, decisions, by, reason, self.branches))
+            raise AbortedError(self.gtid.text, reason)
 
     def _observed(self, flow: Flow[Value]) -> Flow[Value]:
         flow = observed(flow, self.engine.metrics, self._trace)
@@ -715,6 +731,9 @@ class TransactionState:
     def _ended(self, state: str, outcome: str, started: float | None, error: BaseException | None, level: int) -> None:
         """Set the final state, and report it to the metrics, the trace and the log."""
         self.state = state
+        may_have_written = self.write_set is not None or not all(enlisted.reads for enlisted in self.branches)
+        if may_have_written and (state != ABORTED or isinstance(error, HeuristicOutcomeError)):
+            current.note_commit(f"transaction {self.gtid.text}")
         seconds = None if started is None else time.perf_counter() - started
         self.engine.metrics.ended(outcome, seconds)
         if isinstance(error, HeuristicOutcomeError):
@@ -771,12 +790,17 @@ class TransactionState:
         return abort_prepared(self.gtid, self.voted_yes, self.engine.log, self.engine.by, reason, attached_writes)
 
     def enter(self) -> None:
-        """Record that the application's ``with`` block has begun."""
+        """Record that the application's ``with`` block has begun. Raises UsageError inside another transaction."""
+        name = f"transaction {self.gtid.text}"
+        self._block = current.Distributed(name, lambda: self.state in OPEN and not self.is_inherited).__enter__()
         self.engine.metrics.begun()
         if self._trace is not None:
             self._trace.enter()
 
     def leave(self) -> None:
+        if self._block is not None:
+            self._block.__exit__()
+            self._block = None
         if self._trace is not None:
             self._trace.leave()
 

@@ -1,31 +1,114 @@
-"""The Kafka side of a framework's savepoint: a rollback drops the events and offsets that were sent since it was set.
+"""Makes the rollback of a framework's inner block cover every participant, or else abort the transaction.
 
-Otherwise an event would be published although the row that it announces was rolled back.
+Django and SQLAlchemy set a savepoint only on their own connection or session. Kafka's events and the writes to keys are
+still in this process, so a rollback discards them too. Another database cannot be rolled back behind its ORM's back.
+So the frameworks report their writes, and the transaction aborts if one has outlived the block in which it was made.
 """
 
-from collections.abc import Callable, Iterator
-from typing import Any
+import re
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from typing import NamedTuple, Protocol
 
-from quorate.transactions.engine import ACTIVE, TransactionState
+from quorate.transactions.drivers.guard import is_plain
+from quorate.transactions.participants.kv import AsyncKv, SyncKv, WriteSet
+from quorate.transactions.protocol.commit import EnlistedBranch
+
+_SAVEPOINT = re.compile(r"\s*(?:(release|rollback\s+to)\s+)?savepoint\s+(\S+)", re.IGNORECASE)
+_SELECT = re.compile(r"\s*select\b", re.IGNORECASE)
+_SETTING = re.compile(r"\s*(?:set|show)\b", re.IGNORECASE)
 
 
-class EventSavepoint:
-    """A savepoint in all Kafka branches of a transaction.
+class _Buffer(Protocol):
+    """Writes that stay in this process until the commit."""
 
-    If ``txn`` is None, the transaction has not begun yet, so a rollback to the savepoint drops all its events.
+    def mark(self) -> Callable[[], None]: ...
+
+    def clear(self) -> None: ...
+
+
+class Savepoint(NamedTuple):
+    """The start of an inner block. The default one is the start of the transaction."""
+
+    time: int = 0
+    undo: Mapping[_Buffer, Callable[[], None]] = {}
+    unflushed: Mapping[Hashable, set[int]] = {}
+
+
+class Savepoints:
+    """The inner blocks of one transaction. Its *time* advances whenever a block begins or is rolled back.
+
+    Attributes:
+        write_set: The reads and writes of ``tx.kv``, or None.
+        sessions: For each ORM session, a function that returns the ids of the objects that it has yet to flush.
     """
 
-    def __init__(self, txn: TransactionState | None = None) -> None:
-        self._undo: dict[str, Callable[[], None]] = (
-            {} if txn is None else {name: producer.mark() for name, producer in _producers(txn)}
-        )
+    def __init__(self, branches: Sequence[EnlistedBranch]) -> None:
+        self.write_set: WriteSet | None = None
+        self.sessions: dict[Hashable, Callable[[], set[int]]] = {}
+        self._branches = branches
+        self._time = 0
+        self._watched: set[str] = set()
+        self._named: dict[tuple[str, str], Savepoint] = {}
+        self._writes: defaultdict[Hashable, set[int]] = defaultdict(set)
+        """The times of the writes that still stand, by their participant's name or their session."""
+        self._undone: set[int] = set()
+        """The times inside the blocks that were rolled back."""
 
-    def roll_back(self, txn: TransactionState) -> None:
-        """Drop what was sent since the savepoint, also in branches that began later. The call may be repeated."""
-        if txn.state == ACTIVE:
-            for name, producer in _producers(txn):
-                self._undo.get(name, producer.clear)()
+    def watch(self, name: str) -> None:
+        """Note that ``executed`` learns of every statement in this participant. Others may be written at any time."""
+        self._watched.add(name)
+
+    def executed(self, name: str, statement: str) -> None:
+        """Note a statement that has succeeded in a watched participant."""
+        if (match := _SAVEPOINT.match(statement)) is None:
+            is_read = _SELECT.match(statement) and is_plain(statement)
+            if not (is_read or _SETTING.match(statement)):
+                self._writes[name].add(self._time)
+        elif match[1] is None:
+            self._named[name, match[2]] = self.begin()
+        elif match[1].lower() == "release":
+            self._named.pop((name, match[2]), None)
+        elif savepoint := self._named.get((name, match[2])):
+            self.roll_back(savepoint, name)
+
+    def begin(self) -> Savepoint:
+        """Note that a block begins."""
+        self._time += 1
+        undo = {buffer: buffer.mark() for buffer in self._buffers()}
+        return Savepoint(self._time, undo, {session: unflushed() for session, unflushed in self.sessions.items()})
+
+    def roll_back(self, savepoint: Savepoint, owner: Hashable) -> None:
+        """Note that a participant or a session has rolled back its block, and discard what is buffered since."""
+        for buffer in self._buffers():
+            savepoint.undo.get(buffer, buffer.clear)()
+        for session, unflushed in self.sessions.items():
+            if unflushed() - savepoint.unflushed.get(session, set()):
+                self._writes[session].add(self._time)
+        for branch in self._branches:
+            if not (branch.reads or branch.name in self._watched or _buffer_of(branch) is not None):
+                self._writes[branch.name].add(self._time)
+        block = range(savepoint.time, self._time + 1)
+        self._writes[owner].difference_update(block)
+        self._undone.update(block)
+        self._time += 1
+
+    def why_not_atomic(self) -> str:
+        """Return why the transaction must not commit, or ""."""
+        for writer, times in self._writes.items():
+            if not times.isdisjoint(self._undone):
+                name = writer if isinstance(writer, str) else "another Session"
+                return (
+                    f"an inner block was rolled back, but not what it may have written to {name}; begin the block on "
+                    "each Django connection or Session that it writes to, and enlist no driver's connection before it"
+                )
+        return ""
+
+    def _buffers(self) -> list[_Buffer]:
+        return [buffer for buffer in (self.write_set, *map(_buffer_of, self._branches)) if buffer is not None]
 
 
-def _producers(txn: TransactionState) -> Iterator[tuple[str, Any]]:
-    return ((enlisted.name, enlisted.handle) for enlisted in txn.branches if enlisted.participant.buffers)
+def _buffer_of(branch: EnlistedBranch) -> _Buffer | None:
+    if isinstance(branch.handle, AsyncKv | SyncKv):
+        return branch.handle.write_set
+    return branch.handle if branch.participant.buffers else None

@@ -140,7 +140,7 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
             timeout: The time limit in seconds (0.001 to 86,400), or None for the coordinator's. It starts now.
 
         Raises:
-            UsageError: An argument is invalid.
+            UsageError: An argument is invalid. Entering the block raises this error inside another transaction.
         """
         if self._sweeping and self._helper is None:
             # This is a forked child, which has no background thread yet.
@@ -344,7 +344,7 @@ class Transaction(BaseTransaction):
         """
         if self._kv is None:
             self._kv = SyncKv(self._kv_client(Client))
-            self._txn.write_set = self._kv.write_set
+            self._txn.savepoints.write_set = self._kv.write_set
         return self._kv
 
     def _conclude(self) -> None:

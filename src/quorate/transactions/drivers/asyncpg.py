@@ -59,6 +59,10 @@ class AsyncpgSession:
         self.begin_options = ""
         """The options of BEGIN, such as " isolation level serializable"."""
 
+    def reported(self, setting: str) -> str | None:
+        """Return the value that the server has last reported for a setting, or None."""
+        return getattr(self.connection.get_settings(), setting, None)
+
     def state(self) -> str:
         if self._disconnected or self._in_flight or self.connection.is_closed():
             return sessions.BROKEN

@@ -13,7 +13,6 @@ TESTED: Final = {
     "aiomysql": ("0.2", "0.3"),
     "asyncmy": ("0.2", "0.2"),
     "asyncpg": ("0.32", "0.32"),
-    "Django": ("4.2", "5.2"),
     "psycopg": ("3.2", "3.3"),
     "PyMySQL": ("1.2", "1.2"),
     "SQLAlchemy": ("2.1", "2.1"),
@@ -63,6 +62,5 @@ AIOMYSQL: Final = PrivateApi(
 AIOMYSQL_LOGIN: Final = PrivateApi("aiomysql", ("_connect", "_request_authentication"))
 ASYNCMY: Final = PrivateApi("asyncmy", ("_connected", "_result"))
 """asyncmy's socket is behind ``_writer`` or ``_transport``, depending on the release, so neither name is required."""
-DJANGO: Final = PrivateApi("Django", ("_commit", "_rollback", "_savepoint", "_savepoint_rollback", "_set_autocommit"))
 SQLALCHEMY_POOL: Final = PrivateApi("SQLAlchemy", ("_invalidate",))
 SQLALCHEMY_TRANSACTION: Final = PrivateApi("SQLAlchemy", ("_connection_for_bind", "_connections"))

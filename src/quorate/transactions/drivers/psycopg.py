@@ -99,6 +99,13 @@ class PsycopgSession:
         """The backend's process id, as reported when the connection was opened."""
         return int(self._pgconn.backend_pid)
 
+    def reported(self, setting: str) -> str | None:
+        """Return the value that the server has last reported for a setting, or None."""
+        try:
+            return _decoded(self._pgconn.parameter_status(setting.encode()))
+        except psycopg.Error:
+            return None
+
     def state(self) -> str:
         if self._disconnected or self._pgconn.status != _OK:
             return sessions.BROKEN

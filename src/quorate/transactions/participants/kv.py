@@ -65,6 +65,21 @@ class WriteSet:
         if version is not None:
             self._conditions["write", key_bytes(key)] = version_is(key, version)
 
+    def mark(self) -> Callable[[], None]:
+        """Return a function that discards the writes after this call. What was read is still validated."""
+        writes, conditions = dict(self._writes), dict(self._conditions)
+
+        def undo() -> None:
+            self._writes = dict(writes)
+            self._conditions = {key: each for key, each in self._conditions.items() if key[0] == "read"} | conditions
+
+        return undo
+
+    def clear(self) -> None:
+        """Discard all writes."""
+        self._writes = {}
+        self._conditions = {key: each for key, each in self._conditions.items() if key[0] == "read"}
+
     def conditions(self) -> Sequence[Condition]:
         return list(self._conditions.values())
 

@@ -17,6 +17,9 @@
 - The setting ``quorate.branch`` reveals the outcome if the application ends the transaction on the connection itself.
   Inside the transaction, the setting's value is the branch's name. Afterwards it shows how the transaction ended,
   because a plain SET survives a commit, whereas a rollback restores the earlier value.
+- The end of the transaction is noticed even if another one has begun, or the session is lost by then: the branch
+  changes a setting locally, and the server reports each change of that setting by itself. A cursor ``WITH HOLD``, as in
+  the outbox's consumer, would make the server refuse the commit, but its declaration takes the snapshot.
 
 Sources: the PostgreSQL 15 documentation of PREPARE TRANSACTION, COMMIT PREPARED, pg_prepared_xacts and pg_xact_status.
 """
@@ -27,7 +30,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from functools import lru_cache
-from typing import Any
+from typing import Any, cast
 
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.transactions.drivers import session as sessions
@@ -79,6 +82,8 @@ The result is within half the 32-bit range before or after ``x``, because the li
 _LOCK_PREFIX = b"quorate"
 _MARK = "quorate.branch"
 """The setting whose value is "<name>", "<name> committed" or "<name> rolled back"."""
+_REPORTED = "default_transaction_read_only"
+"""A setting that has no effect inside a transaction, and whose changes PostgreSQL 14 and later report."""
 _ENDED = "the transaction was ended on the connection itself"
 LOST = "the connection was lost or closed before the vote"
 _NOT_OURS = "quorate.ended"
@@ -209,6 +214,13 @@ class PostgresBranch(ActiveBranch):
         self.stage = Stage.ACTIVE
         self.ended = False
         """True if the transaction was ended on its own connection, bypassing the coordinator."""
+        self.is_reported = False
+        """True if the server has reported the transaction's value of ``_REPORTED``, and so will report its end."""
+
+    @property
+    def has_reported_end(self) -> bool:
+        """Whether the server has said that the transaction has ended. A failed statement ends it in this sense too."""
+        return self.is_reported and cast(Any, self.session).reported(_REPORTED) == "off"
 
 
 class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
@@ -260,11 +272,12 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
                 # The application or its driver has deallocated our statement. Another connection will work.
                 raise ConnectionBrokenError(str(error), error.code) from error
             raise
+        begun.is_reported = cast(Any, session).reported(_REPORTED) == "on"
         self._begun[branch.gtid.text] = begun
 
     def _begin(self, branch: Branch, session: Session, options: str, seconds: float, read_only: bool) -> str:
         """Return the SQL that begins the branch. Nothing inside the transaction may take a snapshot."""
-        begin = f"begin{options}; set local lock_timeout = '{max(1, int(seconds * 1000))}'"
+        begin = f"begin{options}; set local lock_timeout = '{max(1, int(seconds * 1000))}'; set local {_REPORTED} = on"
         if read_only:
             return begin
         name = gid(branch)
@@ -309,6 +322,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         self._still_open(begun)
         if begun.read_only:
             # A read-only branch keeps its locks, and is rolled back after the other branches have ended.
+            yield from self._confirm_locks(begun)
             return Vote.READ_ONLY
         begun.stage = Stage.SENT
         prepare = f"prepare transaction '{gid(branch)}'"
@@ -328,6 +342,13 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         begun.session.detach()
         branch.token = f"{number}:{self._setup.system(begun.session)}"
         return Vote.GUARDS if wrote is None else Vote.YES
+
+    def _confirm_locks(self, begun: PostgresBranch) -> Flow[None]:
+        """Raise VotedNoError unless the session of a read-only branch, and so its locks, still exist on the server."""
+        try:
+            yield from self._execute(begun.session, "select", "confirm the locks")
+        except ParticipantError as error:
+            raise VotedNoError(f"{LOST}, so its locks may be gone: {error}", error.code) from error
 
     def _run_prepare_by_name(self, begun: PostgresBranch, branch: Branch, prepare: str) -> Flow[StatementResult]:
         """Vote with the prepared query, and fall back to the plain one if it is gone.
@@ -374,6 +395,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         session = begun.session
         self._still_open(begun)
         if begun.read_only:
+            yield from self._confirm_locks(begun)
             yield from self.rollback(branch)
             return
         begun.stage = Stage.VOTE_REQUESTED
@@ -432,6 +454,9 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         if state == sessions.IDLE:
             begun.ended = True
             raise VotedNoError(_ENDED)
+        if begun.has_reported_end:
+            begun.ended = True
+            raise VotedNoError(f"a statement failed, or {_ENDED}")
         if state == sessions.BROKEN:
             raise VotedNoError(LOST)
 

@@ -8,7 +8,6 @@ documents for dialects:
 - ``do_commit`` and ``do_rollback``, which must not end a coordinator's branch.
 - ``do_execute``, which begins the branch of a Connection's own two-phase transaction. Whether the transaction belongs
   to a Session is known only after ``begin_twophase`` (``listeners``).
-- The methods of savepoints, because a rollback to one also drops the Kafka events that were sent since.
 
 Two-phase transactions with an xid that the application chose keep SQLAlchemy's behaviour.
 """
@@ -27,7 +26,6 @@ from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participants import mysql
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.protocol.records import Decision
-from quorate.transactions.savepoints import EventSavepoint
 from quorate.transactions.sqlalchemy import manual_recovery, reads
 from quorate.transactions.sqlalchemy.scope import (
     KEY,
@@ -170,20 +168,6 @@ class Coordinated(DefaultDialect):
                 reads.note(context.root_connection, context.statement)
         elif enlistment.enlisted is None:
             self._scope(context.root_connection, enlistment)
-
-    # ---- Savepoints
-
-    def do_savepoint(self, connection: Connection, name: str) -> None:
-        super().do_savepoint(connection, name)  # type: ignore[no-untyped-call]  # see create_xid
-        enlistment = enlistment_of(connection)
-        if enlistment is not None and enlistment.scope is not None:
-            enlistment.savepoints[name] = EventSavepoint(enlistment.scope.transaction._txn)
-
-    def do_rollback_to_savepoint(self, connection: Connection, name: str) -> None:
-        super().do_rollback_to_savepoint(connection, name)  # type: ignore[no-untyped-call]  # see create_xid
-        enlistment = enlistment_of(connection)
-        if enlistment is not None and enlistment.scope is not None and name in enlistment.savepoints:
-            enlistment.savepoints[name].roll_back(enlistment.scope.transaction._txn)
 
     # ---- Commit and rollback of ordinary transactions
 

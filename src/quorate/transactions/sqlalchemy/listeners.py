@@ -9,8 +9,8 @@ first statement.
 ``Session.commit`` prepares each connection and then commits each. ``Session.prepare`` also prepares each, for callers
 that commit later. In the first case a single connection can skip the prepare; in the second it cannot.
 
-A Session sends a savepoint only to the connections that it uses afterwards, possibly none. So the savepoint of the
-transaction's Kafka events is set when the Session begins a nested transaction.
+A Session sends a savepoint only to the connections that it uses afterwards, possibly none. So ``savepoints`` is also
+told when the Session begins or rolls back a nested transaction.
 """
 
 import weakref
@@ -23,8 +23,9 @@ from sqlalchemy.orm import Session, SessionTransaction
 
 from quorate.errors import UsageError
 from quorate.transactions.drivers import private_apis
+from quorate.transactions.engine import ACTIVE
 from quorate.transactions.framework_api import CoordinatorApi
-from quorate.transactions.savepoints import EventSavepoint
+from quorate.transactions.savepoints import Savepoint
 from quorate.transactions.sqlalchemy.dialect import install
 from quorate.transactions.sqlalchemy.scope import (
     KEY,
@@ -36,7 +37,7 @@ from quorate.transactions.sqlalchemy.scope import (
 )
 
 _scopes: "weakref.WeakKeyDictionary[SessionTransaction, SessionScope]" = weakref.WeakKeyDictionary()
-_savepoints: "weakref.WeakKeyDictionary[SessionTransaction, EventSavepoint]" = weakref.WeakKeyDictionary()
+_savepoints: "weakref.WeakKeyDictionary[SessionTransaction, Savepoint]" = weakref.WeakKeyDictionary()
 """The savepoint of each nested transaction that has not committed."""
 _UNBOUND = "the Session uses a connection whose engine is not bound to the coordinator, so events cannot commit with it"
 
@@ -109,7 +110,7 @@ def _scope_of(session: Session) -> TransactionScope | None:
 def _after_transaction_create(session: Session, transaction: SessionTransaction) -> None:
     if transaction.nested:
         scope = _scope_of(session)
-        _savepoints[transaction] = EventSavepoint(None if scope is None else scope.transaction._txn)
+        _savepoints[transaction] = Savepoint() if scope is None else scope.transaction._txn.savepoints.begin()
     elif transaction.parent is None and KEY in session.info:
         watch_connects(transaction, session.info[KEY][0])
 
@@ -135,8 +136,8 @@ def _after_commit(session: Session) -> None:
 @event.listens_for(Session, "after_transaction_end")
 def _after_transaction_end(session: Session, transaction: SessionTransaction) -> None:
     savepoint = _savepoints.pop(transaction, None)
-    if savepoint is not None and (enclosing := _scope_of(session)) is not None:
-        savepoint.roll_back(enclosing.transaction._txn)
+    if savepoint is not None and (enclosing := _scope_of(session)) is not None and enclosing.state == ACTIVE:
+        enclosing.transaction._txn.savepoints.roll_back(savepoint, session.hash_key)
     vars(transaction).pop("_connection_for_bind", None)
     joined = session.info.get(KEY)
     if joined is not None and transaction.parent is None and not joined[0].ending:

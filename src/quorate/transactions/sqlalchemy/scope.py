@@ -17,7 +17,7 @@ from collections.abc import Callable
 from inspect import isawaitable
 from typing import Any
 
-from sqlalchemy import exc
+from sqlalchemy import event, exc
 from sqlalchemy.engine import Connection
 from sqlalchemy.util import await_only
 
@@ -37,7 +37,6 @@ from quorate.transactions.errors import (
 )
 from quorate.transactions.framework_api import CoordinatorApi, TransactionApi
 from quorate.transactions.protocol.commit import EnlistedBranch, abort
-from quorate.transactions.savepoints import EventSavepoint
 
 KEY = ENLISTED
 """The key of an enlistment in a pool entry's ``info``, and of a joined scope in a Session's ``info``."""
@@ -63,7 +62,6 @@ class Enlistment:
         self.enlisted: EnlistedBranch | None = None
         self.session: Session | None = None
         self.finalizer: Any = None
-        self.savepoints: dict[str, EventSavepoint] = {}
         self.xid = xid
         _by_connection[connection] = self
         fairy.info[KEY] = self
@@ -98,6 +96,9 @@ class Enlistment:
             raise
         self.enlisted = txn.branches[-1]
         self.session = session
+        txn.savepoints.watch(self.enlisted.name)
+        if not event.contains(self._connection(), "after_cursor_execute", _executed):
+            event.listen(self._connection(), "after_cursor_execute", _executed)
         self.finalizer = weakref.finalize(self._connection(), _let_go, self.enlisted)
         self.finalizer.atexit = False
 
@@ -165,6 +166,12 @@ class Enlistment:
             _let_go(self.enlisted)
         if self.finalizer is not None:
             self.finalizer.detach()
+
+
+def _executed(connection: Connection, cursor: Any, statement: str, *_: Any) -> None:
+    enlistment = enlistment_of(connection)
+    if enlistment is not None and enlistment.scope is not None and enlistment.enlisted is not None:
+        enlistment.scope.transaction._txn.savepoints.executed(enlistment.enlisted.name, statement)
 
 
 def _let_go(enlisted: EnlistedBranch) -> None:

@@ -319,11 +319,8 @@ def test_pool_timeout_reports_max_open(bank: Bank, decisions: MemoryLog) -> None
     with Coordinator(decisions, [orders], sweep_every=None) as coordinator:
         with coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx:
             tx.enlist("orders")
-            with (
-                pytest.raises(AbortedError, match=r"orders: all 1 connections are in use \(max_open = 1\)"),
-                coordinator.transaction(timeout=0.2) as late,
-            ):
-                late.enlist("orders")
+            with pytest.raises(AbortedError, match=r"orders: all 1 connections are in use \(max_open = 1\)"):
+                coordinator.transaction(timeout=0.2).enlist("orders")
         with coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx:
             tx.enlist("orders").execute("select 1")
 
@@ -361,8 +358,7 @@ def test_unusable_server_is_reported_at_startup(
     with caplog.at_level(logging.WARNING, "quorate.transactions"):
         start_coordinator(kind, MemoryLog(), [unreachable])
     assert "away cannot be checked now" in caplog.text
-    if kind is Coordinator:
-        # Restart the server only for the first parameter.
+    if small.settings.get("max_prepared_transactions") != "0":
         small.stop()
         small.settings["max_prepared_transactions"] = "0"
         small.start()

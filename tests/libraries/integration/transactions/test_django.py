@@ -459,3 +459,24 @@ def test_connection_that_the_server_has_closed_is_replaced(
                 with pytest.raises(transactions.ConnectionBrokenError):
                     work()
         work()
+
+
+@pytest.mark.parametrize("covered", [("default",), ("default", "stock"), ("stock", "default")])
+def test_inner_block_covers_every_database_that_it_writes_to(
+    shop: tuple[Any, Any], coordinator: Coordinator, covered: tuple[str, ...]
+) -> None:
+    order, item = shop
+    outcome = contextlib.nullcontext() if len(covered) == 2 else pytest.raises(AbortedError, match="written to stock")
+    with outcome, coordinator.transaction() as tx:
+        enlist(tx)
+        order.objects.create(item="pears", amount=1)
+        with contextlib.suppress(LookupError), transaction.atomic():
+            order.objects.create(item="plums", amount=item.objects.using("stock").get().left)
+            raise LookupError("this block only reads the other database")
+        with contextlib.suppress(LookupError), contextlib.ExitStack() as blocks:
+            for alias in covered:
+                blocks.enter_context(transaction.atomic(alias))
+            order.objects.create(item="apples", amount=1)
+            item.objects.using("stock").update(left=9)
+            raise LookupError("no address")
+    assert sold(shop) == ({"pears": 1} if len(covered) == 2 else {}, 10)

@@ -142,9 +142,12 @@ def test_request_that_waits_too_long_for_a_thread_gets_503(bank: Bank, coordinat
     app, entered, refused = FastAPI(), threading.Event(), threading.Event()
     one, other = transactional(coordinator), transactional(coordinator)
 
-    @app.post("/slow", dependencies=[other])
+    @app.post("/nested", dependencies=[one, other])
+    def nested() -> None:
+        """The second transaction is refused, and does not wait for the first one's thread."""
+
+    @app.post("/slow")
     def slow(tx: Annotated[Transaction, one]) -> None:
-        """Two transactions of one request count once, or the request would wait for itself."""
         transfer(tx)
         entered.set()
         refused.wait()
@@ -156,6 +159,8 @@ def test_request_that_waits_too_long_for_a_thread_gets_503(bank: Bank, coordinat
     async def main() -> None:
         current_default_thread_limiter().total_tokens = 1
         async with in_process(app) as client:
+            with pytest.raises(UsageError, match="would commit even if"):
+                await client.post("/nested")
             first = asyncio.create_task(client.post("/slow"))
             try:
                 assert await asyncio.to_thread(entered.wait, TRANSACTION_TIMEOUT)

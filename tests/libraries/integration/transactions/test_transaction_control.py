@@ -207,6 +207,34 @@ def test_bypassing_the_guard_reports_the_actual_outcome(
     bank.check(moved=0)
 
 
+@pytest.mark.slow
+def test_direct_commit_is_noticed_although_the_connection_is_lost(bank: Bank, decisions: MemoryLog) -> None:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        tx = coordinator.transaction()
+        connection = tx.enlist("orders")
+        tx.enlist("stock")
+        execute_unguarded(connection, "commit", "begin")
+        bank.pg_run(f"select pg_terminate_backend({connection.info.backend_pid}, 10000)")
+        with pytest.raises(HeuristicOutcomeError, match="perhaps committed"):
+            tx.commit()
+    bank.check(moved=0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("alone", [True, False])
+def test_read_only_branch_that_has_lost_its_locks_votes_no(bank: Bank, decisions: MemoryLog, alone: bool) -> None:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        tx = coordinator.transaction()
+        locks = tx.enlist("orders", read_only=True)
+        locks.execute("select pg_advisory_xact_lock(1)")
+        if not alone:
+            tx.enlist("stock").cursor().execute(MY_IN)
+        bank.pg_run(f"select pg_terminate_backend({locks.info.backend_pid}, 10000)")
+        with pytest.raises(AbortedError, match="its locks may be gone"):
+            tx.commit()
+    bank.check(moved=0)
+
+
 def test_exception_after_a_direct_commit_raises_heuristic_outcome(bank: Bank, decisions: MemoryLog) -> None:
     def work(tx: Transaction) -> None:
         connection = tx.enlist("orders")

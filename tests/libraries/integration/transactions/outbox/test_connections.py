@@ -28,6 +28,7 @@ from opentelemetry import trace
 from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as sqlalchemy_asyncio
 from tests.libraries.support.outboxes import Database
+from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.limits import TIMEOUT_S
 
 from quorate import optimistic, outbox, transactions
@@ -419,7 +420,7 @@ def test_flask_sqlalchemy(postgres: Database, has_binds: bool) -> None:
         "sqlalchemy aiomysql AsyncSession",
     ],
 )
-def test_an_update_and_its_event_join_two_phase_commit(kind: str, database: Database, tmp_path: Path) -> None:
+def test_an_update_and_its_event_join_two_phase_commit(kind: str, database: Database) -> None:
     async def sell(row: optimistic.RowValues) -> dict[str, int]:
         database.run("update joined set units = 5, version = 2 where version = 1")
         await outbox.aadd(row.connection, *EVENT)
@@ -436,7 +437,7 @@ def test_an_update_and_its_event_join_two_phase_commit(kind: str, database: Data
     async def main() -> None:
         create: Any = transactions.MariaDB if "mysql" in kind else transactions.Postgres
         async with (
-            transactions.Coordinator(tmp_path / "log", [create("shop", database.url)]) as coordinator,
+            transactions.Coordinator(MemoryLog(), [create("shop", database.url)]) as coordinator,
             client_of(kind, database, autocommit=False) as client,
         ):
             await request(coordinator, client, fails=False)

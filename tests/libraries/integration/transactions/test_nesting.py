@@ -1,0 +1,135 @@
+"""Transactions and savepoints inside one another never commit a part of the work."""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import ExitStack, nullcontext, suppress
+
+import pytest
+from sqlalchemy import Engine, create_engine, text
+from sqlalchemy.orm import Session
+from tests.libraries.integration.transactions.test_sqlalchemy_usage import Account, url_of
+from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.libraries.unit.transactions.memory import MemoryLog
+
+from quorate import optimistic, transactions
+from quorate.errors import UsageError
+from quorate.transactions import AbortedError
+from quorate.transactions.participants.kv import WriteSet
+from quorate.transactions.savepoints import Savepoint, Savepoints
+from quorate.transactions.sync import Coordinator, Transaction
+
+pytestmark = pytest.mark.slow
+
+OUT = "update accounts set balance = balance - 7 where id = 1"
+IN = "update accounts set balance = balance + 7 where id = 1"
+
+
+@pytest.fixture
+def coordinator(bank: Bank, decisions: MemoryLog) -> Iterator[Coordinator]:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as made:
+        yield made
+
+
+@pytest.fixture
+def engines(bank: Bank) -> Iterator[list[Engine]]:
+    made = [create_engine(url_of(bank, driver)) for driver in ("psycopg", "pymysql")]
+    yield made
+    for engine in made:
+        engine.dispose()
+
+
+def transfer(tx: Transaction) -> None:
+    tx.enlist("orders").execute(OUT)
+    tx.enlist("stock").cursor().execute(IN)
+
+
+def test_transaction_inside_another_is_refused(bank: Bank, coordinator: Coordinator, engines: list[Engine]) -> None:
+    def transfer_alone() -> None:
+        with coordinator.transaction() as tx:
+            transfer(tx)
+
+    with optimistic.transaction(engines[0]), pytest.raises(UsageError, match="would commit even if"):
+        transfer_alone()
+    with coordinator.transaction() as outer:
+        with pytest.raises(UsageError, match=outer.gtid):
+            transfer_alone()
+        with pytest.raises(UsageError, match=outer.gtid), optimistic.transaction(engines[0]):
+            pass
+        outer.on_commit(transfer_alone)
+    bank.check(moved=7)
+
+
+def test_task_of_a_transaction_cannot_begin_another(bank: Bank, decisions: MemoryLog) -> None:
+    async def run() -> None:
+        async with transactions.Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+
+            async def inner() -> None:
+                async with coordinator.transaction():
+                    pass
+
+            async with coordinator.transaction():
+                with pytest.raises(UsageError, match="would commit even if"):
+                    await asyncio.gather(inner())
+            await asyncio.gather(inner(), inner())
+
+    asyncio.run(run())
+
+
+def test_retry_does_not_repeat_a_committed_transaction(bank: Bank, coordinator: Coordinator) -> None:
+    @optimistic.retry
+    def pay() -> None:
+        with coordinator.transaction() as tx:
+            transfer(tx)
+        raise optimistic.ConflictError("a later write has met a conflict")
+
+    with pytest.raises(optimistic.PartialCommitError):
+        pay()
+    bank.check(moved=7)
+
+
+@pytest.mark.parametrize("write", ["statement", "unflushed"])
+@pytest.mark.parametrize("covered", [1, 2])
+def test_nested_block_covers_every_session_that_it_writes_to(
+    bank: Bank, coordinator: Coordinator, engines: list[Engine], covered: int, write: str
+) -> None:
+    with nullcontext() if covered == 2 else pytest.raises(AbortedError, match="inner block"), ExitStack() as stack:
+        sessions = [stack.enter_context(Session(engine)) for engine in engines]
+        tx = stack.enter_context(coordinator.transaction())
+        orders, stock = map(tx.enlist, sessions)
+        with suppress(LookupError), ExitStack() as blocks:
+            for session in sessions[:covered]:
+                blocks.enter_context(session.begin_nested())
+            orders.execute(text(OUT))
+            if write == "statement":
+                stock.execute(text(IN))
+            else:
+                stock.get_one(Account, 1).balance += 7
+            raise LookupError("no address")
+    bank.check(moved=0)
+
+
+def test_nested_block_cannot_cover_a_connection_of_a_driver(
+    bank: Bank, coordinator: Coordinator, engines: list[Engine]
+) -> None:
+    tx = coordinator.transaction()
+    orders = tx.enlist(engines[0])
+    with suppress(LookupError), orders.begin_nested():
+        orders.execute(text(OUT))
+        tx.enlist("stock").cursor().execute(IN)
+        raise LookupError("no address")
+    with pytest.raises(AbortedError, match="written to stock"):
+        tx.commit()
+    bank.check(moved=0)
+
+
+def test_nested_block_covers_the_keys() -> None:
+    savepoints = Savepoints([])
+    keys = savepoints.write_set = WriteSet()
+    keys.put("kept", b"", None)
+    savepoint = savepoints.begin()
+    keys.saw("read", None)
+    keys.put("dropped", b"", 3)
+    savepoints.roll_back(savepoint, "orders")
+    assert (len(keys.writes()), len(keys.conditions()), savepoints.why_not_atomic()) == (1, 1, "")
+    savepoints.roll_back(Savepoint(), "orders")
+    assert keys.writes() == []
