@@ -52,6 +52,14 @@ def put_folder(nodes: Nodes, node: int, folder: dict[str, bytes]) -> None:
         nodes.files(node).execute(Write(f"t-0/{name}", 0, [data]))
 
 
+def lose_unsynced(nodes: Nodes, node: int, synced: dict[str, bytes]) -> None:
+    files = nodes.files(node)
+    for name in files.list("t-0"):
+        files.remove(f"t-0/{name}")
+    for name, data in synced.items():
+        files.execute(Write(f"t-0/{name}", 0, [data]))
+
+
 def crash(nodes: Nodes, *numbers: int) -> None:
     for node in numbers:
         nodes.kill(node)
@@ -122,15 +130,44 @@ def test_intact_node_that_is_silent_for_less_than_a_session_keeps_its_records() 
     isolate(nodes, 3)
     for node, folder in synced.items():
         nodes.kill(node)
-        files = nodes.files(node)
-        for name in files.list("t-0"):
-            files.remove(f"t-0/{name}")
-        for name, data in folder.items():
-            files.execute(Write(f"t-0/{name}", 0, [data]))
+        lose_unsynced(nodes, node, folder)
     for node in synced:
         nodes.start(node)
     nodes.advance(8.5)
     nodes.network.heal()
+    assert_served(nodes)
+
+
+def test_killed_leader_is_fenced_after_a_follower_that_lost_power_earlier() -> None:
+    nodes = start_cluster(1, brokers=2, separate=True)
+    create_filled_topic(nodes, [2, 3])
+    nodes.advance(6)
+    synced = copy_folder(nodes, 3)
+    write(nodes, "new")
+    isolate(nodes, 3)
+    nodes.advance(3)
+    crash(nodes, 2, 3)
+    lose_unsynced(nodes, 3, synced)
+    nodes.network.heal()
+    run(nodes, 3)
+    nodes.advance(30)
+    run(nodes, 2)
+    assert_served(nodes)
+
+
+def test_restart_does_not_erase_the_checkpoint_that_shows_a_loss() -> None:
+    nodes = start_cluster(1, brokers=2)
+    create_filled_topic(nodes, [2, 3])
+    synced = copy_folder(nodes, 2)
+    write(nodes, "new")
+    nodes.advance(6)
+    crash(nodes, 3, 2)
+    lose_unsynced(nodes, 2, synced)
+    for _ in range(2):
+        run(nodes, 2)
+        nodes.advance(30)
+        nodes.stop(2)
+    run(nodes, 2, 3)
     assert_served(nodes)
 
 

@@ -5,9 +5,10 @@ the connections of a dead process close. A broker that does not reconnect within
 The members of the quorum also detect a silent member, as after a SIGSTOP or a network partition. Such a broker is
 fenced after ``BROKER_SILENCE_MAX``, unless the session timeout differs from its default.
 
-Fencing is always safe for data. A broker that is alive after all loses its leaderships briefly, and returns with its
-next heartbeat. But on a machine with too little CPU, all brokers might be fenced and unfenced forever. So each false
-alarm doubles the grace period, up to eight times ``RECONNECT_GRACE``.
+Brokers are fenced in the order in which they fell silent, as in Kafka, because the last in-sync replica is the one that
+leads again. A broker that is alive after all loses its leaderships briefly, and returns with its next heartbeat. But on a
+machine with too little CPU, all brokers might be fenced and unfenced forever. So each false alarm doubles the grace
+period, up to eight times ``RECONNECT_GRACE``.
 
 If all brokers have crashed, a partition waits for the one that leaves its ISR last. Kafka's order is arbitrary. Here,
 the brokers that have restarted leave after those that stay silent, so that no partition waits for an absent broker.
@@ -16,7 +17,7 @@ the brokers that have restarted leave after those that stay silent, so that no p
 from collections.abc import Callable, Iterator
 
 from quorate.servers.kafka.metadata.image import MetadataImage
-from quorate.servers.kafka.timings import GRACE_RESET_TIME, RECONNECT_GRACE, RECONNECT_GRACE_MAX
+from quorate.servers.kafka.timings import BROKER_SILENCE_MAX, GRACE_RESET_TIME, RECONNECT_GRACE, RECONNECT_GRACE_MAX
 
 NEVER = -1
 
@@ -24,15 +25,16 @@ NEVER = -1
 class BrokerSession:
     """One broker's session.
 
-    ``deadline`` is in nanoseconds. ``dropped`` is true from a disconnect until the next contact. ``offset`` is the
+    ``began`` and ``deadline`` are in nanoseconds. ``dropped`` is true after a disconnect. ``offset`` is the
     metadata offset of the last heartbeat, or -1. ``heard`` is true once this controller has heard from the broker,
     and ``restarted`` once a new process has asked to register.
     """
 
-    def __init__(self, deadline: int, offset: int = -1, *, heard: bool = False) -> None:
+    def __init__(self, began: int, timeout: int, offset: int = -1, *, heard: bool = False) -> None:
+        self.began = began
         self.offset = offset
         self.heard = heard
-        self.deadline = deadline
+        self.deadline = began + timeout
         self.dropped = False
         self.restarted = False
 
@@ -61,7 +63,7 @@ class BrokerHeartbeatManager:
         gets none, so that its next process can register at once.
         """
         self._sessions = {
-            id_: BrokerSession(now + self._timeout) for id_, broker in image.brokers.items() if not broker.fenced
+            id_: BrokerSession(now, self._timeout) for id_, broker in image.brokers.items() if not broker.fenced
         }
         for id_ in image.brokers:
             grace = missing(id_)
@@ -77,7 +79,7 @@ class BrokerHeartbeatManager:
             self._fenced.discard(broker)
             if not new:
                 self._grace, self._false_alarm_at = min(2 * self._grace, RECONNECT_GRACE_MAX), now
-        self._sessions[broker] = BrokerSession(now + self._timeout, offset, heard=True)
+        self._sessions[broker] = BrokerSession(now, self._timeout, offset, heard=True)
 
     def must_wait(self, broker: int, image: MetadataImage) -> bool:
         """Note that the broker has restarted, and return whether silent brokers must return or be fenced before it."""
@@ -92,7 +94,7 @@ class BrokerHeartbeatManager:
     def progress(self, now: int) -> dict[int, tuple[int, int]]:
         """Return the metadata offset in each live broker's last heartbeat, and that heartbeat's age in nanoseconds."""
         return {
-            broker: (session.offset, now - session.deadline + self._timeout)
+            broker: (session.offset, now - session.began)
             for broker, session in self._sessions.items()
             if session.offset >= 0 and self.alive(now, broker)
         }
@@ -110,7 +112,12 @@ class BrokerHeartbeatManager:
         session = self._sessions.get(broker)
         if session is not None:
             session.dropped = True
-            session.deadline = min(session.deadline, now + grace)
+            overdue = [
+                other.deadline + 1
+                for other in self._sessions.values()
+                if other.began < min(session.began, now - BROKER_SILENCE_MAX)
+            ]
+            session.deadline = min(session.deadline, max([now + grace, *overdue]))
 
     def alive(self, now: int, broker: int) -> bool:
         """Return whether the broker's process counts as running. If not, another process may register with its id."""

@@ -108,10 +108,11 @@ def _close_unless_deleted(partition: PartitionLog) -> Steps:
 def _stored_high_watermark(partition: PartitionLog) -> int:
     """Return the high watermark for the checkpoint.
 
-    The result is 0 while a log is being emptied, because its files may still end before the high watermark.
+    The result is 0 while a log is being emptied, because its files may still end before the high watermark. An
+    incomplete log keeps its earlier checkpoint, which is the only evidence of what it has lost.
     """
     emptying = partition.segments.active.pending_rewrites and partition.written_offset == partition.start_offset
-    return 0 if emptying else partition.high_watermark
+    return 0 if emptying else max(partition.high_watermark, partition.checkpointed_end if partition.incomplete else 0)
 
 
 class LogDirectory:
