@@ -76,7 +76,9 @@ class Operations:
         instance = self._leases.instances.get(id_)
         if instance is None:
             return NOT_FOUND
-        self._leases.put(edit(instance))
-        if not replicated:
+        self._leases.put(new := edit(instance))
+        # If the instance's own status hides its override, that override would have another effect on the peers.
+        is_hidden = action is Action.OVERRIDE and status(new) != new.override
+        if not (replicated or is_hidden):
             self._replicate(id_, action)
         return OK

@@ -91,11 +91,12 @@ class ReplicationQueue:
         if action is Action.CANCEL:
             return item
         instance = self._instances[task.id]
+        if action in (Action.OVERRIDE, Action.DELETE_OVERRIDE):
+            # Send the current override, because a later request may have reversed the one that queued this task. Send
+            # no timestamp, because the peer would adopt it, and its heartbeats would then hide a missed registration.
+            action = Action.OVERRIDE if instance.override else Action.DELETE_OVERRIDE
+            return item | {"action": action, "status": instance.override or status(instance)}
         item |= {"lastDirtyTimestamp": dirty_timestamp(instance), "status": status(instance)}
         if action is Action.REGISTER:
             item |= {"overriddenStatus": instance.override or UNKNOWN, "instanceInfo": instance_info(instance, "")}
-        elif action is not Action.HEARTBEAT:
-            # Send the current override, because a later request may have reversed the one that queued this task.
-            item["action"] = Action.OVERRIDE if instance.override else Action.DELETE_OVERRIDE
-            item["status"] = instance.override or item["status"]
         return item

@@ -93,6 +93,19 @@ def test_override_outlasts_a_long_partition(servers: VirtualEureka) -> None:
     assert everywhere(servers) == [{"a": "OUT_OF_SERVICE"}] * 3
 
 
+def test_late_override_does_not_hide_a_missed_registration(servers: VirtualEureka) -> None:
+    servers.register(1, "a", lastDirtyTimestamp=1, status="STARTING")
+    servers.advance(1)
+    servers.cut_off(1)
+    assert servers.status(1, "PUT", "apps/WEB/a/status?value=UP") == 200
+    servers.register(1, "a", lastDirtyTimestamp=2, status="DOWN")
+    servers.advance(LONG_S)
+    servers.world.network.heal()
+    servers.advance(7)
+    assert servers.status(1, "PUT", "apps/WEB/a") == 200
+    assert everywhere(servers) == [{"a": "DOWN"}] * 3
+
+
 def test_consul_client_cancels_a_lease_everywhere_but_cannot_change_it(servers: VirtualEureka) -> None:
     servers.register(1, "a")
     servers.advance(1)
