@@ -70,11 +70,11 @@ def test_each_side_stays_writable_and_they_converge(original: bool, tmp_path: Pa
         left, right = servers
         heartbeats: list[tuple[Eureka, str]] = []
 
-        def until(*expected: set[str]) -> None:
+        def until(*expected: set[str], ignored: str = "") -> None:
             def matches() -> bool:
                 for server, id_ in heartbeats:
                     assert send(server.address, "PUT", f"apps/WEB/{id_}") is not None
-                return list(map(listed, servers)) == list(expected)
+                return [listed(server) - {ignored} for server in servers] == list(expected)
 
             wait_until(matches, TIMEOUT_S, f"the servers list {expected}")
 
@@ -89,8 +89,8 @@ def test_each_side_stays_writable_and_they_converge(original: bool, tmp_path: Pa
         for server, id_ in heartbeats:
             register(server.address, id_, leaseInfo=LEASE)
         send(left.address, "DELETE", "apps/WEB/old")
-        # Spring's client renews its lease only on the left, so the lease expires on the right.
-        until({"spring", "left"}, {"old", "right"})
+        # Spring's client has chosen one of the sides, and its lease may expire on the other.
+        until({"left"}, {"old", "right"}, ignored="spring")
 
         for link in links:
             link.is_cut = False
