@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any, Final
 
+from quorate.common.time_units import MILLISECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.optimistic.conflicts import causes, is_conflict, is_missing_savepoint, sqlstate
 from quorate.optimistic.errors import AfterCommitError, ConflictError, OutcomeUnknownError
@@ -26,7 +27,7 @@ from quorate.sql.adapter import Adapter, Stage, savepoint_name
 _CONSTRAINT_ERRORS: Final = ("22", "23", "P0")
 """The classes of SQLSTATE with which a deferred constraint or trigger refuses a commit."""
 
-_LOCK_TIMEOUT_MAX_MS: Final = (1 << 31) - 1
+_LOCK_TIMEOUT_MAX: Final = ((1 << 31) - 1) * MILLISECOND
 
 _MARKS_MAX: Final = 10_000
 _conflict_marks: Final[OrderedDict[int, str]] = OrderedDict()
@@ -137,7 +138,7 @@ def _is_session(connection: object) -> bool:
 def lock_timeout_ms() -> int:
     """Return the value of PostgreSQL's ``lock_timeout`` that ends a wait at the deadline. 0 means no limit."""
     seconds = current.seconds_left()
-    return 0 if seconds is None else math.ceil(min(max(seconds * 1000, 1), _LOCK_TIMEOUT_MAX_MS))
+    return 0 if seconds is None else math.ceil(min(max(seconds * 1000, 1), _LOCK_TIMEOUT_MAX // MILLISECOND))
 
 
 async def _limit_lock_waits(adapter: Adapter) -> None:

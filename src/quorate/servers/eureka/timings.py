@@ -29,5 +29,5 @@ PEER_TIMEOUT: Final = 5 * SECOND  # Below the 8 s for which a client waits (eure
 CANCEL_RETENTION: Final = 30 * SECOND  # Eureka's maxTimeForReplication.
 """The time for which a cancellation waits for an unreachable peer."""
 START_POLL_INTERVAL: Final = 10 * MILLISECOND  # Far below the time that a process needs to start.
-PROBE_INTERVAL: Final = 5 * SECOND
-"""The interval of the empty batches to a peer for which no operation waits. Eureka sends none."""
+PROBE_INTERVAL: Final = 5 * SECOND  # Eureka sends no probes. This is a sixth of its heartbeat interval.
+"""The interval of the empty batches to a peer for which no operation waits."""

@@ -6,8 +6,8 @@ The members of the quorum also detect a silent member, as after a SIGSTOP or a n
 fenced after ``BROKER_SILENCE_MAX``, unless the session timeout differs from its default.
 
 Brokers are fenced in the order in which they fell silent, as in Kafka, because the last in-sync replica is the one that
-leads again. A broker that is alive after all loses its leaderships briefly, and returns with its next heartbeat. But on a
-machine with too little CPU, all brokers might be fenced and unfenced forever. So each false alarm doubles the grace
+leads again. A broker that is alive after all loses its leaderships briefly, and returns with its next heartbeat. But on
+a machine with too little CPU, all brokers might be fenced and unfenced forever. So each false alarm doubles the grace
 period, up to eight times ``RECONNECT_GRACE``.
 
 If all brokers have crashed, a partition waits for the one that leaves its ISR last. Kafka's order is arbitrary. Here,
