@@ -53,7 +53,7 @@ BUGS: dict[str, tuple[Patch, Callable[[], None], str]] = {
     ),
     "rejoined-log-is-trusted": (
         Patch(LogHealth, "rejoined", property(lambda self: False, lambda self, value: None)),
-        partial(directed.test_rejoined_replicas_take_the_records_of_the_other_history, [3, 2, 1], 5),
+        partial(directed.test_rejoined_replicas_take_the_records_of_the_other_history, [3, 2, 1], 10),
         "given up|has diverged",
     ),
 }
