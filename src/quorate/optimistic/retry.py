@@ -46,9 +46,11 @@ class RetriesExhaustedError(QuorateError):
     def __init__(self, what: str, attempts: int, elapsed: float) -> None:
         self.attempts = attempts
         self.elapsed = elapsed
-        super().__init__(
-            f"{what}: gave up after {attempts} attempts in {elapsed:.3g} s, each of which failed with a conflict"
-        )
+        super().__init__(what, attempts, elapsed)  # Celery's JSON serializer calls the constructor with ``args``.
+
+    def __str__(self) -> str:
+        what, attempts, elapsed = self.args
+        return f"{what}: gave up after {attempts} attempts in {elapsed:.3g} s, each of which failed with a conflict"
 
 
 class Metrics:
@@ -242,10 +244,8 @@ class Retry:
         if record.committed:
             raise PartialCommitError(
                 f"{_name(function)} has committed {record.committed} before a conflict, so it is not repeated; "
-                "expected all its writes to be in one transaction"
+                "expected all its reads and writes to be in one transaction"
             ) from error
-        if record.has_joined:
-            raise error  # Only the function with the whole transaction can repeat it.
         if late or (self._attempts is not None and attempt >= self._attempts):
             self.metrics.exhausted += 1
             raise RetriesExhaustedError(_name(function), attempt, elapsed) from error

@@ -20,7 +20,7 @@ from quorate.optimistic.core import Resource, Versioned
 from quorate.optimistic.errors import ConflictError, NotWritableError
 from quorate.optimistic.retry import Retry
 from quorate.optimistic.statements import Address, Statements
-from quorate.optimistic.transactions import committing, enclosing, joining, unbroken
+from quorate.optimistic.transactions import committing, joining, unbroken
 from quorate.optimistic.versions import compare
 from quorate.sql import drivers
 from quorate.sql.adapter import Adapter, Columns
@@ -86,8 +86,7 @@ class Row(Resource[Any]):
         return str(self._address)
 
     async def _read(self) -> Versioned[Any]:
-        outer = enclosing(self._source)
-        async with drivers.connected(self._source if outer is None else outer.connection) as adapter:
+        async with drivers.connected(self._source) as adapter:
             with _exclusive(adapter.connection):
                 return await self._select(adapter)
 
@@ -98,8 +97,7 @@ class Row(Resource[Any]):
         return await self._write(_delete_row, version, retry)
 
     async def _write(self, write: _Write, version: str | None, retry: Retry | None) -> Versioned[Any]:
-        outer = enclosing(self._source)
-        async with drivers.connected(self._source if outer is None else outer.connection) as adapter:
+        async with drivers.connected(self._source) as adapter:
             with _exclusive(adapter.connection):
                 attempt = partial(self._attempt, adapter, write, version)
                 if not await adapter.in_transaction():
@@ -108,8 +106,6 @@ class Row(Resource[Any]):
                     warnings.warn(
                         "retry= has no effect in an open transaction; retry the whole transaction", stacklevel=5
                     )
-                if outer is not None and drivers.is_factory(self._source):
-                    outer.join()
                 async with joining(adapter, str(self)):
                     return await attempt(joins=True)
 

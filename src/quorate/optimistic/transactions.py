@@ -2,8 +2,8 @@
 
 A conflict may be retried only if nothing of the attempt remains. Three things can break that rule:
 
-- The attempt has committed another transaction. ``committing`` notes each commit in ``sql.current``, and a block inside
-  another one joins it.
+- The attempt has committed another transaction. ``committing`` notes each commit in ``sql.current``, and refuses to
+  begin inside a transaction on the same engine.
 - The error comes after the commit, from a hook that has met a conflict of its own. ``committing`` knows how far its
   transaction has come, and replaces such an error with one that is never retried.
 - The caller repeats its work without a rollback. ``joining`` leaves a mark in a transaction that has had a conflict,
@@ -66,8 +66,7 @@ def transaction(connection: Any) -> Transaction:
 
     It commits at the end of the block, and rolls back after an exception, like SQLAlchemy's ``begin()`` and Django's
     ``atomic()``. Unlike those, it says whether an error came before or after the commit. Inside Django's ``atomic``,
-    it uses a savepoint. So it does inside a consumer's handler or another block, on the same connection or engine. A
-    conflict then repeats the outer transaction.
+    it uses a savepoint.
 
     Args:
         connection: Any connection, session, engine or session maker that ``Row`` accepts. The block gets the
@@ -76,8 +75,8 @@ def transaction(connection: Any) -> Transaction:
     Raises:
         AfterCommitError: The transaction has committed, but a hook such as ``on_commit`` has failed.
         OutcomeUnknownError: The commit was sent, but not confirmed.
-        UsageError: The application has a transaction open, and the connection is not Django's. Or the block has
-            committed or rolled back by itself.
+        UsageError: A transaction is already open, and the connection is not Django's. Or the block is inside another
+            one on the same engine, or inside a two-phase commit. Or it has committed or rolled back by itself.
 
     Examples:
         >>> @optimistic.retry
@@ -91,38 +90,18 @@ def transaction(connection: Any) -> Transaction:
     return Transaction(connection)
 
 
-def enclosing(source: Any) -> current.Block | None:
-    """Return the open block that has this connection or session, or a connection of this factory's engine."""
-    if not (blocks := current.blocks()):
-        return None
-    if drivers.is_factory(source):
-        engine = drivers.engine_of(source)
-        return next((block for block in blocks if engine and drivers.engine_of(block.connection) is engine), None)
-    connection = drivers.adapt(source).connection
-    return next((block for block in blocks if block.connection is connection), None)
-
-
 @asynccontextmanager
 async def _transaction(source: Any) -> AsyncIterator[Any]:
-    outer = enclosing(source)
-    if outer is not None and drivers.is_factory(source) and callable(source) != _is_session(outer.connection):
-        raise UsageError(
-            "the block is inside a transaction on the same engine, which it cannot join; expected both to use a "
-            "session maker, or both to use the engine"
-        )
-    async with drivers.connected(source if outer is None else outer.connection) as adapter:
+    async with drivers.connected(source) as adapter:
         if not await adapter.in_transaction():
             async with committing(adapter, "the block"), unbroken(adapter, "the block"):
                 await _limit_lock_waits(adapter)
                 yield adapter.connection
-        elif "django.BaseDatabaseWrapper" in drivers.class_names(adapter.connection):
+        elif _is_django(adapter):
             async with _nested_in_django(adapter):
                 with current.Block(adapter.connection):
                     yield adapter.connection
-        elif outer is not None:
-            outer.join()
-            async with adapter.savepoint():
-                yield adapter.connection
+            _note_in_django(adapter, "the block")
         else:
             raise UsageError(
                 "a transaction is already open, and a retry would not repeat its earlier writes; call commit() "
@@ -131,8 +110,27 @@ async def _transaction(source: Any) -> AsyncIterator[Any]:
             )
 
 
-def _is_session(connection: object) -> bool:
-    return bool(drivers.class_names(connection) & {"sqlalchemy.AsyncSession", "sqlalchemy.Session"})
+def _is_django(adapter: Adapter) -> bool:
+    return "django.BaseDatabaseWrapper" in drivers.class_names(adapter.connection)
+
+
+def _note_in_django(adapter: Adapter, name: object) -> None:
+    """Note a write that lasts as long as the ``atomic`` block around it, which may outlive the attempt."""
+    connection = adapter.connection
+    depth = len(connection.atomic_blocks)
+    current.note_commit(name, lambda: len(connection.atomic_blocks) >= depth)
+
+
+def _refuse_nesting(adapter: Adapter, name: object) -> None:
+    """Raise UsageError if a new transaction would commit apart from an enclosing one that could contain it."""
+    current.refuse_inside_distributed(name)
+    if not (blocks := current.blocks()) or (engine := drivers.engine_of(adapter.connection)) is None:
+        return
+    if any(drivers.engine_of(block.connection) is engine for block in blocks):
+        raise UsageError(
+            f"{name} would commit even if the transaction around it fails, which is on the same engine; pass that "
+            "transaction's session or connection on, and write with it"
+        )
 
 
 def lock_timeout_ms() -> int:
@@ -167,7 +165,7 @@ async def _nested_in_django(adapter: Adapter) -> AsyncIterator[None]:
 @asynccontextmanager
 async def committing(adapter: Adapter, name: object) -> AsyncIterator[None]:
     """Run the block in a transaction of its own. An error is a conflict only if nothing was committed."""
-    current.refuse_inside_distributed(name)
+    _refuse_nesting(adapter, name)
     try:
         with _sqlite_conflicts(name):
             async with adapter.transaction():
@@ -206,6 +204,8 @@ async def joining(adapter: Adapter, row: str) -> AsyncIterator[None]:
             if len(_conflict_marks) > _MARKS_MAX:
                 _conflict_marks.popitem(last=False)
         raise
+    if _is_django(adapter):
+        _note_in_django(adapter, row)
 
 
 @asynccontextmanager

@@ -1,11 +1,9 @@
 """The record of the transactions and retried attempts that enclose the running code. All three libraries share it.
 
 An ``Attempt`` learns of everything that Quorate commits inside it, so that it is never repeated afterwards. A ``Block``
-is an open transaction, which a nested block joins. A ``Distributed`` transaction can neither join nor be joined, so
-such nesting is refused.
+or a ``Distributed`` transaction is noted so that a nested transaction, which would commit apart from it, is refused.
 
-The record is in a context variable, so it also reaches the tasks and threads that the code starts. Their commits count
-for the attempt. They never join a block, because a connection must not be used concurrently.
+The record is in a context variable, so it reaches asyncio's tasks and ``to_thread``, but no other thread.
 """
 
 import asyncio
@@ -39,38 +37,24 @@ _innermost: Final[ContextVar[_Scope | None]] = ContextVar("quorate_transaction",
 
 
 class Attempt(_Scope):
-    """One attempt of a function that is retried.
-
-    Attributes:
-        seconds_left: Returns the time until the deadline, or None if there is none.
-        committed: The name of the first thing that the attempt has committed, or may have. Otherwise it is empty.
-        has_joined: Whether the attempt has worked in a transaction that began outside it.
-    """
+    """One attempt of a function that is retried. ``seconds_left`` returns the time until the deadline, or None."""
 
     def __init__(self, seconds_left: Callable[[], float | None]) -> None:
         self.seconds_left = seconds_left
-        self.committed = ""
-        self.has_joined = False
+        self._writes: list[tuple[object, Callable[[], bool]]] = []
+
+    @property
+    def committed(self) -> str:
+        """After the attempt, the name of the first thing that it has committed, or may have. Otherwise it is empty."""
+        return next((str(name) for name, remains in self._writes if remains()), "")
 
 
 class Block(_Scope):
-    """An open transaction of the running task or thread.
-
-    Attributes:
-        connection: The connection or the session.
-    """
+    """An open transaction of the running task or thread, on this connection or session."""
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
         self._owner = _running()
-
-    def join(self) -> None:
-        """Note that the running code works in this transaction. The attempts inside it cannot be repeated alone."""
-        for scope in _open_scopes():
-            if scope is self:
-                return
-            if isinstance(scope, Attempt):
-                scope.has_joined = True
 
 
 class Distributed(_Scope):
@@ -103,11 +87,14 @@ def blocks() -> list[Block]:
     return found and [block for block in found if block._owner == _running()]
 
 
-def note_commit(name: object) -> None:
-    """Tell the enclosing attempts that something has committed, or that its outcome is unknown."""
+def note_commit(name: object, remains: Callable[[], bool] = lambda: True) -> None:
+    """Tell the enclosing attempts that something has committed, or that its outcome is unknown.
+
+    For a released savepoint, ``remains`` returns whether its transaction is still open when an attempt has failed.
+    """
     for scope in _open_scopes():
         if isinstance(scope, Attempt):
-            scope.committed = scope.committed or str(name)
+            scope._writes.append((name, remains))
 
 
 def seconds_left() -> float | None:

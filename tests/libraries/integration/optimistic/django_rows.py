@@ -46,6 +46,24 @@ def check_row() -> None:
         optimistic.retry(optimistic.update)(row, lambda _: transaction.on_commit(deadlock) or {})
 
 
+def check_savepoints() -> None:
+    """A released savepoint remains after a conflict, unless the attempt contains the block around it."""
+    attempts: list[None] = []
+
+    def charge_then_conflict() -> None:
+        attempts.append(None)
+        with optimistic.transaction(connection):
+            outbox.add(connection, "stock", 1, "charged", {})
+        if len(attempts) % 2:
+            raise optimistic.ConflictError("a later write has met a conflict")
+
+    with transaction.atomic():
+        optimistic.retry(transaction.atomic(charge_then_conflict))()
+        with pytest.raises(optimistic.PartialCommitError):
+            optimistic.retry(charge_then_conflict)()
+        transaction.set_rollback(True)
+
+
 def check_the_guide() -> None:
     """Run the example for django-concurrency, and check the warning about ``update_fields``."""
     names: dict[str, Any] = {"__name__": "concurrency.guide", "Taken": KeyError}
@@ -82,4 +100,5 @@ def check_the_guide() -> None:
 
 
 check_row()
+check_savepoints()
 check_the_guide()

@@ -645,26 +645,14 @@ def test_an_attempt_that_has_committed_is_not_repeated(shop: Shop) -> None:
 
 
 @clients("postgresql-orm", "mysql-orm", "sqlite-orm")
-def test_a_nested_block_and_a_row_join_the_outer_block_of_their_engine(shop: Shop) -> None:
-    sessions, conflicts = sessionmaker(shop.engine), [optimistic.ConflictError("the first attempt fails")]
-
-    @optimistic.retry
-    def charge() -> None:
-        with optimistic.transaction(sessions) as session:
-            outbox.add(session, "stock", 1, "charged", {})
-
-    @optimistic.retry
-    def order() -> None:
-        with optimistic.transaction(sessions):
-            charge()
+def test_a_transaction_inside_a_block_on_the_same_engine_is_refused(shop: Shop) -> None:
+    with optimistic.transaction(sessionmaker(shop.engine)) as session:
+        with pytest.raises(UsageError, match="would commit even if"), optimistic.transaction(shop.engine):
+            pass
+        with pytest.raises(UsageError, match="would commit even if"):
             optimistic.update(optimistic.Row(shop.engine, "stock", {"id": 1}), sell)
-            if conflicts:
-                raise conflicts.pop()
-
-    order()
-    assert shop.state() == (9, 2, 1)
-    with pytest.raises(UsageError, match="cannot join"), optimistic.transaction(shop.engine):
-        charge()
+        optimistic.update(optimistic.Row(session, "stock", {"id": 1}), sell)
+    assert shop.state() == (9, 2, 0)
 
 
 @clients("postgresql-orm")
