@@ -25,6 +25,8 @@ from quorate.sql.drivers import class_names
 
 log = logging.getLogger(__name__)
 
+_FLUSHES_MAX = 100
+
 _DJANGO: Final = {"django.BaseDatabaseWrapper", "django.ConnectionProxy"}
 _DRIVERS: Final = {"psycopg.Connection", "pymysql.Connection"}
 _ASYNC_DRIVERS: Final = {"aiomysql.Connection", "asyncpg.Connection", "psycopg.AsyncConnection"}
@@ -183,6 +185,15 @@ async def _in_sqlalchemy(engine: Any, sessions: Any) -> AsyncIterator[Transactio
             raise
 
 
+def _flush_all(session: Any) -> None:
+    """Flush until the flushes' listeners add nothing more, as ``Session.commit`` does."""
+    for _ in range(_FLUSHES_MAX):
+        session.flush()
+        if not (session.new or session.dirty or session.deleted):
+            return
+    raise UsageError(f"the session still has changes after {_FLUSHES_MAX} flushes, because its listeners add more")
+
+
 async def _commit_with(session: Any, adapter: Adapter) -> None:
     """Commit the connection between the session's ``before_commit`` and ``after_commit`` listeners."""
     from sqlalchemy import event
@@ -195,7 +206,7 @@ async def _commit_with(session: Any, adapter: Adapter) -> None:
     def commit(_: object) -> None:
         nonlocal has_committed
         if not blocking.in_nested_transaction():
-            blocking.flush()
+            _flush_all(blocking)
             getattr(adapter.connection, "sync_connection", adapter.connection).commit()
             has_committed = True
 

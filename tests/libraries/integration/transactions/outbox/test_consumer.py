@@ -215,6 +215,31 @@ def test_a_session_is_flushed_and_can_add_the_next_event(shop: Shop) -> None:
 
 
 @pytest.mark.slow
+@kinds("sessions psycopg", among=["sessions psycopg"])
+def test_objects_that_listeners_add_commit_with_the_event(shop: Shop) -> None:
+    from sqlalchemy import orm
+    from sqlalchemy.event import listen
+
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Effect(Base):
+        __tablename__ = "effects"
+        id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+        name: orm.Mapped[str]
+
+    async def handle(session: Any, event: outbox.Event) -> None:
+        listen(session, "before_commit", lambda _: session.add(Effect(id=1, name="row")))
+        listen(session, "after_flush", lambda *_: session.add(Effect(id=2, name="row")), once=True)
+
+    shop.database.run("alter table effects add unique (name)")
+    shop.send("a")
+    with shop.consuming(handle, attempts=1):
+        until(shop.dead_letters)
+    assert shop.effects() == []
+
+
+@pytest.mark.slow
 @kinds("sessions psycopg", among=[kind for kind in POSTGRES_KINDS if "sessions" in kind])
 def test_after_commit_runs_once_when_the_event_has_committed(shop: Shop) -> None:
     from sqlalchemy.event import listen
