@@ -443,8 +443,6 @@ class TransactionState:
         """The branches that voted yes, once the transaction is prepared."""
         self._borrowed: list[tuple[Pool, Session]] = []
         """The pooled connections that the transaction uses."""
-        self._hooks: list[Callable[[], Any]] = []
-        """The hooks of ``on_commit``."""
         self.cause: BaseException | None = None
         """The exception that ended the application's block, if there was one."""
         self.abandoned = False
@@ -467,13 +465,13 @@ class TransactionState:
             raise UsageError(f"on_commit takes a function, not {hook!r}")
         if not self.engine.asynchronous and inspect.iscoroutinefunction(hook):
             raise UsageError(f"{hook!r} needs an event loop: use quorate.transactions.Coordinator")
-        self._hooks.append(hook)
+        self.savepoints.hooks.pending.append(hook)
 
     def due_hooks(self) -> list[Callable[[], Any]]:
         """Return the ``on_commit`` hooks if the transaction is committed. Each hook is returned only once."""
         if self.state != COMMITTED:
             return []
-        hooks, self._hooks = self._hooks, []
+        hooks, self.savepoints.hooks.pending = self.savepoints.hooks.pending, []
         return hooks
 
     def hook_failed(self, hook: Callable[[], Any]) -> None:

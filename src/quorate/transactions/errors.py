@@ -13,8 +13,12 @@ class TransactionError(QuorateError):
     """
 
     def __init__(self, gtid: str, message: str) -> None:
-        super().__init__(f"transaction {gtid}: {message}")
+        # ``args`` keeps the arguments of the subclass, because Celery's JSON serializer calls it with them.
         self.gtid = gtid
+        self._message = message
+
+    def __str__(self) -> str:
+        return f"transaction {self.gtid}: {self._message}"
 
 
 class AbortedError(TransactionError):

@@ -1,21 +1,22 @@
 """Makes the rollback of a framework's inner block cover every participant, or else abort the transaction.
 
-Django and SQLAlchemy set a savepoint only on their own connection or session. Kafka's events and the writes to keys are
-still in this process, so a rollback discards them too. Another database cannot be rolled back behind its ORM's back.
-So the frameworks report their writes, and the transaction aborts if one has outlived the block in which it was made.
+Django and SQLAlchemy set a savepoint only on their own connection or session. Kafka's events, the writes to keys and
+the commit's hooks are still in this process, so a rollback discards them too. Another database cannot be rolled back
+without its ORM. So the frameworks report their writes, and the transaction aborts if one has outlived its block.
 """
 
 import re
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Mapping, Sequence
-from typing import NamedTuple, Protocol
+from functools import partial
+from typing import Any, NamedTuple, Protocol
 
 from quorate.transactions.drivers.guard import is_plain
 from quorate.transactions.participants.kv import AsyncKv, SyncKv, WriteSet
 from quorate.transactions.protocol.commit import EnlistedBranch
 
 _SAVEPOINT = re.compile(r"\s*(?:(release|rollback\s+to)\s+)?savepoint\s+(\S+)", re.IGNORECASE)
-_SELECT = re.compile(r"\s*select\b", re.IGNORECASE)
+_SELECT = re.compile(r"[\s(]*select\b", re.IGNORECASE)
 _SETTING = re.compile(r"\s*(?:set|show)\b", re.IGNORECASE)
 
 
@@ -27,12 +28,27 @@ class _Buffer(Protocol):
     def clear(self) -> None: ...
 
 
+class Hooks:
+    """The functions to call after the commit."""
+
+    def __init__(self) -> None:
+        self.pending: list[Callable[[], Any]] = []
+
+    def mark(self) -> Callable[[], None]:
+        return partial(self._keep, len(self.pending))
+
+    def clear(self) -> None:
+        self._keep(0)
+
+    def _keep(self, count: int) -> None:
+        del self.pending[count:]
+
+
 class Savepoint(NamedTuple):
     """The start of an inner block. The default one is the start of the transaction."""
 
     time: int = 0
     undo: Mapping[_Buffer, Callable[[], None]] = {}
-    unflushed: Mapping[Hashable, set[int]] = {}
 
 
 class Savepoints:
@@ -40,12 +56,14 @@ class Savepoints:
 
     Attributes:
         write_set: The reads and writes of ``tx.kv``, or None.
-        sessions: For each ORM session, a function that returns the ids of the objects that it has yet to flush.
+        hooks: The hooks of ``on_commit``.
+        sessions: The enlisted Sessions of SQLAlchemy.
     """
 
     def __init__(self, branches: Sequence[EnlistedBranch]) -> None:
         self.write_set: WriteSet | None = None
-        self.sessions: dict[Hashable, Callable[[], set[int]]] = {}
+        self.hooks = Hooks()
+        self.sessions: list[Any] = []
         self._branches = branches
         self._time = 0
         self._watched: set[str] = set()
@@ -62,7 +80,7 @@ class Savepoints:
     def executed(self, name: str, statement: str) -> None:
         """Note a statement that has succeeded in a watched participant."""
         if (match := _SAVEPOINT.match(statement)) is None:
-            is_read = _SELECT.match(statement) and is_plain(statement)
+            is_read = _SELECT.match(statement) and is_plain(statement.lstrip("( "))
             if not (is_read or _SETTING.match(statement)):
                 self._writes[name].add(self._time)
         elif match[1] is None:
@@ -75,16 +93,15 @@ class Savepoints:
     def begin(self) -> Savepoint:
         """Note that a block begins."""
         self._time += 1
-        undo = {buffer: buffer.mark() for buffer in self._buffers()}
-        return Savepoint(self._time, undo, {session: unflushed() for session, unflushed in self.sessions.items()})
+        return Savepoint(self._time, {buffer: buffer.mark() for buffer in self._buffers()})
 
     def roll_back(self, savepoint: Savepoint, owner: Hashable) -> None:
         """Note that a participant or a session has rolled back its block, and discard what is buffered since."""
         for buffer in self._buffers():
             savepoint.undo.get(buffer, buffer.clear)()
-        for session, unflushed in self.sessions.items():
-            if unflushed() - savepoint.unflushed.get(session, set()):
-                self._writes[session].add(self._time)
+        for session in self.sessions:
+            if session.new or session.dirty or session.deleted:
+                self._writes[session.hash_key].add(self._time)
         for branch in self._branches:
             if not (branch.reads or branch.name in self._watched or _buffer_of(branch) is not None):
                 self._writes[branch.name].add(self._time)
@@ -105,7 +122,8 @@ class Savepoints:
         return ""
 
     def _buffers(self) -> list[_Buffer]:
-        return [buffer for buffer in (self.write_set, *map(_buffer_of, self._branches)) if buffer is not None]
+        found = (self.hooks, self.write_set, *map(_buffer_of, self._branches))
+        return [buffer for buffer in found if buffer is not None]
 
 
 def _buffer_of(branch: EnlistedBranch) -> _Buffer | None:

@@ -31,3 +31,4 @@ def test_an_error_keeps_its_message_and_attributes(kind: type[QuorateError]) -> 
     error = kind(*map(example, required))
     copy = pickle.loads(pickle.dumps(error))
     assert (type(copy), str(copy), vars(copy)) == (kind, str(error), vars(error))
+    assert str(kind(*error.args)) == str(error), "Celery's JSON serializer rebuilds an error from its args"

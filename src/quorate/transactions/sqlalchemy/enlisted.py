@@ -108,7 +108,7 @@ class EnlistedResources:
         connections = end_reads(session)
         session.info[KEY] = (self._scope, resource)
         self._sessions.append((session, close))
-        self._scope.transaction._txn.savepoints.sessions[session.hash_key] = partial(_unflushed, session)
+        self._scope.transaction._txn.savepoints.sessions.append(session)
         if (root := session.get_transaction()) is not None:
             watch_connects(root, self._scope)
         if close:
@@ -222,10 +222,6 @@ class EnlistedResources:
                 give_back()
         self._sessions, self._connections = [], []
         self._scope.transaction._txn.savepoints.sessions.clear()
-
-
-def _unflushed(session: Session) -> set[int]:
-    return {id(instance) for instance in (*session.new, *session.dirty, *session.deleted)}
 
 
 def _is(what: Any, *names: str) -> bool:

@@ -22,6 +22,7 @@ from sqlalchemy.engine import Connection
 from sqlalchemy.util import await_only
 
 from quorate.errors import UsageError
+from quorate.sql import current
 from quorate.sql.sqlalchemy import ENLISTED
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Session
@@ -287,6 +288,11 @@ class ConnectionScope(TransactionScope):
         self.wait(self.transaction.end_by_commit())
 
     def _check_committable(self) -> None:
+        try:
+            current.refuse_inside_distributed("this two-phase transaction")
+        except UsageError:
+            self.rollback()
+            raise
         if not self.over and not self.doomed:
             return
         self.rollback()

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterator
 from contextlib import ExitStack, nullcontext, suppress
+from functools import partial
 
 import pytest
 from sqlalchemy import Engine, create_engine, text
@@ -59,6 +60,16 @@ def test_transaction_inside_another_is_refused(bank: Bank, coordinator: Coordina
     bank.check(moved=7)
 
 
+def test_two_phase_session_inside_a_transaction_is_refused(
+    bank: Bank, coordinator: Coordinator, engines: list[Engine]
+) -> None:
+    with coordinator.transaction(), Session(coordinator.bind(engines[0], "orders"), twophase=True) as session:
+        session.execute(text(OUT))
+        with pytest.raises(UsageError, match="would commit even if"):
+            session.commit()
+    bank.check(moved=0)
+
+
 def test_task_of_a_transaction_cannot_begin_another(bank: Bank, decisions: MemoryLog) -> None:
     async def run() -> None:
         async with transactions.Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
@@ -96,6 +107,8 @@ def test_nested_block_covers_every_session_that_it_writes_to(
         sessions = [stack.enter_context(Session(engine)) for engine in engines]
         tx = stack.enter_context(coordinator.transaction())
         orders, stock = map(tx.enlist, sessions)
+        account = stock.get_one(Account, 1)
+        account.balance += 0  # An earlier change is no write of the block.
         with suppress(LookupError), ExitStack() as blocks:
             for session in sessions[:covered]:
                 blocks.enter_context(session.begin_nested())
@@ -103,7 +116,8 @@ def test_nested_block_covers_every_session_that_it_writes_to(
             if write == "statement":
                 stock.execute(text(IN))
             else:
-                stock.get_one(Account, 1).balance += 7
+                account.balance += 7
+            tx.on_commit(partial(bank.pg_run, OUT))
             raise LookupError("no address")
     bank.check(moved=0)
 
