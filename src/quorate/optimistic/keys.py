@@ -53,14 +53,14 @@ class Key(Resource[Any]):
         if not isinstance(value, self._value_types):
             expected = " or ".join(kind.__name__ for kind in self._value_types)
             raise UsageError(f"change returned {type(value).__name__} for {self}, expected {expected}")
+        is_undone = False
+        note_commit(self, lambda: not is_undone)
         try:
-            new = await self._put(old, value)
-        except OutcomeUnknownError:
-            note_commit(self)
+            if (new := await self._put(old, value)) is None:
+                raise ConflictError(f"{self} has changed since it was read")
+        except Exception as error:
+            is_undone = not isinstance(error, OutcomeUnknownError)
             raise
-        if new is None:
-            raise ConflictError(f"{self} has changed since it was read")
-        note_commit(self)
         return Versioned(new.value, new.version)
 
     @abstractmethod

@@ -243,12 +243,13 @@ class Retry:
         self.metrics.conflicts += 1
         if record.committed:
             raise PartialCommitError(
-                f"{_name(function)} has committed {record.committed} before a conflict, so it is not repeated; "
+                f"{_name(function)} met a conflict, and is not repeated because {record.committed} may take effect; "
                 "expected all its reads and writes to be in one transaction"
             ) from error
         if late or (self._attempts is not None and attempt >= self._attempts):
             self.metrics.exhausted += 1
             raise RetriesExhaustedError(_name(function), attempt, elapsed) from error
+        record.is_repeated = True
         pause = self._chance() * min(self._first_pause * (1 << min(attempt - 1, _DOUBLINGS)), self._longest_pause)
         if self._deadline is not None:
             pause = min(pause, self._deadline - elapsed)

@@ -124,9 +124,9 @@ def _note_in_django(adapter: Adapter, name: object) -> None:
 def _refuse_nesting(adapter: Adapter, name: object) -> None:
     """Raise UsageError if a new transaction would commit apart from an enclosing one that could contain it."""
     current.refuse_inside_distributed(name)
-    if not (blocks := current.blocks()) or (engine := drivers.engine_of(adapter.connection)) is None:
+    if not (blocks := current.blocks()) or (pool := drivers.pool_of(adapter.connection)) is None:
         return
-    if any(drivers.engine_of(block.connection) is engine for block in blocks):
+    if any(drivers.pool_of(block.connection) is pool for block in blocks):
         raise UsageError(
             f"{name} would commit even if the transaction around it fails, which is on the same engine; pass that "
             "transaction's session or connection on, and write with it"
@@ -166,15 +166,18 @@ async def _nested_in_django(adapter: Adapter) -> AsyncIterator[None]:
 async def committing(adapter: Adapter, name: object) -> AsyncIterator[None]:
     """Run the block in a transaction of its own. An error is a conflict only if nothing was committed."""
     _refuse_nesting(adapter, name)
+    is_undone = False
+    current.note_commit(name, lambda: not is_undone)
     try:
         with _sqlite_conflicts(name):
             async with adapter.transaction():
                 with current.Block(adapter.connection):
                     yield
-    except Exception as error:
+    except BaseException as error:
         is_unknown = adapter.stage is Stage.COMMITTING and not _is_refused_commit(error)
-        if is_unknown or adapter.stage in (Stage.COMMITTED, Stage.ENDED_EARLY):
-            current.note_commit(name)
+        is_undone = not is_unknown and adapter.stage not in (Stage.COMMITTED, Stage.ENDED_EARLY)
+        if not isinstance(error, Exception):
+            raise
         if adapter.stage is Stage.COMMITTED:
             raise AfterCommitError(f"{name} was committed, but a hook has failed afterwards: {error!r}") from error
         if adapter.stage is Stage.ENDED_EARLY and is_conflict(error):
@@ -182,7 +185,6 @@ async def committing(adapter: Adapter, name: object) -> AsyncIterator[None]:
         if is_unknown:
             raise OutcomeUnknownError(f"the commit of {name} was not confirmed, and may have succeeded") from error
         raise
-    current.note_commit(name)
 
 
 @asynccontextmanager

@@ -6,8 +6,6 @@ or a ``Distributed`` transaction is noted so that a nested transaction, which wo
 The record is in a context variable, so it reaches asyncio's tasks and ``to_thread``, but no other thread.
 """
 
-import asyncio
-import threading
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any, Final, Self
@@ -20,6 +18,8 @@ class _Scope:
 
     _parent: "_Scope | None" = None
     _is_open = False
+    is_repeated = False
+    """True for an attempt that has been given up. It stays in the record of the tasks that it has left behind."""
 
     def __enter__(self) -> Self:
         self._parent, self._is_open = next(_open_scopes(), None), True
@@ -43,32 +43,36 @@ class Attempt(_Scope):
         self.seconds_left = seconds_left
         self._writes: list[tuple[object, Callable[[], bool]]] = []
 
+    def __exit__(self, *_: object) -> None:
+        # Also drop a block that a suspended generator has left open, or the caller would stay inside this attempt.
+        self._is_open = False
+        _innermost.set(self._parent)
+
     @property
     def committed(self) -> str:
-        """After the attempt, the name of the first thing that it has committed, or may have. Otherwise it is empty."""
+        """After the attempt, the name of the first thing that it has committed or may still commit, or ""."""
         return next((str(name) for name, remains in self._writes if remains()), "")
 
 
 class Block(_Scope):
-    """An open transaction of the running task or thread, on this connection or session."""
+    """An open transaction on this connection or session."""
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
-        self._owner = _running()
 
 
 class Distributed(_Scope):
-    """The ``with`` block of a two-phase commit. Entering it raises UsageError inside any other transaction."""
+    """The ``with`` block of a two-phase commit."""
 
     def __init__(self, name: str, is_active: Callable[[], bool]) -> None:
         self.name = name
         self.is_active = is_active
 
-    def __enter__(self) -> Self:
+    def check(self) -> None:
+        """Raise UsageError if any other transaction encloses the running code."""
         refuse_inside_distributed(self.name)
         if blocks():
             raise UsageError(f"{self.name} would commit even if the transaction around it fails; expected only one")
-        return super().__enter__()
 
 
 def refuse_inside_distributed(name: object) -> None:
@@ -82,17 +86,21 @@ def refuse_inside_distributed(name: object) -> None:
 
 
 def blocks() -> list[Block]:
-    """Return the open transactions of the running task or thread, the innermost first."""
-    found = [scope for scope in _open_scopes() if isinstance(scope, Block)]
-    return found and [block for block in found if block._owner == _running()]
+    """Return the open transactions around the running code, the innermost first."""
+    return [scope for scope in _open_scopes() if isinstance(scope, Block)]
 
 
-def note_commit(name: object, remains: Callable[[], bool] = lambda: True) -> None:
-    """Tell the enclosing attempts that something has committed, or that its outcome is unknown.
+def note_commit(name: object, remains: Callable[[], bool]) -> None:
+    """Tell the enclosing attempts of a write that may commit. Call this first, because a task can outlive its attempt.
 
-    For a released savepoint, ``remains`` returns whether its transaction is still open when an attempt has failed.
+    ``remains`` is called when an attempt has failed. It returns False if the write is known to be undone.
+
+    Raises:
+        UsageError: The running task was left behind by an attempt that has been repeated.
     """
     for scope in _open_scopes():
+        if scope.is_repeated:
+            raise UsageError(f"{name} is in a task of an attempt that has been repeated, so it would be applied twice")
         if isinstance(scope, Attempt):
             scope._writes.append((name, remains))
 
@@ -105,13 +113,6 @@ def seconds_left() -> float | None:
 def _open_scopes() -> Iterator[_Scope]:
     scope = _innermost.get()
     while scope is not None:
-        if scope._is_open:
+        if scope._is_open or scope.is_repeated:
             yield scope
         scope = scope._parent
-
-
-def _running() -> object:
-    try:
-        return asyncio.current_task() or threading.get_ident()
-    except RuntimeError:
-        return threading.get_ident()

@@ -51,13 +51,12 @@ def is_factory(source: object) -> bool:
     return bool(class_names(source) & _FACTORIES)
 
 
-def engine_of(source: Any) -> object:
-    """Return the blocking SQLAlchemy engine of a factory, a session or a connection. For anything else, return None."""
-    if not any(name.startswith("sqlalchemy.") for name in class_names(source)):
+def pool_of(connection: Any) -> object:
+    """Return the pool of SQLAlchemy's session or connection, which all variants of its engine share, or else None."""
+    if not any(name.startswith("sqlalchemy.") for name in class_names(connection)):
         return None
-    bind = source.kw.get("bind") if hasattr(source, "kw") else getattr(source, "bind", source)
-    engine = getattr(bind, "engine", None)
-    return getattr(engine, "sync_engine", engine)
+    engine = getattr(getattr(connection, "bind", connection), "engine", None)
+    return getattr(engine, "pool", None)
 
 
 def is_async(source: object) -> bool:

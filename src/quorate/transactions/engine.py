@@ -452,6 +452,7 @@ class TransactionState:
         """
         self.savepoints = Savepoints(self.branches)
         self._trace = trace_of(gtid.text)
+        self._is_heuristic = False
         self._block: current.Distributed | None = None
 
     @property
@@ -465,7 +466,7 @@ class TransactionState:
             raise UsageError(f"on_commit takes a function, not {hook!r}")
         if not self.engine.asynchronous and inspect.iscoroutinefunction(hook):
             raise UsageError(f"{hook!r} needs an event loop: use quorate.transactions.Coordinator")
-        self.savepoints.hooks.pending.append(hook)
+        self.savepoints.hooks.add(hook)
 
     def due_hooks(self) -> list[Callable[[], Any]]:
         """Return the ``on_commit`` hooks if the transaction is committed. Each hook is returned only once."""
@@ -670,6 +671,7 @@ class TransactionState:
     def commit(self) -> Flow[DecisionRecord | None]:
         """Commit, or run the second phase if prepared. The result and errors are those of ``protocol.commit``."""
         decisions, by = self.engine.log, self.engine.by
+        self._note_commit()
         was_prepared = self._leave_open(COMMITTING) == PREPARED
         started = time.perf_counter()
         try:
@@ -698,6 +700,14 @@ class TransactionState:
             raise
         finally:
             self.let_go()
+
+    def _note_commit(self) -> None:
+        def remains() -> bool:
+            if self.state == COMMITTED:
+                return self.write_set is not None or not all(enlisted.reads for enlisted in self.branches)
+            return self.state != ABORTED or self._is_heuristic
+
+        current.note_commit(f"transaction {self.gtid.text}", remains)
 
     def _check_savepoints(self) -> Flow[None]:
         """Roll back and raise AbortedError if a rollback to a savepoint has undone only a part of its block."""
@@ -729,9 +739,7 @@ class TransactionState:
     def _ended(self, state: str, outcome: str, started: float | None, error: BaseException | None, level: int) -> None:
         """Set the final state, and report it to the metrics, the trace and the log."""
         self.state = state
-        may_have_written = self.write_set is not None or not all(enlisted.reads for enlisted in self.branches)
-        if may_have_written and (state != ABORTED or isinstance(error, HeuristicOutcomeError)):
-            current.note_commit(f"transaction {self.gtid.text}")
+        self._is_heuristic = isinstance(error, HeuristicOutcomeError)
         seconds = None if started is None else time.perf_counter() - started
         self.engine.metrics.ended(outcome, seconds)
         if isinstance(error, HeuristicOutcomeError):
@@ -790,7 +798,10 @@ class TransactionState:
     def enter(self) -> None:
         """Record that the application's ``with`` block has begun. Raises UsageError inside another transaction."""
         name = f"transaction {self.gtid.text}"
-        self._block = current.Distributed(name, lambda: self.state in OPEN and not self.is_inherited).__enter__()
+        block = current.Distributed(name, lambda: self.state in OPEN and not self.is_inherited)
+        block.check()
+        self._note_commit()
+        self._block = block.__enter__()
         self.engine.metrics.begun()
         if self._trace is not None:
             self._trace.enter()

@@ -14,14 +14,17 @@ from typing import Any, NamedTuple, Protocol
 from quorate.transactions.drivers.guard import is_plain
 from quorate.transactions.participants.kv import AsyncKv, SyncKv, WriteSet
 from quorate.transactions.protocol.commit import EnlistedBranch
+from quorate.transactions.writers import running
 
 _SAVEPOINT = re.compile(r"\s*(?:(release|rollback\s+to)\s+)?savepoint\s+(\S+)", re.IGNORECASE)
-_SELECT = re.compile(r"[\s(]*select\b", re.IGNORECASE)
+_SELECT = re.compile(r"(?is)[\s(]*(?:select\b|with\b(?!.*\b(?:insert|update|delete|merge)\b))")
 _SETTING = re.compile(r"\s*(?:set|show)\b", re.IGNORECASE)
 
 
 class _Buffer(Protocol):
-    """Writes that stay in this process until the commit."""
+    """Writes that stay in this process until the commit. ``writers`` has the task or thread of each call so far."""
+
+    writers: list[object]
 
     def mark(self) -> Callable[[], None]: ...
 
@@ -33,6 +36,11 @@ class Hooks:
 
     def __init__(self) -> None:
         self.pending: list[Callable[[], Any]] = []
+        self.writers: list[object] = []
+
+    def add(self, hook: Callable[[], Any]) -> None:
+        self.pending.append(hook)
+        self.writers.append(running())
 
     def mark(self) -> Callable[[], None]:
         return partial(self._keep, len(self.pending))
@@ -49,6 +57,7 @@ class Savepoint(NamedTuple):
 
     time: int = 0
     undo: Mapping[_Buffer, Callable[[], None]] = {}
+    calls: Mapping[_Buffer, int] = {}
 
 
 class Savepoints:
@@ -66,6 +75,7 @@ class Savepoints:
         self.sessions: list[Any] = []
         self._branches = branches
         self._time = 0
+        self._has_discarded_foreign = False
         self._watched: set[str] = set()
         self._named: dict[tuple[str, str], Savepoint] = {}
         self._writes: defaultdict[Hashable, set[int]] = defaultdict(set)
@@ -93,11 +103,14 @@ class Savepoints:
     def begin(self) -> Savepoint:
         """Note that a block begins."""
         self._time += 1
-        return Savepoint(self._time, {buffer: buffer.mark() for buffer in self._buffers()})
+        buffers = self._buffers()
+        undo = {buffer: buffer.mark() for buffer in buffers}
+        return Savepoint(self._time, undo, {buffer: len(buffer.writers) for buffer in buffers})
 
     def roll_back(self, savepoint: Savepoint, owner: Hashable) -> None:
         """Note that a participant or a session has rolled back its block, and discard what is buffered since."""
         for buffer in self._buffers():
+            self._has_discarded_foreign |= not {running()}.issuperset(buffer.writers[savepoint.calls.get(buffer, 0) :])
             savepoint.undo.get(buffer, buffer.clear)()
         for session in self.sessions:
             if session.new or session.dirty or session.deleted:
@@ -112,12 +125,15 @@ class Savepoints:
 
     def why_not_atomic(self) -> str:
         """Return why the transaction must not commit, or ""."""
+        if self._has_discarded_foreign:
+            return "an inner block was rolled back while another task or thread added an event, a key or a hook"
         for writer, times in self._writes.items():
             if not times.isdisjoint(self._undone):
                 name = writer if isinstance(writer, str) else "another Session"
                 return (
                     f"an inner block was rolled back, but not what it may have written to {name}; begin the block on "
-                    "each Django connection or Session that it writes to, and enlist no driver's connection before it"
+                    "each Django connection or Session that it writes to, flush all Sessions before it and at its end, "
+                    "and enlist no driver's connection before it"
                 )
         return ""
 

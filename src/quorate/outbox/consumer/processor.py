@@ -11,7 +11,7 @@ import asyncio
 import inspect
 import logging
 import traceback
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 from uuid import uuid4
 
@@ -133,12 +133,12 @@ class Processor:
             try:
                 with current.Block(connection):
                     result = self._handler(connection, event)
-                if self._is_async:
-                    if not inspect.isawaitable(result):
-                        raise _HandlerKindError
-                    # Run the handler in its own task, so that a cancellation inside it is not mistaken for a
-                    # cancellation of the consumer.
-                    result = await asyncio.ensure_future(_in_block(connection, result))
+                    if self._is_async:
+                        if not inspect.isawaitable(result):
+                            raise _HandlerKindError
+                        # Run the handler in its own task, so that a cancellation inside it is not mistaken for a
+                        # cancellation of the consumer.
+                        result = await asyncio.ensure_future(result)
             except BaseException as error:
                 if isinstance(error, Exception) or self._is_shutdown(error):
                     raise
@@ -164,11 +164,6 @@ class Processor:
         async with self._transactions.begin() as transaction:
             await transaction.adapter.execute("insert into quorate_inbox (consumer, id) values (%s, %s)", *key)
             await transaction.adapter.execute("delete from quorate_inbox where consumer = %s and id = %s", *key)
-
-
-async def _in_block(connection: Any, handler: Awaitable[Any]) -> Any:
-    with current.Block(connection):
-        return await handler
 
 
 def describe(error: BaseException) -> str:

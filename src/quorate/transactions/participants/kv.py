@@ -31,6 +31,7 @@ from quorate.transactions.kv_log import Arguments, KvWrites
 from quorate.transactions.protocol.flow import Flow, call, now
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
 from quorate.transactions.protocol.timings import QUERY_TIMEOUT, STORE_TIMEOUT_MIN
+from quorate.transactions.writers import running
 
 _TIDY_INTERVAL = 1 * MINUTE
 """The minimum interval between two cleanups. The store deletes outcomes in steps of one minute."""
@@ -48,6 +49,7 @@ class WriteSet:
     def __init__(self) -> None:
         self._conditions: dict[tuple[str, bytes], Condition] = {}
         self._writes: dict[bytes, Write] = {}
+        self.writers: list[object] = []
 
     def saw(self, key: str | bytes, item: Item | None) -> None:
         """Record a read. Only the first read of a key is validated."""
@@ -62,6 +64,7 @@ class WriteSet:
         self._writes[key_bytes(key)] = delete(key)
 
     def _expect(self, key: str | bytes, version: int | None) -> None:
+        self.writers.append(running())
         if version is not None:
             self._conditions["write", key_bytes(key)] = version_is(key, version)
 

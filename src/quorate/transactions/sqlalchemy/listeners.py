@@ -109,20 +109,10 @@ def _scope_of(session: Session) -> TransactionScope | None:
 @event.listens_for(Session, "after_transaction_create", insert=True)
 def _after_transaction_create(session: Session, transaction: SessionTransaction) -> None:
     if transaction.nested:
-        _savepoints[transaction] = _begin_block(session)
+        scope = _scope_of(session)
+        _savepoints[transaction] = Savepoint() if scope is None else scope.transaction._txn.savepoints.begin()
     elif transaction.parent is None and KEY in session.info:
         watch_connects(transaction, session.info[KEY][0])
-
-
-def _begin_block(session: Session) -> Savepoint:
-    if (scope := _scope_of(session)) is None:
-        return Savepoint()
-    savepoints = scope.transaction._txn.savepoints
-    # The earlier changes of the other Sessions must not count as writes of this block.
-    for other in savepoints.sessions:
-        if other is not session and other.is_active:
-            other.flush()
-    return savepoints.begin()
 
 
 def watch_connects(root: SessionTransaction, scope: JoinedScope) -> None:

@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import Context
 from pathlib import Path
+from types import NoneType
 from typing import Any
 
 import aiomysql  # type: ignore[import-untyped]
@@ -639,15 +640,16 @@ def test_an_attempt_that_has_committed_is_not_repeated(shop: Shop) -> None:
         shop.update(sell)
         raise optimistic.ConflictError("a later write has met a conflict")
 
-    with pytest.raises(optimistic.PartialCommitError, match="has committed the row"):
+    with pytest.raises(optimistic.PartialCommitError, match="because the row"):
         charge_and_sell()
     assert shop.state() == (9, 2, 1)
 
 
 @clients("postgresql-orm", "mysql-orm", "sqlite-orm")
 def test_a_transaction_inside_a_block_on_the_same_engine_is_refused(shop: Shop) -> None:
+    variant = shop.engine.execution_options(logging_token="variant")
     with optimistic.transaction(sessionmaker(shop.engine)) as session:
-        with pytest.raises(UsageError, match="would commit even if"), optimistic.transaction(shop.engine):
+        with pytest.raises(UsageError, match="would commit even if"), optimistic.transaction(variant):
             pass
         with pytest.raises(UsageError, match="would commit even if"):
             optimistic.update(optimistic.Row(shop.engine, "stock", {"id": 1}), sell)
@@ -703,4 +705,46 @@ def test_a_transaction_that_a_listener_has_rolled_back_is_not_reported_as_commit
 
     with pytest.raises(KeyError), optimistic.transaction(shop.connection) as session:
         session.get_one(Stock, 1).units -= 1
+    assert shop.state() == UNCHANGED
+
+
+@clients("postgresql-core-aio")
+@pytest.mark.parametrize("is_open", [True, False])
+def test_a_task_that_outlives_its_attempt_is_not_applied_twice(shop: Shop, is_open: bool) -> None:
+    ready, may_go_on = asyncio.Event(), asyncio.Event()
+    tasks: list[asyncio.Task[None]] = []
+
+    async def pay() -> None:
+        if not is_open:
+            ready.set()
+            await may_go_on.wait()
+        async with optimistic.transaction(shop.async_engine) as connection:
+            await outbox.aadd(connection, "stock", 1, "paid", {})
+            ready.set()
+            await may_go_on.wait()
+
+    @optimistic.retry
+    async def check_out() -> None:
+        tasks.append(asyncio.create_task(pay()))
+        await ready.wait()
+        if len(tasks) == 1:
+            raise optimistic.ConflictError("a sibling has met a conflict")
+
+    async def run() -> list[type]:
+        first = await asyncio.gather(check_out(), return_exceptions=True)
+        may_go_on.set()
+        return [type(result) for result in (*first, *await asyncio.gather(*tasks, return_exceptions=True))]
+
+    expected = [optimistic.PartialCommitError, NoneType] if is_open else [NoneType, UsageError, NoneType]
+    assert (shop.wait(run()), shop.state()) == (expected, (10, 1, 1))
+
+
+@clients("postgresql-core-aio")
+def test_a_task_of_a_block_cannot_begin_another_on_its_engine(shop: Shop) -> None:
+    async def run() -> None:
+        async with optimistic.transaction(shop.async_engine):
+            await asyncio.gather(optimistic.aupdate(optimistic.Row(shop.async_engine, "stock", {"id": 1}), sell))
+
+    with pytest.raises(UsageError, match="would commit even if"):
+        shop.wait(run())
     assert shop.state() == UNCHANGED

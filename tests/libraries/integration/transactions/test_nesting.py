@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 
@@ -108,7 +109,6 @@ def test_nested_block_covers_every_session_that_it_writes_to(
         tx = stack.enter_context(coordinator.transaction())
         orders, stock = map(tx.enlist, sessions)
         account = stock.get_one(Account, 1)
-        account.balance += 0  # An earlier change is no write of the block.
         with suppress(LookupError), ExitStack() as blocks:
             for session in sessions[:covered]:
                 blocks.enter_context(session.begin_nested())
@@ -147,3 +147,12 @@ def test_nested_block_covers_the_keys() -> None:
     assert (len(keys.writes()), len(keys.conditions()), savepoints.why_not_atomic()) == (1, 1, "")
     savepoints.roll_back(Savepoint(), "orders")
     assert keys.writes() == []
+
+
+def test_nested_block_does_not_silently_discard_the_hook_of_another_thread() -> None:
+    savepoints = Savepoints([])
+    savepoint = savepoints.begin()
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(savepoints.hooks.add, list).result()
+    savepoints.roll_back(savepoint, "orders")
+    assert "another task or thread" in savepoints.why_not_atomic()

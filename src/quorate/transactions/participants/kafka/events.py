@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from quorate.errors import UsageError
+from quorate.transactions.writers import running
 
 _TOPIC = re.compile(r"[a-zA-Z0-9._-]{1,249}\Z")
 _INT32_MAX = 2**31 - 1
@@ -67,6 +68,7 @@ class Events:
         self._participant = participant
         self._events: list[Event] = []
         self._offsets: list[Offset] = []
+        self.writers: list[object] = []
         self._sealed = False
 
     def send(
@@ -94,6 +96,7 @@ class Events:
             UsageError: An argument is invalid, or the transaction is no longer active.
         """
         self._check_open()
+        self.writers.append(running())
         self._events.append(
             Event(
                 _topic(topic),
@@ -132,6 +135,7 @@ class Events:
             raise UsageError(
                 f"offsets is {offsets!r}, expected {{(topic, partition): offset}} or confluent-kafka's TopicPartitions"
             ) from None
+        self.writers.append(running())
         self._offsets += [_offset(member, *row) for row in rows]
 
     def mark(self) -> Callable[[], None]:
