@@ -92,10 +92,10 @@ class ReplicationQueue:
             return item
         instance = self._instances[task.id]
         if action in (Action.OVERRIDE, Action.DELETE_OVERRIDE):
-            # Send the current override, because a later request may have reversed the one that queued this task. Send
-            # no timestamp, because the peer would adopt it, and its heartbeats would then hide a missed registration.
+            # Send the current override, because a later request may have reversed the one that queued this task. The
+            # peer would adopt a real timestamp, which would hide a missed registration. Netflix's server needs one.
             action = Action.OVERRIDE if instance.override else Action.DELETE_OVERRIDE
-            return item | {"action": action, "status": instance.override or status(instance)}
+            return item | {"action": action, "status": instance.override or status(instance), "lastDirtyTimestamp": 0}
         item |= {"lastDirtyTimestamp": dirty_timestamp(instance), "status": status(instance)}
         if action is Action.REGISTER:
             item |= {"overriddenStatus": instance.override or UNKNOWN, "instanceInfo": instance_info(instance, "")}
