@@ -158,7 +158,7 @@ DIAGRAMS: Final = {
     "2pc": Diagram(
         lambda seed: simulate(
             seed, "txn", NO_FAULTS, processes=1, strands=1, postgres=1, mariadb=1, kafka=False, transactions=3,
-            early=0.0, read_only=0.0, effects=0.0, ends_itself=0.0, riding=0.0,
+            read_only=0.0, effects=0.0, ends_itself=0.0, riding=0.0,
         ),
         {"log": "decision log", "p0": "coordinator", "pg0": "PostgreSQL", "my0": "MariaDB"},
         [["send p0>log horizon"],  # Only the first transaction has this read. Show the second one.

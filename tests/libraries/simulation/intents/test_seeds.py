@@ -8,7 +8,7 @@ from lab.simulation.intents.run import SIMULATION
 
 pytestmark = pytest.mark.slow
 
-RARE = 35
+RARE = 15
 """The seed that covers rare events."""
 
 PROBES = (
@@ -27,7 +27,7 @@ PROBES = (
 """Events that the seeds must reach for the run to be meaningful."""
 
 
-@few_or_many("seeds", (*range(1, 9), RARE), (*range(1, 25), RARE))
+@few_or_many("seeds", (*range(1, 9), RARE), tuple(range(1, 25)))
 def test_fixed_seeds_pass_and_reach_all_probes(seeds: tuple[int, ...]) -> None:
     totals = passed("intents", seeds)
     assert totals.seeds == len(seeds)
