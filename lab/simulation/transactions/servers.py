@@ -289,6 +289,7 @@ class SimSession:
 
     blocks = False
     several = True
+    backend = 0
 
     def __init__(self, server: SimDatabase, id_: int) -> None:
         self.connection = self
@@ -315,10 +316,11 @@ class SimSession:
             return sessions.BROKEN
         return sessions.OPEN if self.attached and isinstance(self.server, SimMariaDB) else self.status
 
-    def reported(self, setting: str) -> None:
-        """Report no settings, as PostgreSQL 13 or a proxy may do."""
+    def reported(self, setting: str) -> str:
+        """Report only the value at the login, and no changes."""
+        return "off"
 
-    def attach(self, reason: str) -> None:
+    def attach(self) -> None:
         self.attached = True
 
     def detach(self) -> None:
@@ -400,6 +402,8 @@ class SimPostgres(SimDatabase):
 
     def _execute(self, session: SimSession, statement: str) -> StatementResult:
         txn = self.transaction_of(session)
+        # The cursor that forbids a commit is not modeled, because an application can close it.
+        statement = statement.replace("close quorate_branch; ", "")
         verb = statement.split(" ", 1)[0]
         if self.log is not None and is_for_log(statement):
             if not statement.endswith("; commit"):

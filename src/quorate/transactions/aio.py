@@ -146,10 +146,6 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
         """
         return Transaction(self, self.engine.new_gtid(timeout))
 
-    def begin(self, gtid: Gtid) -> "Transaction":
-        """Return a new transaction with an id that was already given to SQLAlchemy."""
-        return Transaction(self, gtid)
-
     def in_background(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
         """Run a coroutine in a task that ``close`` waits for."""
         task = asyncio.create_task(work)
@@ -378,10 +374,14 @@ class Transaction(BaseTransaction):
         try:
             await self.coordinator.executor.run(self._txn.prepare())
         except BaseException:
-            self._txn.return_sessions()
+            await self._return_sessions()
             raise
         if self._prepare_cancelled:
             await self._rollback()
+
+    async def _return_sessions(self) -> None:
+        self._txn.return_sessions()
+        await self.coordinator.executor.run(self._txn.restore_sessions())
 
     async def _call_hooks(self) -> None:
         for hook in self._txn.due_hooks():
@@ -433,7 +433,7 @@ class Transaction(BaseTransaction):
         try:
             record = await self.coordinator.executor.run(self._txn.commit())
         finally:
-            self._txn.return_sessions()
+            await self._return_sessions()
         if record is not None:
             self.coordinator.mark_completed(record)
 
@@ -461,4 +461,4 @@ class Transaction(BaseTransaction):
         try:
             await self.coordinator.executor.run(self._txn.rollback())
         finally:
-            self._txn.return_sessions()
+            await self._return_sessions()

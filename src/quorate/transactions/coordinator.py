@@ -114,58 +114,6 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
         """The coordinator's ``metrics.Metrics``, which is a prometheus_client collector."""
         return self.engine.metrics
 
-    def bind(self, engine: Any, participant: Participant | str | None = None, *, timeout: float | None = None) -> Any:
-        """Make this coordinator decide the two-phase transactions of a SQLAlchemy engine.
-
-        See ``quorate.transactions.sqlalchemy``.
-
-        Args:
-            engine: An ``AsyncEngine`` for the asyncio coordinator, or an ``Engine`` for the blocking one.
-            participant: The participant for this engine's database, or its name. With None, it is inferred from the
-                URL.
-            timeout: The time limit of the engine's transactions in seconds, or None for the coordinator's.
-
-        Returns:
-            ``engine``.
-
-        Raises:
-            UsageError: The engine does not match the coordinator or a participant, or is already bound to a different
-                one.
-        """
-        from quorate.transactions.sqlalchemy import bind
-
-        return bind(self, engine, participant, timeout=timeout)
-
-    def enlist(self, session: Any, participant: Participant | str) -> Any:
-        """Enlist Kafka in the current transaction of a SQLAlchemy session. Begin a transaction if there is none.
-
-        The events commit with the session's rows. Call this method again for each transaction of the session.
-
-        Args:
-            session: A ``Session`` or ``AsyncSession`` that has ``twophase=True`` and only bound engines (see ``bind``),
-                or that is enlisted in a transaction of this coordinator.
-            participant: A ``Kafka`` participant, or its name.
-
-        Returns:
-            The producer, as ``Transaction.enlist`` returns it. With the asyncio coordinator, await the result.
-
-        Raises:
-            UsageError: The session is not coordinated by this coordinator, or the participant is not Kafka.
-            AbortedError: The transaction can no longer commit.
-        """
-        from quorate.transactions.sqlalchemy.enlisted import in_greenlet
-        from quorate.transactions.sqlalchemy.listeners import scope_for_events
-
-        scope, kafka = scope_for_events(self, session, participant)
-        if not self._asynchronous:
-            return scope.enlist(kafka)
-        transaction: Any = scope.transaction
-        return transaction._calls.add("coordinator.enlist", in_greenlet(scope.enlist, kafka))
-
-    @abstractmethod
-    def begin(self, gtid: Gtid) -> Any:
-        """Return a new transaction with an id that was already given to SQLAlchemy."""
-
     @abstractmethod
     def mark_completed(self, record: DecisionRecord) -> None:
         """Queue a log update saying that all participants have applied the decision, so recovery can skip them."""

@@ -129,11 +129,11 @@ class Postgres(PostgresParticipant):
         """
         import psycopg
 
-        from quorate.transactions.drivers.psycopg import PsycopgSession
+        from quorate.transactions.drivers.psycopg import own_session
 
         chosen: dict[str, Any] = {"connect_timeout": round(CONNECT_TIMEOUT / SECOND), **self._options}
         try:
-            return PsycopgSession(await psycopg.AsyncConnection.connect(self.conninfo, autocommit=True, **chosen))
+            return own_session(await psycopg.AsyncConnection.connect(self.conninfo, autocommit=True, **chosen))
         except psycopg.Error as error:
             raise ConnectionBrokenError(f"{self.name}: {' '.join(str(error).split())}") from error
 
@@ -168,6 +168,8 @@ class XaDatabase(XaParticipant):
             UsageError: An argument is invalid.
         """
         with importing("mysql", f"the participant {name!r}"):
+            from pymysql.constants import CLIENT
+
             from quorate.transactions.drivers.pymysql import connect
 
         self.max_open = _at_least_one(name, max_open)
@@ -180,7 +182,9 @@ class XaDatabase(XaParticipant):
         if not options.keys() & {"host", "unix_socket", "read_default_file", "read_default_group"}:
             options["host"] = "127.0.0.1"
         self.parameters: dict[str, Any] = {"database": database, **options}
-        pool = Pool(name, lambda: connect(self.parameters, CONNECT_TIMEOUT / SECOND, _RECOVERY_SETUP))
+        # Recovery sends no text of the application, so it can allow several statements in one packet.
+        recovery = self.parameters | {"client_flag": options.get("client_flag", 0) | CLIENT.MULTI_STATEMENTS}
+        pool = Pool(name, lambda: connect(recovery, CONNECT_TIMEOUT / SECOND, _RECOVERY_SETUP))
         super().__init__(name, pool, database, ignore_tables)
         fork.register(self)
 

@@ -23,7 +23,7 @@ from quorate.common.extras import importing
 from quorate.errors import UsageError
 from quorate.transactions.databases import Database, MariaDB, MySQL, Postgres
 from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.session import Session
+from quorate.transactions.drivers.session import BranchOptions, Session
 from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
 from quorate.transactions.framework_api import BlockingTransactionApi
 
@@ -90,9 +90,10 @@ class AtomicBlock:
         tx: The transaction in which the connection is enlisted.
         wrapper: Django's connection.
         resource: The connection's participant, or its name. With None, the coordinator identifies the participant.
+        modes: The options of the branch.
     """
 
-    def __init__(self, tx: BlockingTransactionApi, wrapper: Any, resource: Any) -> None:
+    def __init__(self, tx: BlockingTransactionApi, wrapper: Any, resource: Any, modes: BranchOptions) -> None:
         self.wrapper = wrapper
         self._savepoints = tx._txn.savepoints
         self._session: Session | None = None
@@ -105,7 +106,7 @@ class AtomicBlock:
         # Django removes the application's own wrappers from the end of this list.
         wrapper.execute_wrappers.insert(0, self._execute)
         try:
-            self._session = tx.take(wrapper.connection, resource)
+            self._session = tx.take(wrapper.connection, resource, modes)
         except BaseException as error:
             if isinstance(error, ConfigurationError) or not isinstance(error, UsageError):
                 # Close the connection, which may be broken or lead to a replica. Django has not seen the error, so it
@@ -151,7 +152,9 @@ class AtomicBlock:
         return hooks
 
 
-def enlist(tx: BlockingTransactionApi, blocks: list[AtomicBlock], what: Any, resource: Any) -> Any:
+def enlist(
+    tx: BlockingTransactionApi, blocks: list[AtomicBlock], what: Any, resource: Any, modes: BranchOptions
+) -> Any:
     """Enlist a Django connection and return it. Applications call ``Transaction.enlist`` instead.
 
     Args:
@@ -159,6 +162,7 @@ def enlist(tx: BlockingTransactionApi, blocks: list[AtomicBlock], what: Any, res
         blocks: The transaction's atomic blocks. The connection's block is appended to this list.
         what: Django's connection, such as ``connections["default"]``.
         resource: The connection's participant, or its name. With None, the coordinator identifies the participant.
+        modes: The options of the branch.
     """
     if not isinstance(what, BaseDatabaseWrapper | ConnectionProxy):
         raise UsageError(
@@ -184,5 +188,5 @@ def enlist(tx: BlockingTransactionApi, blocks: list[AtomicBlock], what: Any, res
         raise UsageError(
             f"the database {wrapper.alias!r} is not in autocommit mode, so it may already be in a transaction"
         )
-    blocks.append(AtomicBlock(tx, wrapper, resource))
+    blocks.append(AtomicBlock(tx, wrapper, resource, modes))
     return what

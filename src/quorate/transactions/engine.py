@@ -52,12 +52,12 @@ from quorate.transactions.protocol.commit import (
 )
 from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.enrollments import EnrollmentLostError, Enrollments
-from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, gather, invoke, with_timeout
+from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, call, gather, invoke, with_timeout
 from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
 from quorate.transactions.protocol.sweep_claims import claim_sweep
-from quorate.transactions.protocol.timings import AHEAD_MAX, GRACE, QUERY_TIMEOUT
+from quorate.transactions.protocol.timings import AHEAD_MAX, GRACE, QUERY_TIMEOUT, ROLLBACK_TIMEOUT
 from quorate.transactions.savepoints import Savepoints
 from quorate.transactions.tracing import trace_of
 
@@ -443,6 +443,8 @@ class TransactionState:
         """The branches that voted yes, once the transaction is prepared."""
         self._borrowed: list[tuple[Pool, Session]] = []
         """The pooled connections that the transaction uses."""
+        self._to_restore: list[Session] = []
+        """The application's connections whose drivers must be told of the end of the transaction."""
         self.cause: BaseException | None = None
         """The exception that ended the application's block, if there was one."""
         self.abandoned = False
@@ -572,6 +574,7 @@ class TransactionState:
             finally:
                 participant.let_go(branch)
                 self.return_sessions()
+            yield from self.restore_sessions()
             raise UsageError(f"transaction {self.gtid.text} is {self.state}: {participant.name} was enlisted too late")
         if enlisted.reads:
             self._readers.append(enlisted)
@@ -592,7 +595,21 @@ class TransactionState:
 
     def _begin_on_lent(self, enlisted: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[Any]:
         yield from self._begin_on(enlisted, session, modes)
+        if hasattr(session, "restore"):
+            self._to_restore.append(session)
         return session.connection
+
+    def restore_sessions(self) -> Flow[None]:
+        """Tell the drivers that the branches on the application's connections have ended. Close those that fail."""
+        if self.busy or not self._to_restore:
+            return
+        in_use = self.sessions()
+        ended = [session for session in self._to_restore if session not in in_use]
+        self._to_restore = [session for session in self._to_restore if session in in_use]
+        requests = [call("restore the connection", cast(Any, session).restore) for session in ended]
+        for session, result in zip(ended, (yield from gather(requests, ROLLBACK_TIMEOUT / SECOND)), strict=True):
+            if isinstance(result, Failed):
+                session.disconnect()
 
     def _begin_on(self, enlisted: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[None]:
         try:

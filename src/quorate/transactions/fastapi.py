@@ -127,10 +127,17 @@ async def _responding(tx: aio.Transaction | sync.Transaction, block: Any) -> Asy
             return
         if tx.state == IN_DOUBT and isinstance(error, InDoubtError):
             raise HTTPException(500, f"the outcome of transaction {tx.gtid} is unknown") from error
-        if tx.state == ABORTED and (disconnected or isinstance(error, (AbortedError, ParticipantError))):
+        if tx.state == ABORTED and (disconnected or _is_temporary(tx, error)):
             log.warning("the request gets 503: %s", error, extra={"gtid": tx.gtid})
             raise _unavailable(f"transaction {tx.gtid} was aborted") from error
         raise
+
+
+def _is_temporary(tx: aio.Transaction | sync.Transaction, error: Exception) -> bool:
+    if isinstance(error, AbortedError | ParticipantError):
+        return True
+    # A Session connects when it is first used, and then raises SQLAlchemy's own errors.
+    return tx._enlisted is not None and tx._enlisted.is_unavailable(error)
 
 
 def _unavailable(why: str) -> HTTPException:

@@ -2,9 +2,8 @@
 
 from typing import Any, Protocol
 
-from quorate.transactions.drivers.session import Session
+from quorate.transactions.drivers.session import BranchOptions, Session
 from quorate.transactions.engine import Engine, TransactionState
-from quorate.transactions.gtid import Gtid
 
 
 class TransactionApi(Protocol):
@@ -18,8 +17,6 @@ class TransactionApi(Protocol):
     @property
     def gtid(self) -> str: ...
 
-    def prepare(self) -> Any: ...
-
     def end_by_commit(self) -> Any: ...
 
     def end_by_rollback(self) -> Any: ...
@@ -28,7 +25,7 @@ class TransactionApi(Protocol):
 class BlockingTransactionApi(TransactionApi, Protocol):
     """A transaction of the blocking coordinator."""
 
-    def take(self, connection: Any, resource: Any) -> Session: ...
+    def take(self, connection: Any, resource: Any, modes: BranchOptions) -> Session: ...
 
 
 class CoordinatorApi(Protocol):
@@ -36,6 +33,3 @@ class CoordinatorApi(Protocol):
 
     engine: Engine
     executor: Any
-
-    def begin(self, gtid: Gtid) -> TransactionApi:
-        """Return a new transaction with an id that was created earlier."""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Hashable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
-from quorate.transactions.drivers.guard import is_plain
+from quorate.transactions.drivers.statements import is_plain
 from quorate.transactions.participants.kv import AsyncKv, SyncKv, WriteSet
 from quorate.transactions.protocol.commit import EnlistedBranch
 from quorate.transactions.writers import running

@@ -147,10 +147,6 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
             self.start()
         return Transaction(self, self.engine.new_gtid(timeout))
 
-    def begin(self, gtid: Gtid) -> "Transaction":
-        """Return a new transaction with an id that was already given to SQLAlchemy."""
-        return Transaction(self, gtid)
-
     def mark_completed(self, record: DecisionRecord) -> None:
         """Record in the background that all participants have applied the decision, so recovery need not check them."""
         with self._work_to_do:
@@ -300,17 +296,16 @@ class Transaction(BaseTransaction):
         """
         modes = BranchOptions(isolation, read_only) if isolation or read_only else DEFAULT_OPTIONS
         framework = framework_of(what)
-        if framework:
-            modes.check_none()
         if framework == DJANGO:
             from quorate.transactions.django import enlist
 
             self._txn.check_active()
             self._check_thread()
-            connection = enlist(self, self._blocks, what, resource)
+            connection = enlist(self, self._blocks, what, resource, modes)
             self._thread = threading.get_ident()
             return connection
         if framework == SQLALCHEMY:
+            modes.check_none()
             if self._enlisted is None:
                 from quorate.transactions.sqlalchemy.enlisted import EnlistedResources
 
@@ -318,14 +313,20 @@ class Transaction(BaseTransaction):
             return self._enlisted.enlist(what, resource)
         return self._take(what, resource, modes).handle
 
-    def take(self, connection: Any, resource: Any) -> Session:
-        """Enlist a driver's connection, and return its session. The errors are those of ``enlist``."""
-        part = self._take(connection, resource)
+    def take(self, connection: Any, resource: Any, modes: BranchOptions) -> Session:
+        """Enlist a driver's connection, and return its session. The errors are those of ``enlist``.
+
+        Args:
+            connection: The connection.
+            resource: Its participant or that participant's name, or None.
+            modes: The options of the branch.
+        """
+        part = self._take(connection, resource, modes)
         session = database_of(part).session_of(part.branch)
         assert session is not None
         return session
 
-    def _take(self, what: Any, resource: Any, modes: BranchOptions = DEFAULT_OPTIONS) -> EnlistedBranch:
+    def _take(self, what: Any, resource: Any, modes: BranchOptions) -> EnlistedBranch:
         txn = self._txn
         participant, session, part = txn.find(what, resource)
         if participant is None and session is not None:

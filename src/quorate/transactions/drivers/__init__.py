@@ -1,38 +1,41 @@
-"""Adapters that present each database driver's connection as a ``session.Session``.
+"""Presents each database driver's connection as a ``session.Session``.
 
-A driver is imported only when one of its connections is used, so unused drivers need not be installed.
+``quorate.sql`` runs statements for the other libraries. A coordinator also needs what that package lacks: several
+statements in flight, the server's command tags, and a way to break a connection that does not respond.
+
+A driver is imported only when one of its connections is used, so unused drivers need not be installed. The few private
+attributes that are used here are listed in docs/internals/dependencies.md.
 """
 
 import socket
-import weakref
 from collections.abc import Iterable
+from importlib import import_module
 from inspect import iscoroutinefunction
-from typing import Any
+from typing import Any, Final
 
 from quorate.errors import UsageError
 from quorate.runtime.process import fork
+from quorate.sql.drivers import class_names
 from quorate.transactions.drivers.session import Session
 
 SQLALCHEMY, DJANGO = "sqlalchemy", "django"
-_frameworks: "weakref.WeakKeyDictionary[type[Any], str]" = weakref.WeakKeyDictionary()
-"""A cache of ``framework_of``, by class."""
 
-
-_CONNECTIONS = {
-    "psycopg": ("Connection", "AsyncConnection"),
-    "asyncpg": ("Connection",),
-    "pymysql": ("Connection",),
-    "MySQLdb": ("Connection",),
-    "aiomysql": ("Connection",),
-    "asyncmy": ("Connection",),
+_SESSIONS: Final = {
+    "psycopg.Connection": ("psycopg", "PsycopgSession"),
+    "psycopg.AsyncConnection": ("psycopg", "PsycopgSession"),
+    "asyncpg.Connection": ("asyncpg", "AsyncpgSession"),
+    "pymysql.Connection": ("pymysql", "PyMySQLSession"),
+    "MySQLdb.Connection": ("pymysql", "MysqlclientSession"),
+    "aiomysql.Connection": ("aiomysql", "AiomysqlSession"),
+    "asyncmy.Connection": ("aiomysql", "AsyncmySession"),
 }
-"""The names of the drivers' connection classes, by module."""
-_UNWRAP_ATTRIBUTES = ("driver_connection", "raw_connection", "_con", "__wrapped__")
+"""The module and the class of the session, for each class of connections."""
+_UNWRAP_ATTRIBUTES: Final = ("driver_connection", "raw_connection", "_con", "__wrapped__")
 """The attributes in which wrappers keep the driver's connection.
 
 In order: SQLAlchemy's pool; the package ``databases``; asyncpg's pool and DBUtils; tracers based on wrapt.
 """
-_UNWRAP_DEPTH_MAX = 8
+_UNWRAP_DEPTH_MAX: Final = 8
 
 
 def session_for(outermost: Any) -> Session:
@@ -42,18 +45,18 @@ def session_for(outermost: Any) -> Session:
     """
     connection = outermost
     for _ in range(_UNWRAP_DEPTH_MAX):
-        for kind in type(connection).__mro__:
-            module = kind.__module__.partition(".")[0]
-            if kind.__name__ in _CONNECTIONS.get(module, ()):
-                return _session_of(module, connection)
-        name = next((name for name in _UNWRAP_ATTRIBUTES if hasattr(connection, name)), None)
-        if name is None:
+        attribute = next((name for name in _UNWRAP_ATTRIBUTES if hasattr(connection, name)), None)
+        if attribute is None:
             break
-        connection = getattr(connection, name)
+        connection = getattr(connection, attribute)
         if connection is None:
             raise UsageError(
                 f"{_name_of(outermost)} has no connection any more: it was closed, or given back to its pool"
             )
+    for name in class_names(connection) & _SESSIONS.keys():
+        module, kind = _SESSIONS[name]
+        session: Session = getattr(import_module(f"{__name__}.{module}"), kind)(connection)
+        return session
     raise UsageError(
         f"{_name_of(outermost)} is not a connection that can be enlisted; the supported drivers are psycopg 3, "
         "asyncpg, PyMySQL, mysqlclient, aiomysql and asyncmy"
@@ -69,48 +72,15 @@ def _name_of(what: Any) -> str:
     return f"{type(what).__module__}.{type(what).__qualname__}"
 
 
-def _session_of(module: str, connection: Any) -> Session:
-    if module == "psycopg":
-        from quorate.transactions.drivers.psycopg import PsycopgSession
-
-        return PsycopgSession(connection)
-    if module == "asyncpg":
-        from quorate.transactions.drivers.asyncpg import AsyncpgSession
-
-        return AsyncpgSession(connection)
-    if module == "pymysql":
-        from quorate.transactions.drivers.pymysql import PyMySQLSession
-
-        return PyMySQLSession(connection)
-    if module == "MySQLdb":
-        from quorate.transactions.drivers.mysqlclient import MysqlclientSession
-
-        return MysqlclientSession(connection)
-    from quorate.transactions.drivers.aiomysql import AiomysqlSession
-
-    return AiomysqlSession(connection)
-
-
 def framework_of(what: Any) -> str:
     """Return SQLALCHEMY or DJANGO for an engine, connection or session of that framework, and otherwise "".
 
     The frameworks need not be installed. A connection from SQLAlchemy's pool counts as a wrapped driver connection.
     """
-    kind = type(what)
-    found = _frameworks.get(kind)
-    if found is None:
-        modules = {base.__module__.partition(".")[0] for base in kind.__mro__}
-        found = next((name for name in (SQLALCHEMY, DJANGO) if name in modules), "")
-        if hasattr(kind, "driver_connection"):
-            found = ""
-        _frameworks[kind] = found
-    return found
-
-
-def descriptor_of(transport: Any) -> int:
-    """Return the socket descriptor of an asyncio transport or stream writer, or -1."""
-    sock = None if transport is None else transport.get_extra_info("socket")
-    return -1 if sock is None else int(sock.fileno())
+    if hasattr(type(what), "driver_connection"):
+        return ""
+    packages = {name.partition(".")[0] for name in class_names(what)}
+    return SQLALCHEMY if SQLALCHEMY in packages else DJANGO if DJANGO in packages else ""
 
 
 def shut_down(descriptor: int) -> None:

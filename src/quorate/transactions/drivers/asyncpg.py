@@ -1,56 +1,28 @@
 """The adapter for asyncpg."""
 
-import weakref
-from functools import lru_cache, wraps
-from types import new_class
 from typing import Any
 
 import asyncpg
 
 from quorate.errors import UsageError
-from quorate.transactions.drivers import descriptor_of, private_apis, shut_down
 from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.guard import ending, guard_error
 from quorate.transactions.drivers.session import SqlError, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
 
-_QUERY_METHODS = ("execute", "executemany", "fetch", "fetchrow", "fetchval", "fetchmany", "prepare", "cursor")
-"""The methods that take a statement."""
 _WAITS_FOR_STANDBY = ("commit", "rollback prepared", "prepare transaction")
-_reasons: "weakref.WeakKeyDictionary[Any, str]" = weakref.WeakKeyDictionary()
-"""The guard's message for each enlisted connection."""
-
-
-def _guarded_method(kind: Any, name: str) -> Any:
-    """Wrap an asyncpg method so that it raises UsageError for a statement that would end the transaction."""
-    own = getattr(asyncpg.Connection, name)
-
-    @wraps(own)
-    def method(self: Any, statement: str, *arguments: Any, **options: Any) -> Any:
-        found = ending(statement)
-        if found:
-            raise guard_error(found, _reasons[self])
-        return getattr(kind, name)(self, statement, *arguments, **options)
-
-    return method
-
-
-@lru_cache
-def _guarded_class(kind: Any) -> type[Any]:
-    """Return a subclass with guarded methods. asyncpg's connections have slots, so attributes cannot be added."""
-    body = {name: _guarded_method(kind, name) for name in _QUERY_METHODS}
-    body |= {"__slots__": (), "__module__": kind.__module__, "quorate_unguarded_class": kind}
-    return new_class(kind.__name__, (kind,), exec_body=lambda namespace: namespace.update(body))
 
 
 class AsyncpgSession:
-    """The ``Session`` of an asyncpg connection."""
+    """The ``Session`` of an asyncpg connection.
+
+    asyncpg allows cursors and savepoints only inside one of its own ``transaction()`` blocks. So the session opens such
+    a block together with the branch, and ``restore`` closes it.
+    """
 
     kind = sessions.POSTGRES
     blocks = False
 
     def __init__(self, connection: Any) -> None:
-        private_apis.ASYNCPG.check(connection)
         self.connection = connection
         self._disconnected = False
         self._unconfirmed = False
@@ -58,6 +30,12 @@ class AsyncpgSession:
         """True while a response is pending or was never read."""
         self.begin_options = ""
         """The options of BEGIN, such as " isolation level serializable"."""
+        self._block: Any = None
+        self._needs_block = False
+
+    @property
+    def backend(self) -> int:
+        return int(self.connection.get_server_pid())
 
     def reported(self, setting: str) -> str | None:
         """Return the value that the server has last reported for a setting, or None."""
@@ -81,9 +59,12 @@ class AsyncpgSession:
         try:
             if ends:
                 self.connection.add_log_listener(self._on_notice)
-            # Use the base class's method, because the guarded one rejects some of our statements.
-            method = asyncpg.Connection.fetch if reads else asyncpg.Connection.execute
-            found = await method(self.connection, statement)
+            if self._needs_block:
+                self._needs_block = False
+                self._block = self.connection.transaction()
+                await self._block.start()
+                statement = f"commit; {statement}"
+            found = await (self.connection.fetch if reads else self.connection.execute)(statement)
         except asyncpg.PostgresError as error:
             code = error.sqlstate or ""
             if code.startswith(("57P", "08")):
@@ -112,27 +93,25 @@ class AsyncpgSession:
         if notice.server_source_function == sessions.REPLICATION_WAIT:
             self._unconfirmed = True
 
-    def attach(self, why: str) -> None:
-        kind: Any = type(self.connection)
-        if not hasattr(kind, "quorate_unguarded_class"):
-            self.connection.__class__ = _guarded_class(kind)
-        _reasons[self.connection] = why
-        # This turns ``transaction()`` blocks into savepoints, as in a transaction that asyncpg began.
-        self.connection._top_xact = self.connection.transaction()
+    def attach(self) -> None:
+        self._needs_block = True
 
     def detach(self) -> None:
-        kind: Any = type(self.connection)
-        if hasattr(kind, "quorate_unguarded_class"):
-            self.connection.__class__ = kind.quorate_unguarded_class
-            self.connection._top_xact = None
+        """Do nothing, because closing the block needs requests."""
+
+    async def restore(self) -> None:
+        """Close the block after the branch has ended. Raises the errors of ``execute``, or asyncpg's."""
+        block, self._block = self._block, None
+        if block is not None and self.state() == sessions.IDLE:
+            # Without a transaction, the block's ROLLBACK would write a warning to the server's log.
+            await self.execute("begin")
+            await block.rollback()
 
     def disconnect(self) -> None:
         self._disconnected = True
-        shut_down(self.fileno())
+        self.connection.terminate()
+
+    close = disconnect
 
     def fileno(self) -> int:
-        return descriptor_of(getattr(self.connection, "_transport", None))
-
-    def close(self) -> None:
-        self._disconnected = True
-        self.connection.terminate()
+        return -1

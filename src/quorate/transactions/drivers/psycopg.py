@@ -5,20 +5,21 @@ transaction status from libpq, so it sees the transaction that the coordinator b
 """
 
 import os
+import weakref
 from collections.abc import Callable, Mapping, Sequence
-from functools import lru_cache, partial
+from functools import lru_cache
 from operator import attrgetter
 from typing import Any
 
 import psycopg
-from psycopg import pq, sql
+from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from quorate.errors import UsageError
-from quorate.transactions.drivers import private_apis, shut_down
 from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.guard import GuardedMethod, allow, ending, guard_error, is_plain, refuse
+from quorate.transactions.drivers import shut_down
 from quorate.transactions.drivers.session import SqlError, StatementResult
+from quorate.transactions.drivers.statements import is_plain
 from quorate.transactions.errors import ConnectionBrokenError
 
 Connection = psycopg.Connection[Any] | psycopg.AsyncConnection[Any]
@@ -34,8 +35,6 @@ _STATES: dict[int, str] = {
     pq.TransactionStatus.INTRANS: sessions.OPEN,
     pq.TransactionStatus.INERROR: sessions.FAILED,
 }
-_ENDINGS = ("commit", "rollback")
-"""The methods that end a transaction. psycopg itself rejects other ways, such as setting ``autocommit``."""
 _DISCONNECT_SQLSTATES = ("57P01", "57P02", "57P03", "57P05")
 """The errors after which the server closes the connection."""
 
@@ -52,6 +51,8 @@ The query lists the application's prepared statements, so that they can be deall
 _RESET_SETTINGS = "reset role; reset all; "
 """Resets the settings, which even a trigger may have changed. It is sent together with the next statement."""
 _FIRST_RESULTS = _RESET_SETTINGS.count(";")
+_changed: "weakref.WeakSet[Connection]" = weakref.WeakSet()
+"""The pooled connections on which a statement may have left session state that affects others."""
 
 
 class PsycopgSession:
@@ -64,7 +65,6 @@ class PsycopgSession:
     """True because ``execute`` accepts several statements in one message, and returns the rows of all."""
 
     def __init__(self, connection: Connection) -> None:
-        private_apis.PSYCOPG.check(connection)
         self.connection = connection
         self._pgconn = connection.pgconn
         self._disconnected = False
@@ -73,8 +73,6 @@ class PsycopgSession:
         """The reset request whose response has not been read yet."""
         self._is_used = False
         """True if the settings must be reset with the next statement."""
-        self._plain = True
-        """True if no statement can have left session state that affects others."""
         self.remembers: bool | None = None
         """True if the participant has prepared its queries on this connection, or None if it has not tried yet."""
         self._transaction_settings, self._cursor_settings = (
@@ -120,24 +118,15 @@ class PsycopgSession:
             raise UsageError("the connection is busy with another statement")
         if self._is_used:
             self._is_used = False
-            self._request = PsycopgRequest(self._pgconn, _RESET_SETTINGS + statement, None, _FIRST_RESULTS)
+            self._request = PsycopgRequest(self.connection, _RESET_SETTINGS + statement, None, _FIRST_RESULTS)
         else:
-            self._request = PsycopgRequest(self._pgconn, statement, resetting)
+            self._request = PsycopgRequest(self.connection, statement, resetting)
         return self._request
 
-    def attach(self, why: str) -> None:
-        refuse(self.connection, _ENDINGS, why)
-        factory: Any = self.connection.cursor_factory
-        self.connection.cursor_factory = _guarded_class(factory)
+    def attach(self) -> None:
+        """Do nothing, because psycopg asks libpq whether a transaction is open."""
 
-    def detach(self) -> None:
-        guard = vars(self.connection).get("commit")
-        if not isinstance(guard, GuardedMethod):
-            return
-        self._plain = guard.plain
-        allow(self.connection, _ENDINGS)
-        factory: Any = self.connection.cursor_factory
-        self.connection.cursor_factory = getattr(factory, "quorate_unguarded_class", factory)
+    detach = attach
 
     def reset(self) -> None:
         connection = self.connection
@@ -146,12 +135,12 @@ class PsycopgSession:
         if _cursor_settings_of(connection) != self._cursor_settings:
             for name, value in zip(_CURSOR_SETTINGS, self._cursor_settings, strict=True):
                 setattr(connection, name, value)
-        for handlers in (connection._notice_handlers, connection._notify_handlers):
-            handlers.clear()
-        if self._plain:
-            self._is_used = True
+            _changed.add(connection)
+        if connection in _changed:
+            _changed.remove(connection)
+            self._resetting = PsycopgRequest(self.connection, _RESET)
         else:
-            self._resetting = PsycopgRequest(self._pgconn, _RESET)
+            self._is_used = True
 
     def disconnect(self) -> None:
         self._disconnected = True
@@ -175,16 +164,19 @@ class PsycopgSession:
 class PsycopgRequest:
     """A statement in flight on a libpq connection."""
 
-    def __init__(self, pgconn: Any, statement: str, resetting: "PsycopgRequest | None" = None, first: int = 0) -> None:
+    def __init__(
+        self, connection: Connection, statement: str, resetting: "PsycopgRequest | None" = None, first: int = 0
+    ) -> None:
         """Send a statement.
 
         Args:
-            pgconn: The libpq connection.
+            connection: The connection.
             statement: The statement.
             resetting: A request that must complete first, because libpq runs one at a time.
             first: The number of leading results that belong to a reset inside ``statement``.
         """
-        self._pgconn = pgconn
+        self._connection = connection
+        self._pgconn = connection.pgconn
         self._statement = statement
         self._results: list[Any] = []
         self._resetting = resetting
@@ -194,7 +186,7 @@ class PsycopgRequest:
         """Called if the session is disconnected while the response is pending."""
         self._descriptor = -1
         try:
-            self._descriptor = pgconn.socket
+            self._descriptor = self._pgconn.socket
         except psycopg.Error as error:
             raise ConnectionBrokenError(_text(error)) from error
         if resetting is None or self._is_reset(resetting):
@@ -217,7 +209,7 @@ class PsycopgRequest:
             raise ConnectionBrokenError(str(error), error.code) from error
         if names:
             forget = "; ".join(f'deallocate "{name}"' for name in names)
-            self._resetting = PsycopgRequest(self._pgconn, forget)
+            self._resetting = PsycopgRequest(self._connection, forget)
             return False
         self._resetting = None
         return True
@@ -230,8 +222,7 @@ class PsycopgRequest:
             if self._is_reset(self._resetting):
                 self._send()
             return False
-        handler = self._pgconn.notice_handler
-        self._pgconn.notice_handler = partial(self._on_notice, handler)
+        self._connection.add_notice_handler(self._on_notice)
         try:
             self._pgconn.consume_input()
             while not self._pgconn.is_busy():
@@ -242,14 +233,12 @@ class PsycopgRequest:
         except psycopg.Error as error:
             raise ConnectionBrokenError(_text(error)) from error
         finally:
-            self._pgconn.notice_handler = handler
+            self._connection.remove_notice_handler(self._on_notice)
         return False
 
-    def _on_notice(self, handler: Callable[[Any], None] | None, notice: Any) -> None:
-        if notice.error_field(pq.DiagnosticField.SOURCE_FUNCTION) == sessions.REPLICATION_WAIT.encode():
+    def _on_notice(self, notice: psycopg.errors.Diagnostic) -> None:
+        if notice.source_function == sessions.REPLICATION_WAIT:
             self._unconfirmed = True
-        if handler is not None:
-            handler(notice)
 
     def result(self) -> StatementResult:
         if self._unconfirmed:
@@ -273,52 +262,37 @@ class PsycopgRequest:
         return StatementResult(tag.decode() if tag else "", rows)
 
 
-class _GuardedCursor:
-    """A cursor mixin that checks each statement before it is sent. It works for blocking and async cursors."""
+class _NotingCursor:
+    """A mixin for the cursors of pooled connections, blocking or async. It notes when they need a full reset."""
 
     def execute(self, query: Any, *arguments: Any, **options: Any) -> Any:
-        _check_statement(self, query)
+        _note(self, query)
         return super().execute(query, *arguments, **options)  # type: ignore[misc]  # the next class in the MRO has it
 
     def executemany(self, query: Any, *arguments: Any, **options: Any) -> Any:
-        _check_statement(self, query)
+        _note(self, query)
         return super().executemany(query, *arguments, **options)  # type: ignore[misc]  # see execute
 
     def stream(self, query: Any, *arguments: Any, **options: Any) -> Any:
-        _check_statement(self, query)
+        _note(self, query)
         return super().stream(query, *arguments, **options)  # type: ignore[misc]  # see execute
 
 
-def _check_statement(cursor: Any, query: Any) -> None:
-    """Raise UsageError if the statement would end an enlisted transaction. The cursor may outlive that transaction."""
-    guard = vars(cursor.connection).get("commit")
-    if not isinstance(guard, GuardedMethod):
-        return
-    if isinstance(query, bytes):
-        text = query.decode("utf-8", "replace")
-    elif isinstance(query, str):
-        text = query
-    elif isinstance(query, sql.Composable):
-        text = query.as_string(cursor.connection)  # psycopg 3.2 lacks sql.as_string, which only templates need.
-    else:
-        text = sql.as_string(query, cursor.connection)
-    if guard.plain and not is_plain(text):
-        guard.plain = False
-    found = ending(text)
-    if found:
-        raise guard_error(found, guard.why)
+def _note(cursor: Any, query: Any) -> None:
+    if not (isinstance(query, str) and is_plain(query)):
+        _changed.add(cursor.connection)
 
 
 @lru_cache
-def _guarded_class(factory: Any) -> Any:
-    """Return a subclass of a cursor class that checks its statements."""
-    if not isinstance(factory, type) or issubclass(factory, _GuardedCursor):
-        return factory
-    return type(
-        factory.__name__,
-        (_GuardedCursor, factory),
-        {"quorate_unguarded_class": factory, "__module__": factory.__module__},
-    )
+def _noting_class(factory: Any) -> Any:
+    return type(factory.__name__, (_NotingCursor, factory), {"__module__": factory.__module__})
+
+
+def own_session(connection: Connection) -> PsycopgSession:
+    """Return the session of a connection that Quorate has opened."""
+    factory: Any = connection.cursor_factory
+    connection.cursor_factory = _noting_class(factory)
+    return PsycopgSession(connection)
 
 
 def _decoded(value: bytes | None) -> str | None:
@@ -333,7 +307,7 @@ def connect(conninfo: str, seconds: float, **options: Any) -> PsycopgSession:
     """Open a session in autocommit mode. Raises ConnectionBrokenError."""
     chosen: dict[str, Any] = {"connect_timeout": max(2, round(seconds)), **options}
     try:
-        return PsycopgSession(psycopg.connect(conninfo, autocommit=True, **chosen))
+        return own_session(psycopg.connect(conninfo, autocommit=True, **chosen))
     except psycopg.Error as error:
         raise ConnectionBrokenError(_text(error)) from error
 

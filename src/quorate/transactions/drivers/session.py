@@ -1,6 +1,7 @@
 """The interface that the database participants need from a connection, for any driver."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import groupby
 from typing import Any, Protocol
 
 from quorate.errors import UsageError
@@ -42,11 +43,10 @@ class BranchOptions:
             raise UsageError(f"isolation is {isolation!r}, expected one of {', '.join(ISOLATION)}")
 
     def check_none(self) -> None:
-        """Raise UsageError if an option is set. A framework's connections use the framework's own settings."""
+        """Raise UsageError if an option is set. SQLAlchemy's connections use its own settings."""
         if str(self):
             raise UsageError(
-                "isolation and read_only are for drivers' connections; Django and SQLAlchemy have settings of their "
-                "own, such as "
+                "isolation and read_only are not for SQLAlchemy, which has settings of its own, such as "
                 "execution_options(isolation_level=…, postgresql_readonly=True)"
             )
 
@@ -59,17 +59,23 @@ class BranchOptions:
 DEFAULT_OPTIONS = BranchOptions()
 
 
-def guard_message(participant: str, gtid: str) -> str:
-    """Return the message for an application that tries to end the branch on the connection itself."""
-    return (
-        f"the connection takes part in transaction {gtid} as {participant!r}, and is committed or rolled back with "
-        "the others when that transaction ends; "
-        "a savepoint undoes a part of the work"
-    )
-
-
 class Script(str):
-    """Several statements for MySQL in one packet. A session allows that only for this request."""
+    """Several statements for MySQL. A session sends them in one packet if its connection allows that."""
+
+    statements: Sequence[str]
+
+    def __new__(cls, statements: Sequence[str]) -> "Script":
+        script = super().__new__(cls, "; ".join(statements))
+        script.statements = statements
+        return script
+
+    def separately(self) -> Iterator[str]:
+        """Yield the statements, with each run of DO statements merged into one, which saves round trips."""
+        for evaluates, run in groupby(self.statements, lambda statement: statement.startswith("DO ")):
+            if evaluates:
+                yield "DO " + ", ".join(statement.removeprefix("DO ") for statement in run)
+            else:
+                yield from run
 
 
 class StatementResult:
@@ -119,20 +125,21 @@ class Session(Protocol):
 
     def state(self) -> str: ...
 
-    def attach(self, why: str) -> None:
-        """Take control of transactions.
+    @property
+    def backend(self) -> int:
+        """The number that the server gave to the connection at its login."""
 
-        The driver's own ways to end one then raise UsageError with the reason ``why``.
-        """
+    def attach(self) -> None:
+        """Note that a branch begins on the connection."""
 
     def detach(self) -> None:
-        """Undo ``attach``."""
+        """Note that the branch no longer uses the connection."""
 
     def disconnect(self) -> None:
         """Break the connection, even if a statement is in flight. It may be called from any thread."""
 
     def fileno(self) -> int:
-        """Return the socket's descriptor, or -1 if it is closed."""
+        """Return the socket's descriptor, or -1 if it is closed or the driver does not reveal it."""
 
     def close(self) -> Any: ...
 
@@ -168,6 +175,6 @@ class OwnSession(Session, Protocol):
     def reset(self) -> None:
         """Restore the server session to its initial state before the next statement.
 
-        Locks that others may wait for are released immediately. If the reset fails, this call or the next statement
-        raises ConnectionBrokenError.
+        Locks that others may wait for are released immediately. If the session cannot be reset, this call or the next
+        statement raises ConnectionBrokenError.
         """

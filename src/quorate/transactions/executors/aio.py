@@ -45,7 +45,7 @@ class AsyncExecutor:
     async def _do(self, step: Step, until: float | None) -> Any:
         if isinstance(step, Call):
             self.watch("before", step.point)
-            found = step.function() if not step.blocks else await _wait_for(asyncio.to_thread(step.function), until)
+            found = await _call_in_thread(step, until) if step.blocks else step.function()
             if hasattr(found, "advance"):
                 found = await _wait_for_request(found, until)
             elif found is not None:
@@ -90,6 +90,15 @@ class AsyncExecutor:
             return Done(await self.run(flow, until))
         except Exception as error:
             return Failed(error)
+
+
+async def _call_in_thread(step: Call, until: float | None) -> Any:
+    try:
+        return await _wait_for(asyncio.to_thread(step.function), until)
+    except (StepTimeoutError, asyncio.CancelledError):
+        if step.interrupt is not None:
+            step.interrupt()
+        raise
 
 
 async def _wait_for(awaitable: Any, until: float | None) -> Any:

@@ -3,6 +3,7 @@
 import select
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from queue import SimpleQueue
 from types import GeneratorType
@@ -10,6 +11,7 @@ from typing import Any
 
 from quorate.errors import UsageError
 from quorate.runtime.process import syscalls
+from quorate.runtime.watchdog import WATCHDOG
 from quorate.transactions.errors import StepTimeoutError
 from quorate.transactions.executors.aio import StepHook, no_hook
 from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep, Value
@@ -25,7 +27,8 @@ class BlockingExecutor:
 
     Args:
         watch: Called before and after every call. An exception in it fails that call.
-        threads: Runs a blocking call if another flow is in progress or the call has a time limit.
+        threads: Runs a blocking call if another flow is in progress, or the call has a time limit and cannot be
+            interrupted.
     """
 
     def __init__(self, watch: StepHook = no_hook, threads: ThreadPoolExecutor | None = None) -> None:
@@ -40,6 +43,18 @@ class BlockingExecutor:
         return found
 
 
+def _call_until(until: float, function: Callable[[], Any], interrupt: Callable[[], None]) -> Any:
+    """Call a function in this thread. Raises StepTimeoutError if it had to be interrupted."""
+    watch = WATCHDOG.watching(until, interrupt)
+    try:
+        with watch:
+            return function()
+    except Exception as error:
+        if watch.has_fired:
+            raise StepTimeoutError("no response in time") from error
+        raise
+
+
 class _Task:
     """A running flow.
 
@@ -51,6 +66,7 @@ class _Task:
     awaited: Any
     """A request, the future of a thread, or None during a sleep."""
     point: str
+    interrupt: Callable[[], None] | None
     children: "list[_Task]"
     left: int
     """The number of children that have not ended."""
@@ -171,10 +187,14 @@ class _Run:
     def _call(self, task: _Task, step: Call) -> Any:
         if self._watch is not None:
             self._watch("before", step.point)
-        task.point = step.point
-        if step.blocks and (self._live > 1 or task.until != _FOREVER) and self._threads is not None:
+        task.point, task.interrupt = step.point, step.interrupt
+        is_limited = step.blocks and task.until != _FOREVER
+        delays_others = step.blocks and self._live > 1
+        if (delays_others or (is_limited and step.interrupt is None)) and self._threads is not None:
             self._run_in_thread(task, step, self._threads)
             return _PENDING
+        if is_limited and step.interrupt is not None:
+            return self._result(task, _call_until(task.until, step.function, step.interrupt))
         return self._result(task, step.function())
 
     def _result(self, task: _Task, found: Any) -> Any:
@@ -282,6 +302,8 @@ class _Run:
         if hasattr(awaited, "advance"):
             del self._requests[awaited.fileno()]
             self._poll.unregister(awaited.fileno())
+        elif awaited is not None and task.interrupt is not None:
+            task.interrupt()
         self._resume(task, None, None if awaited is None else StepTimeoutError("no response in time"))
 
     def _on_thread_done(self, task: _Task, future: "Future[Any]") -> None:

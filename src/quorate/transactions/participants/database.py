@@ -115,7 +115,7 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
 
     def _execute(self, session: Session, statement: str, what: str) -> Flow[StatementResult]:
         result: StatementResult = yield Call(
-            f"{self.name}: {what}", partial(session.execute, statement), session.blocks
+            f"{self.name}: {what}", partial(session.execute, statement), session.blocks, session.disconnect
         )
         return result
 

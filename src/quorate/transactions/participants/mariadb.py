@@ -54,7 +54,14 @@ release, but they need PROCESS and name no xid.
 """
 _SEMI_SYNC = "@@rpl_semi_sync_master_enabled"
 _STATUS = (
-    "(SELECT VARIABLE_VALUE FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME = 'RPL_SEMI_SYNC_MASTER_{}')"
+    "(SELECT VARIABLE_VALUE FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME = ''RPL_SEMI_SYNC_MASTER_{}'')"
+)
+_WAITS = f"{_SEMI_SYNC} AND @@rpl_semi_sync_master_wait_no_slave"
+# These queries are strings, so that a server without a replica does not spend time on parsing them.
+_COUNT_UNCONFIRMED = f"EXECUTE IMMEDIATE 'SET @quorate_unconfirmed = {_STATUS.format('NO_TX')} + 0'"
+_COMPARE_UNCONFIRMED = (
+    f"EXECUTE IMMEDIATE 'SET @quorate_unconfirmed = ({_STATUS.format('NO_TX')} + 0 <> @quorate_unconfirmed "
+    f"AND {_STATUS.format('STATUS')} = ''ON'')'"
 )
 
 
@@ -106,13 +113,11 @@ class MariaDBParticipant(XaParticipant):
         # count of unacknowledged commits shows the cancellation, so compare that count before and after. That count
         # also grows while replication is asynchronous, after a timeout or for lack of a replica. FLUSH STATUS resets
         # it.
-        waits = f"{_SEMI_SYNC} AND @@rpl_semi_sync_master_wait_no_slave"
-        count = f"{_STATUS.format('NO_TX')} + 0"
-        check = self._fail_if(f"{count} <> @quorate_unconfirmed AND {_STATUS.format('STATUS')} = 'ON'", UNCONFIRMED)
+        check = self._fail_if("@quorate_unconfirmed", UNCONFIRMED)
         return (
-            f"IF {waits} THEN SET @quorate_unconfirmed = {count}; END IF",
+            f"IF {_WAITS} THEN {_COUNT_UNCONFIRMED}; END IF",
             *statements,
-            f"IF {waits} THEN {check}; END IF",
+            f"IF {_WAITS} THEN {_COMPARE_UNCONFIRMED}; {check}; END IF",
         )
 
     def _ending(self, branch: Branch, verb: str) -> str:

@@ -1,4 +1,4 @@
-"""MySQL as a participant. ``xa`` has the protocol, and each of its steps is several statements in one packet here.
+"""MySQL as a participant. ``xa`` has the protocol, and each of its steps is a ``Script`` here.
 
 By default MySQL detaches a branch from its connection at XA PREPARE (``xa_detach_on_prepare``). The protocol does not
 rely on that, and works with either setting.
@@ -58,7 +58,7 @@ class MySQLParticipant(XaParticipant):
     _setup_class = MySQLSetup
 
     def _script(self, *statements: str) -> str:
-        return Script("; ".join(statements))
+        return Script(statements)
 
     def _fail_if(self, condition: str, message: str) -> str:
         # MySQL has IF only in stored programs. So pass the message to UUID_TO_BIN, which rejects it in every SQL mode,

@@ -14,12 +14,17 @@
 - Every branch holds its own shared advisory lock, so that its session can be found in ``pg_locks`` and terminated
   (fenced). Until the vote it is a session lock, because taking it inside the transaction would take a snapshot, after
   which SET TRANSACTION ISOLATION LEVEL fails. At the vote it becomes a transaction lock.
+- The server refuses a COMMIT that the application sends. A commit runs the query of each cursor that is declared ``WITH
+  HOLD``, so the branch has such a cursor with a query that always fails. The declaration takes a snapshot, which is
+  harmless only at READ COMMITTED. At the other levels it would hide what is committed while the application waits for
+  a lock, so those branches have no cursor.
+- After a refused commit or a rollback, the server refuses further writes, because the session's default is read-only
+  until the branch has committed. That is left out behind a pooler, where the setting could reach other clients.
 - The setting ``quorate.branch`` reveals the outcome if the application ends the transaction on the connection itself.
   Inside the transaction, the setting's value is the branch's name. Afterwards it shows how the transaction ended,
   because a plain SET survives a commit, whereas a rollback restores the earlier value.
 - The end of the transaction is noticed even if another one has begun, or the session is lost by then: the branch
-  changes a setting locally, and the server reports each change of that setting by itself. A cursor ``WITH HOLD``, as in
-  the outbox's consumer, would make the server refuse the commit, but its declaration takes the snapshot.
+  changes a setting locally, and the server reports each change of that setting by itself.
 
 Sources: the PostgreSQL 15 documentation of PREPARE TRANSACTION, COMMIT PREPARED, pg_prepared_xacts and pg_xact_status.
 """
@@ -41,7 +46,6 @@ from quorate.transactions.drivers.session import (
     Session,
     SqlError,
     StatementResult,
-    guard_message,
 )
 from quorate.transactions.errors import (
     BranchEndedError,
@@ -84,6 +88,12 @@ _MARK = "quorate.branch"
 """The setting whose value is "<name>", "<name> committed" or "<name> rolled back"."""
 _REPORTED = "default_transaction_read_only"
 """A setting that has no effect inside a transaction, and whose changes PostgreSQL 14 and later report."""
+_FORBID_COMMIT = (
+    "declare quorate_branch cursor with hold for select current_setting('this connection must not commit by itself, "
+    "because it takes part in a distributed transaction')"
+)
+_ALLOW_COMMIT = "close quorate_branch; "
+_KEEPS_SNAPSHOT = "select where current_setting('transaction_isolation') not like 'read %'"
 _ENDED = "the transaction was ended on the connection itself"
 LOST = "the connection was lost or closed before the vote"
 _NOT_OURS = "quorate.ended"
@@ -216,6 +226,10 @@ class PostgresBranch(ActiveBranch):
         """True if the transaction was ended on its own connection, bypassing the coordinator."""
         self.is_reported = False
         """True if the server has reported the transaction's value of ``_REPORTED``, and so will report its end."""
+        self.forbids_writes = False
+        """True if the session's default is read-only, until the branch has committed or the rollback restores it."""
+        self.allow_commit = ""
+        """The SQL that must precede a commit or a prepare."""
 
     @property
     def has_reported_end(self) -> bool:
@@ -258,16 +272,14 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         options = f"{getattr(session, 'begin_options', '')} {modes}".rstrip()
         # The branch also counts as declared read-only if the connection itself is set to read-only.
         begun = PostgresBranch(session, "read only" in options)
-        session.attach(guard_message(self.name, branch.gtid.text))
+        session.attach()
         try:
             if getattr(session, "is_own", False) and getattr(session, "remembers", False) is None:
                 yield from self._prepare_queries(session)
-            yield from self._execute(session, self._begin(branch, session, options, seconds, begun.read_only), "begin")
+            yield from self._begin(branch, begun, options, seconds)
         except BaseException as error:
-            session.detach()
-            if session.state() != sessions.IDLE:
-                # Close a connection whose transaction is only half begun.
-                session.disconnect()
+            # The branch may be half begun.
+            session.disconnect()
             if isinstance(error, SqlError) and error.code == _NO_SUCH_STATEMENT:
                 # The application or its driver has deallocated our statement. Another connection will work.
                 raise ConnectionBrokenError(str(error), error.code) from error
@@ -275,25 +287,39 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         begun.is_reported = cast(Any, session).reported(_REPORTED) == "on"
         self._begun[branch.gtid.text] = begun
 
-    def _begin(self, branch: Branch, session: Session, options: str, seconds: float, read_only: bool) -> str:
-        """Return the SQL that begins the branch. Nothing inside the transaction may take a snapshot."""
-        begin = f"begin{options}; set local lock_timeout = '{max(1, int(seconds * 1000))}'; set local {_REPORTED} = on"
-        if read_only:
-            return begin
+    def _begin(self, branch: Branch, begun: PostgresBranch, options: str, seconds: float) -> Flow[None]:
+        """Begin the branch. Only at READ COMMITTED may a statement inside the transaction take a snapshot."""
+        session, name = begun.session, gid(branch)
+        settings = f"set local lock_timeout = '{max(1, int(seconds * 1000))}'; set local {_REPORTED} = on"
+        if begun.read_only:
+            yield from self._execute(session, f"begin{options}; {settings}", "begin")
+            return
+        before = self._first_query(branch, session)
+        begun.forbids_writes = self._setup.is_direct(session) and cast(Any, session).reported(_REPORTED) == "off"
+        if begun.forbids_writes:
+            before += f"; set {_REPORTED} = on"
+            options += " read write"
+            settings = f"set {_REPORTED} = off; {settings}"
+        begin = f"begin{options}; {settings}; set {_MARK} = '{name} committed'; set local {_MARK} = '{name}'"
+        statement = f"begin isolation level read committed; {before}; commit; {begin}"
+        if "repeatable" in options or "serializable" in options:
+            yield from self._execute(session, statement, "begin")
+            return
+        result = yield from self._execute(session, f"{statement}; {_FORBID_COMMIT}; {_KEEPS_SNAPSHOT}", "begin")
+        if result.tag == "SELECT 1":
+            # The session's default is a higher level.
+            yield from self._execute(session, f"rollback; {begin}", "begin again")
+        else:
+            begun.allow_commit = _ALLOW_COMMIT
+
+    def _first_query(self, branch: Branch, session: Session) -> str:
+        """Return the query that takes the branch's lock, before its transaction begins."""
         name = gid(branch)
         if getattr(session, "remembers", False):
-            first = f"execute quorate_first({lock_key(branch)}, '{name}')"
-        elif getattr(session, "is_own", False):
-            first = _format_query(_BEGIN_QUERY, branch)
-        else:
-            first = (
-                f"select pg_advisory_lock_shared({lock_key(branch)}), set_config('{_MARK}', '{name} rolled back', "
-                "false)"
-            )
-        return (
-            f"begin isolation level read committed; {first}; commit; "
-            f"{begin}; set {_MARK} = '{name} committed'; set local {_MARK} = '{name}'"
-        )
+            return f"execute quorate_first({lock_key(branch)}, '{name}')"
+        if getattr(session, "is_own", False):
+            return _format_query(_BEGIN_QUERY, branch)
+        return f"select pg_advisory_lock_shared({lock_key(branch)}), set_config('{_MARK}', '{name} rolled back', false)"
 
     def _prepare_queries(self, session: Any) -> Flow[None]:
         """Prepare our queries on the session, unless a pooler gives it a different backend each time."""
@@ -325,7 +351,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             yield from self._confirm_locks(begun)
             return Vote.READ_ONLY
         begun.stage = Stage.SENT
-        prepare = f"prepare transaction '{gid(branch)}'"
+        prepare = f"{begun.allow_commit}prepare transaction '{gid(branch)}'"
         if self._witnesses is not None:
             prepare = f"{self._witnesses.insert(branch.gtid)}; {prepare}"
         if not getattr(begun.session, "several", False):
@@ -338,8 +364,6 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         ((_, wrote, number),) = vote.rows
         self._expect("PREPARE TRANSACTION", result)
         begun.stage = Stage.PREPARED
-        # From now on, statements on this connection no longer affect the branch.
-        begun.session.detach()
         branch.token = f"{number}:{self._setup.system(begun.session)}"
         return Vote.GUARDS if wrote is None else Vote.YES
 
@@ -412,7 +436,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         number = f"{number}:{self._setup.system(session)}"
         branch.token = f"{number} {_EMPTY if wrote is None else _WROTE} {self._setup.incarnation(session)}"
         begun.stage = Stage.SENT
-        self._expect("COMMIT", (yield from self._execute(session, "commit", "commit")))
+        self._expect("COMMIT", (yield from self._execute(session, f"{begun.allow_commit}commit", "commit")))
         self._release(branch)
 
     def never_prepares(self) -> None:
@@ -433,7 +457,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         begun = self._begun[branch.gtid.text]
         self._still_open(begun)
         begun.stage = Stage.SENT
-        statement = f"select {function}({lock_key(branch)}, '{gid(branch)}', {arguments}); commit"
+        statement = f"select {function}({lock_key(branch)}, '{gid(branch)}', {arguments}); {begun.allow_commit}commit"
         try:
             result = yield from self._execute(begun.session, statement, "commit with the decision")
         except SqlError as error:
@@ -507,11 +531,14 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         If the application has already committed the branch, or may have, return a description of that. Otherwise return
         None.
         """
-        undo = "" if begun.session.state() == sessions.IDLE else "rollback; "
+        is_idle = begun.session.state() == sessions.IDLE
+        undo = "" if is_idle else "rollback; "
         if begun.read_only:
             if undo:
                 yield from self._execute(begun.session, "rollback", "rollback")
             return None
+        if begun.forbids_writes:
+            undo += f"set {_REPORTED} = off; "
         # Release the lock only if it is still held, because a needless release writes a warning to the server's log.
         held = ""
         if begun.stage is not Stage.ACTIVE:
@@ -523,7 +550,11 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             f"when '{gid(branch)} rolled back' then 0 when '{gid(branch)} committed' then 1 else 2 end)",
             "rollback",
         )
-        return _ENDS[result.tag.rpartition(" ")[2]]
+        how = _ENDS[result.tag.rpartition(" ")[2]]
+        if how is None and is_idle and begun.ended and not begun.forbids_writes:
+            # The branch was rolled back, but later statements may have committed by themselves.
+            return _PERHAPS_COMMITTED
+        return how
 
     def _finish(self, branch: Branch, statement: str) -> Flow[None]:
         """End a prepared branch on its own session if that is still usable, and otherwise on a pooled one."""
@@ -775,6 +806,10 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
 
     def _release(self, branch: Branch) -> None:
         self._free_slot(branch)
+        begun = self._begun.get(branch.gtid.text)
+        if begun is not None and begun.forbids_writes and cast(Any, begun.session).reported(_REPORTED) == "on":
+            # The transaction has failed, and no rollback has made the session writable again.
+            begun.session.disconnect()
         super()._release(branch)
 
     def _drop(self, branch: Branch) -> None:

@@ -108,7 +108,7 @@ class PostgresSetup:
         seen = self._seen.get(session.connection)
         return self._system if seen is None else seen.system
 
-    def is_direct(self, session: Any) -> bool:
+    def is_direct(self, session: Session) -> bool:
         """Return True if the connection has no pooler. A pooler such as PgBouncer reports a process id of its own."""
         seen = self._seen.get(session.connection)
         return seen is not None and seen.backend == session.backend

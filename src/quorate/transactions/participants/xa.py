@@ -11,7 +11,9 @@
   needed there too.
 - A replica lists the prepared branches of its source, and lets a privileged user end them. So each step of recovery
   first checks that the server is not read only. On MySQL, the steps on the branch's own connection do so too.
-- Each step is one round trip. Statements on the application's connections are valid in every SQL mode.
+- The server itself refuses COMMIT and ROLLBACK inside a branch. But a driver may reconnect, which rolls the branch back
+  and lets later statements commit by themselves. That is reported as a heuristic outcome.
+- Each step is one script. Statements on the application's connections are valid in every SQL mode.
 
 Sources: "XA Transactions" and "GET_LOCK" in the manuals of MariaDB 10.11 and MySQL 8.4. Names are written as hex
 literals, because XA statements take no parameters.
@@ -33,9 +35,14 @@ from quorate.transactions.drivers.session import (
     Session,
     SqlError,
     StatementResult,
-    guard_message,
 )
-from quorate.transactions.errors import ConnectionBrokenError, ParticipantError, UnknownBranchError, VotedNoError
+from quorate.transactions.errors import (
+    BranchEndedError,
+    ConnectionBrokenError,
+    ParticipantError,
+    UnknownBranchError,
+    VotedNoError,
+)
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participants.database import OVERTAKEN, DatabaseParticipant
 from quorate.transactions.participants.pool import Pool
@@ -53,7 +60,9 @@ _DUPLICATE = "1062"
 _NULL_VALUE = "1048"
 LOCK_WAIT = "1205"
 NO_SUCH_TABLE = "1146"
-_IN_TRANSACTION = ("1399", "1400")
+_IN_TRANSACTION = ("1399", "1400", "1568")
+_FAILED_CHECK = ("1644", "1411")
+"""The errors of ``_fail_if``, on MariaDB and on MySQL."""
 _NOT_INSERTED = ("1142", "1143", "1399", NO_SUCH_TABLE)
 """The errors of a missing privilege, of a branch that a deadlock has rolled back, and of a missing table."""
 _NOT_UNDERSTOOD = ("1064", "1305", "1370")
@@ -109,6 +118,12 @@ class XaBranch(ActiveBranch):
         super().__init__(session, read_only)
         self.voted = False
         self.committing = False
+        self._backend = session.backend
+
+    @property
+    def has_reconnected(self) -> bool:
+        """Whether the driver has replaced the server session before the vote, as ``ping`` may do."""
+        return not self.voted and self.session.backend != self._backend
 
 
 class XaParticipant(DatabaseParticipant[XaBranch]):
@@ -178,12 +193,10 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     ) -> Flow[None]:
         self._check_idle(session)
         yield from self._setup.check(session, lock_name(branch), self._execute_pooled)
-        session.attach(guard_message(self.name, branch.gtid.text))
+        session.attach()
         wait = max(1, round(seconds))
         time = round((yield from now()))
-        settings = getattr(session, "settings", "")
         statement = self._script(
-            *([f"SET {settings}"] if settings else []),
             *self._guard,
             self._fail_if(
                 f"ABS(UNIX_TIMESTAMP() - {time}) > {CLOCK_SKEW_MAX // SECOND}",
@@ -198,27 +211,19 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         )
         try:
             yield from self._execute(session, statement, "begin")
-        except SqlError as error:
+        except BaseException as error:
+            session.detach()
+            if not isinstance(error, SqlError) or error.code not in (*_IN_TRANSACTION, *_FAILED_CHECK):
+                # The branch may be half begun.
+                session.disconnect()
+                raise
             if _READ_ONLY in str(error) and getattr(session, "is_own", False):
                 # Make the pool connect again. After a failover, a new connection leads to the new source.
                 session.disconnect()
-                session.detach()
                 raise ConnectionBrokenError(str(error), error.code) from error
-            try:
-                yield from self._execute(session, f"DO RELEASE_LOCK({lock_name(branch)})", "begin, undone")
-            except (ConnectionBrokenError, SqlError):
-                session.disconnect()
-            session.detach()
+            yield from self._execute(session, f"DO RELEASE_LOCK({lock_name(branch)})", "begin, undone")
             if error.code in _IN_TRANSACTION:
                 raise UsageError(f"{self.name}: the connection is in a transaction already ({error})") from error
-            if session.state() != sessions.IDLE:
-                # The error came after XA START.
-                session.disconnect()
-            raise
-        except BaseException:
-            # The state of the statement is unknown.
-            session.disconnect()
-            session.detach()
             raise
         self._begun[branch.gtid.text] = XaBranch(session, modes.read_only)
 
@@ -242,17 +247,16 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             f"AND kind <> {FENCE_ROW}"
         )
 
-    def _after(self, branch: Branch) -> str:
-        """Return the SQL that restores the session after the branch.
+    def _after(self, branch: Branch) -> Sequence[str]:
+        """Return the statements that restore the session after the branch.
 
-        A pooled session is reset before its next use, so only its locks are released here, because others may wait for
-        them.
+        A pooled session needs only its locks released, because its next branch sets the timeout again.
         """
         if getattr(self._begun[branch.gtid.text].session, "is_own", False):
-            return "DO RELEASE_ALL_LOCKS()"
+            return ("DO RELEASE_ALL_LOCKS()",)
         return (
-            "SET SESSION innodb_lock_wait_timeout = COALESCE(@quorate_wait, @@innodb_lock_wait_timeout); DO "
-            f"RELEASE_LOCK({lock_name(branch)})"
+            "SET SESSION innodb_lock_wait_timeout = COALESCE(@quorate_wait, @@innodb_lock_wait_timeout)",
+            f"DO RELEASE_LOCK({lock_name(branch)})",
         )
 
     def prepare(self, branch: Branch) -> Flow[Vote]:
@@ -286,11 +290,16 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             "recovery has fenced the branch off" if error.code == _DUPLICATE else str(error), error.code
         )
 
+    def check_active(self, branch: Branch) -> None:
+        if self.holds(branch) and self._begun[branch.gtid.text].has_reconnected:
+            raise VotedNoError("the driver has reconnected, which rolled the branch back")
+
     def commit_one_phase(self, branch: Branch) -> Flow[None]:
+        self.check_active(branch)
         session, name = self._begun[branch.gtid.text].session, xid(branch)
         witness = () if self.reads(branch) else (*self._guard, self._witness(branch, ALONE_ROW))
         steps = self._replicated(*witness, f"XA END {name}", f"XA COMMIT {name} ONE PHASE")
-        statement = self._script(*steps, self._after(branch))
+        statement = self._script(*steps, *self._after(branch))
         self._begun[branch.gtid.text].committing = True
         try:
             yield from self._execute(session, statement, "commit one phase")
@@ -302,7 +311,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         """Insert a decision and commit, in one request. VotedNoError means that this session inserted no decision."""
         session, name = self._begun[branch.gtid.text].session, xid(branch)
         steps = self._replicated(insert, f"XA END {name}", f"XA COMMIT {name} ONE PHASE")
-        statement = self._script(*self._guard, *steps, self._after(branch))
+        statement = self._script(*self._guard, *steps, *self._after(branch))
         try:
             yield from self._execute(session, statement, "commit with the decision")
         except SqlError as error:
@@ -319,7 +328,11 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         return self._finish(branch, "COMMIT")
 
     def rollback(self, branch: Branch) -> Flow[None]:
+        """Roll back the branch. Raises BranchEndedError if later statements may have been committed outside it."""
         begun = self._begun.get(branch.gtid.text)
+        if begun is not None and begun.has_reconnected:
+            self._drop(branch)
+            raise BranchEndedError("lost in a reconnect, and later statements perhaps committed")
         if begun is not None and begun.session.state() == sessions.OPEN:
             try:
                 yield from self._roll_back_own(branch)
@@ -340,7 +353,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
 
     def _roll_back_own(self, branch: Branch) -> Flow[None]:
         begun = self._begun[branch.gtid.text]
-        ending = (f"XA ROLLBACK {xid(branch)}", self._after(branch))
+        ending = (f"XA ROLLBACK {xid(branch)}", *self._after(branch))
         if not begun.voted:
             # XA END fails after a deadlock or a failed XA PREPARE. Handle the error here, because no SQL handler is
             # valid in every SQL mode.
@@ -353,7 +366,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     def _finish(self, branch: Branch, verb: str) -> Flow[None]:
         session = self.session_of(branch)
         if session is not None and session.state() != sessions.BROKEN:
-            statement = self._script(*self._guard, f"XA {verb} {xid(branch)}", self._after(branch))
+            statement = self._script(*self._guard, f"XA {verb} {xid(branch)}", *self._after(branch))
             try:
                 yield from self._execute(session, statement, f"xa {verb.lower()}")
             except SqlError as error:

@@ -28,12 +28,16 @@ class Call:
         function: Returns its result, or something to wait for: an awaitable, a flow, or a
             ``transactions.drivers.session.Request``.
         blocks: True if the function may block its thread.
+        interrupt: Makes such a function fail at once, or None. It is called from another thread after a timeout.
     """
 
-    def __init__(self, point: str, function: Callable[[], Any], blocks: bool = False) -> None:
+    def __init__(
+        self, point: str, function: Callable[[], Any], blocks: bool = False, interrupt: Callable[[], None] | None = None
+    ) -> None:
         self.point = point
         self.function = function
         self.blocks = blocks
+        self.interrupt = interrupt
 
 
 class All:

@@ -17,22 +17,23 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from sqlalchemy import event
+from sqlalchemy import event, exc
 from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from quorate.errors import UsageError
 from quorate.optimistic import AfterCommitError, is_conflict
-from quorate.transactions.engine import COMMITTED
-from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, NotYetAppliedError
+from quorate.transactions.engine import COMMITTED, OPEN
+from quorate.transactions.errors import ConnectionBrokenError, HeuristicOutcomeError, NotYetAppliedError
 from quorate.transactions.framework_api import TransactionApi
-from quorate.transactions.sqlalchemy.listeners import join, watch_connects
 from quorate.transactions.sqlalchemy.reads import end_reads
-from quorate.transactions.sqlalchemy.scope import KEY, JoinedScope, enlistment_of
+from quorate.transactions.sqlalchemy.scope import KEY, Scope, enlistment_of
 
 _EXPECTED = "quorate.expected"
 """The key in ``Session.info`` of the function that ``expect`` was given."""
+_UNAVAILABLE = ("08", "53", "57P")
+"""The prefixes of the SQLSTATEs with which PostgreSQL temporarily refuses a connection."""
 
 
 def expect(what: Any, forgotten: Callable[[], bool]) -> None:
@@ -59,11 +60,13 @@ class EnlistedResources:
     """The SQLAlchemy objects of one transaction. Its methods run in the calling thread, or in a greenlet."""
 
     def __init__(self, transaction: TransactionApi) -> None:
-        self._scope = JoinedScope(transaction.coordinator, transaction)
+        self._scope = Scope(transaction)
         self._check_kind = transaction.coordinator.engine.check_kind
         self._sessions: list[tuple[Session, bool]] = []
         self._connections: list[tuple[Connection, Any]] = []
         """The connections, each with the function that returns it to its pool, or None."""
+        self._deferred_error: Exception | None = None
+        """An error of a committed transaction, which is raised after SQLAlchemy has seen the commit."""
 
     def enlist(self, what: Any, resource: Any) -> Any:
         """Enlist an object and return it. For a factory or an engine, return the new Session or Connection instead."""
@@ -76,12 +79,12 @@ class EnlistedResources:
             self._session(what, resource, False)
         elif isinstance(what, Engine):
             self._check_kind("engine", what.dialect.is_async)
-            connection: Connection = self._scope.connect(type(what).connect, what)
+            connection: Connection = self._connect(what, what.connect)
             self._connection(connection, resource, connection.close)
             return connection
         elif _is(what, "AsyncEngine"):
             self._check_kind("engine", what.dialect.is_async)
-            opened: Any = self._scope.connect(lambda engine: await_only(engine.connect().start()), what)
+            opened: Any = self._connect(what, lambda: await_only(what.connect().start()))
             self._connection(opened.sync_connection, resource, lambda: await_only(opened.close()))
             return opened
         elif isinstance(what, Connection):
@@ -96,6 +99,27 @@ class EnlistedResources:
             )
         return what
 
+    @staticmethod
+    def is_unavailable(error: BaseException) -> bool:
+        """Return True if an error means that an engine has got no connection, from its server or from its pool."""
+        if isinstance(error, exc.OperationalError | exc.InterfaceError):
+            return error.statement is None
+        # SQLAlchemy does not wrap all the errors with which asyncpg fails to connect.
+        sqlstate = str(getattr(getattr(error, "orig", error), "sqlstate", ""))
+        return isinstance(error, exc.TimeoutError | ConnectionError) or sqlstate.startswith(_UNAVAILABLE)
+
+    def _connect(self, engine: Any, connect: Callable[[], Any]) -> Any:
+        """Get a connection from an engine. Raises ConnectionBrokenError if its server is down or its pool is empty."""
+        try:
+            return connect()
+        except Exception as error:
+            if not (self.is_unavailable(error) or isinstance(error, OSError)):
+                raise
+            cause = getattr(error, "orig", None) or error
+            message = f"{engine.url.set(query={})!r}: {' '.join(str(cause).split()) or type(cause).__name__}"
+            self._scope.doom(message)
+            raise ConnectionBrokenError(message) from error
+
     def _session(self, what: Any, resource: Any, close: bool) -> None:
         session: Session = getattr(what, "sync_session", what)
         self._check_kind("session", session is not what)
@@ -105,17 +129,17 @@ class EnlistedResources:
             return
         if known is not None:
             raise UsageError("the Session takes part in another transaction, which has not ended")
+        if session.twophase:
+            raise UsageError("the Session has twophase=True, expected an ordinary one: the coordinator runs the phases")
         connections = end_reads(session)
         session.info[KEY] = (self._scope, resource)
         self._sessions.append((session, close))
         self._scope.transaction._txn.savepoints.sessions.append(session)
-        if (root := session.get_transaction()) is not None:
-            watch_connects(root, self._scope)
         if close:
             # Do not expire attributes at the commit, because the Session is then closed and cannot reload them.
             session.expire_on_commit = False
         for connection in connections:
-            join(self._scope, connection, None, resource)
+            self._scope.join(connection, resource)
 
     def _connection(self, connection: Connection, resource: Any, give_back: Any) -> None:
         enlistment = enlistment_of(connection)
@@ -129,7 +153,7 @@ class EnlistedResources:
                 )
             connection.begin()
             try:
-                join(self._scope, connection, None, resource)
+                self._scope.join(connection, resource)
             except BaseException:
                 connection.rollback()
                 raise
@@ -146,13 +170,11 @@ class EnlistedResources:
         scope = self._scope
         scope.transaction._txn.check_active()
         try:
-            if scope.doomed:
-                raise AbortedError(scope.transaction.gtid, scope.doomed)
+            scope.check()
             scope.ending = True
             self._commit_session(0)
             for connection, _ in self._connections:
-                # A connection that was lost in the meantime has nothing to commit.
-                connection.rollback() if connection.invalidated else connection.commit()
+                self._commit_connection(connection)
         except BaseException as error:
             self._roll_back()
             # Do not raise the conflict itself, because a retry would apply the committed transaction again.
@@ -160,8 +182,17 @@ class EnlistedResources:
                 raise AfterCommitError(f"{scope.transaction.gtid} was committed, but a hook has failed") from error
             raise
         self._part()
-        if scope.deferred_error is not None:
-            raise scope.deferred_error
+        if self._deferred_error is not None:
+            raise self._deferred_error
+
+    def _commit_connection(self, connection: Connection) -> None:
+        """Let SQLAlchemy see the commit. If the connection was lost in the meantime, only end its transaction."""
+        try:
+            connection.commit()
+        except exc.SQLAlchemyError:
+            if not connection.invalidated:
+                raise
+            connection.rollback()
 
     def _commit_session(self, number: int) -> None:
         """Commit the Session at index ``number``.
@@ -173,7 +204,17 @@ class EnlistedResources:
             self._decide()
             return
         scope.next = partial(self._commit_session, number + 1)
-        self._sessions[number][0].commit()
+        session = self._sessions[number][0]
+        try:
+            session.commit()
+        except exc.SQLAlchemyError:
+            root = session.get_transaction()
+            if scope.state != COMMITTED or root is None or not any(one.invalidated for one in root.connections):
+                raise
+            # The branches are committed, but the Session cannot finish on a lost connection. Unlike a rollback, this
+            # keeps its new objects, and runs its ``after_commit`` listeners.
+            root.close()
+            session.commit()
         if scope.next is not None:
             # This Session used no connection, so the nested commit did not run.
             scope.next = None
@@ -181,14 +222,13 @@ class EnlistedResources:
 
     def _decide(self) -> None:
         scope = self._scope
-        if scope.doomed:
-            raise AbortedError(scope.transaction.gtid, scope.doomed)
+        scope.check()
         try:
             scope.wait(scope.transaction.end_by_commit())
         except (NotYetAppliedError, HeuristicOutcomeError) as error:
             if scope.state != COMMITTED:
                 raise
-            scope.deferred_error = error
+            self._deferred_error = error
 
     def rollback(self) -> None:
         self._scope.transaction._txn.check_open()
@@ -200,7 +240,8 @@ class EnlistedResources:
         scope.ending = True
         scope.next = None
         try:
-            scope.rollback()
+            if scope.state in OPEN:
+                scope.wait(scope.transaction.end_by_rollback())
         finally:
             for session, _ in self._sessions:
                 # An error here must not replace the exception that caused the rollback.

@@ -87,6 +87,7 @@ def test_vote_is_read_from_the_command_tag(bank: Bank, decisions: MemoryLog) -> 
     """The transaction fails between the last state check and the prepare. Only the command tag shows the failure."""
 
     def fails_late(tx: Transaction) -> None:
+        tx.enlist("orders", isolation="serializable")  # At this level, no other statement precedes the prepare.
         transfer(tx)
         session = cast(Any, coordinator.engine.participants["orders"]).session_of(tx._txn.branches[0].branch)
         # Check the state in a separate request before the prepare, as with asyncpg.

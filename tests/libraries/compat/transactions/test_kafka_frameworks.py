@@ -1,11 +1,10 @@
 """Kafka events beside the rows of SQLAlchemy and Django, on a real PostgreSQL and a real broker."""
 
 import asyncio
-import gc
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -17,8 +16,6 @@ from tests.libraries.compat.transactions.kafka_shop import Shop
 from tests.support import snippets
 from tests.support.limits import TIMEOUT_S
 
-from quorate.errors import UsageError
-from quorate.transactions import AbortedError
 from quorate.transactions import Coordinator as AsyncCoordinator
 from quorate.transactions.sync import Coordinator
 
@@ -30,8 +27,8 @@ def coordinator(shop: Shop) -> Iterator[Coordinator]:
 
 
 @pytest.fixture
-def engine(shop: Shop, coordinator: Coordinator) -> Iterator[Engine]:
-    made = coordinator.bind(create_engine(shop.url("psycopg")), "orders")
+def engine(shop: Shop) -> Iterator[Engine]:
+    made = create_engine(shop.url("psycopg"))
     yield made
     made.dispose()
 
@@ -50,7 +47,7 @@ def test_first_documentation_example(shop: Shop, monkeypatch: pytest.MonkeyPatch
     assert (shop.rows(), shop.events()) == (["apples"], ['{"amount": 3}'])
 
 
-def test_documentation_examples_with_sessions(shop: Shop, coordinator: Coordinator, engine: Engine) -> None:
+def test_documentation_example_with_a_session(shop: Shop, coordinator: Coordinator, engine: Engine) -> None:
     class Base(DeclarativeBase):
         """The registry of the model."""
 
@@ -59,31 +56,18 @@ def test_documentation_examples_with_sessions(shop: Shop, coordinator: Coordinat
         item: Mapped[str] = mapped_column(primary_key=True)
 
     names = {"Session": Session, "Order": Order, "engine": engine, "coordinator": coordinator, "events": "events"}
-    for mark in ("tx.enlist(session)", "coordinator.enlist(session"):
-        exec(snippets.snippet("guides/transactions/kafka.md", mark).replace('"orders"', repr(shop.name)), names)
-    assert shop.rows() == shop.events() == ["apples", "pears"]
+    program = snippets.snippet("guides/transactions/kafka.md", "tx.enlist(session)")
+    exec(program.replace('"orders"', repr(shop.name)), names)
+    assert shop.rows() == shop.events() == ["apples"]
 
 
-def test_abandoned_session_leaves_no_branch(shop: Shop, coordinator: Coordinator, engine: Engine) -> None:
-    producer = coordinator.enlist(Session(engine, twophase=True), "events")
-    gc.collect()
-    with pytest.raises(UsageError, match="no longer active"):
-        producer.send(shop.name, "too late")
-
-
-@pytest.mark.parametrize("style", ["enlisted", "bound"])
-def test_session_savepoints_keep_rows_and_events_equal(
-    shop: Shop, coordinator: Coordinator, engine: Engine, style: str
-) -> None:
+def test_session_savepoints_keep_rows_and_events_equal(shop: Shop, coordinator: Coordinator, engine: Engine) -> None:
     def order(item: str) -> None:
-        coordinator.enlist(session, "events").send(shop.name, item)
+        tx.enlist("events").send(shop.name, item)
         session.execute(insert(shop, item))
 
-    with Session(engine, twophase=style == "bound") as session, ExitStack() as block:
-        if style == "enlisted":
-            block.enter_context(coordinator.transaction()).enlist(session)
-        else:
-            block.enter_context(session.begin())
+    with Session(engine) as session, coordinator.transaction() as tx:
+        tx.enlist(session)
         with suppress(KeyError), session.begin_nested():
             order("enlisted after the savepoint")
             raise KeyError
@@ -91,7 +75,7 @@ def test_session_savepoints_keep_rows_and_events_equal(
         with pytest.raises(IntegrityError), session.begin_nested():
             order("a")
         with suppress(KeyError), session.begin_nested():
-            coordinator.enlist(session, "events").send(shop.name, "no statement, so no SAVEPOINT")
+            tx.enlist("events").send(shop.name, "no statement, so no SAVEPOINT")
             raise KeyError
         with session.begin_nested():
             order("b")
@@ -107,50 +91,6 @@ def test_session_savepoints_keep_rows_and_events_equal(
     assert shop.rows() == shop.events() == ["a", "b", "c"]
 
 
-def test_bound_session_commits_events_with_or_without_rows(
-    shop: Shop, coordinator: Coordinator, engine: Engine
-) -> None:
-    with Session(engine, twophase=True) as session:
-        for rows in (True, False):
-            for end in ("commit", "rollback", "close", "prepare", "refused"):
-                item = f"{end} {rows}"
-                if rows:
-                    session.execute(insert(shop, item))
-                producer = coordinator.enlist(session, "events")
-                producer.send(shop.name, item)
-                if end == "refused":
-                    producer.send("no-such-topic", item)
-                    with pytest.raises(AbortedError, match="no-such-topic"):
-                        session.commit()
-                else:
-                    getattr(session, end)()
-                if end == "prepare":
-                    session.commit()
-                assert not session.in_transaction()
-                with pytest.raises(UsageError, match="no longer active"):
-                    producer.send(shop.name, "too late")
-    assert shop.rows() == ["commit True", "prepare True"]
-    assert shop.events() == ["commit True", "prepare True", "commit False", "prepare False"]
-
-
-def test_session_that_would_commit_by_itself_is_refused(shop: Shop, coordinator: Coordinator, engine: Engine) -> None:
-    with Session(engine) as session, pytest.raises(UsageError, match="twophase=True"):
-        coordinator.enlist(session, "events")
-    with Session(engine, twophase=True) as session, pytest.raises(UsageError, match="only Kafka"):
-        coordinator.enlist(session, "orders")
-    unbound = create_engine(shop.url("psycopg"))
-    with Session(unbound, twophase=True) as session:
-        session.execute(insert(shop, "row first"))
-        with pytest.raises(UsageError, match="not bound"):
-            coordinator.enlist(session, "events")
-    with Session(unbound, twophase=True) as session:
-        coordinator.enlist(session, "events").send(shop.name, "event first")
-        with pytest.raises(UsageError, match="not bound"):
-            session.execute(insert(shop, "event first"))
-    unbound.dispose()
-    assert shop.rows() == shop.events() == []
-
-
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
 def test_async_sessions(shop: Shop, driver: str) -> None:
     async def work(session: AsyncSession, producer: Any, item: str) -> None:
@@ -163,23 +103,16 @@ def test_async_sessions(shop: Shop, driver: str) -> None:
 
     async def main() -> None:
         engine = create_async_engine(shop.url(driver))
-        async with AsyncCoordinator.from_file(shop.file, sweep_every=None) as coordinator:
-            async with AsyncSession(engine) as session, coordinator.transaction() as tx:
-                await work(await tx.enlist(session), await tx.enlist("events"), "a")
-            async with AsyncSession(coordinator.bind(engine, "orders"), twophase=True) as session:
-                for item, end in (("b", session.commit), ("c", session.rollback)):
-                    await work(session, await coordinator.enlist(session, "events"), item)
-                    await end()
-                (await coordinator.enlist(session, "events")).send(shop.name, "no row")
-                await session.commit()
-                await session.execute(insert(shop, "no event"))
-                coordinator.enlist(session, "events")
-                with pytest.raises(UsageError, match=r"coordinator\.enlist\(\) at .* was not awaited"):
-                    await session.commit()
+        async with (
+            AsyncCoordinator.from_file(shop.file, sweep_every=None) as coordinator,
+            AsyncSession(engine) as session,
+            coordinator.transaction() as tx,
+        ):
+            await work(await tx.enlist(session), await tx.enlist("events"), "a")
         await engine.dispose()
 
     asyncio.run(main())
-    assert (shop.rows(), shop.events()) == (["a", "b"], ["a", "b", "no row"])
+    assert (shop.rows(), shop.events()) == (["a"], ["a"])
 
 
 _DJANGO = """

@@ -17,7 +17,6 @@ import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
 import asyncmy
 import pymysql
 import pytest
-import sqlalchemy
 import uvloop
 from tests.libraries.support.bank import INNODB_SECONDS, TRANSACTION_TIMEOUT, until
 from tests.libraries.support.database_harnesses import RESTARTS, PostgresHarness, XaHarness
@@ -40,7 +39,6 @@ from tests.support.limits import TIMEOUT_S
 from lab.checkers.conformance import RULES, Conformance, Harness
 from quorate import transactions
 from quorate.cli.main import main
-from quorate.errors import UsageError
 from quorate.transactions import Branch, ConfigurationError, Outcome, ParticipantError, VotedNoError
 from quorate.transactions.drivers import session_for
 from quorate.transactions.errors import StepTimeoutError
@@ -300,9 +298,6 @@ def test_binary_xid_of_another_application_is_listed(mysql: XaServer, decisions:
     with coordinator_of(decisions, mysql.participant("stock")) as coordinator:
         report = coordinator.sweep()
         assert (len(report.foreign), report.unreachable) == (1, {})
-        engine = coordinator.bind(sqlalchemy.create_engine(mysql.url, poolclass=sqlalchemy.NullPool))
-        with engine.connect() as bound:
-            assert bound.recover_twophase() == [b"\xff\x80"]
     mysql.roll_back_prepared()
 
 
@@ -354,8 +349,7 @@ def test_connection_of_another_user_without_autocommit_is_enlisted(either: XaSer
 
 
 @pytest.mark.parametrize("names", [["stock"], ["stock", "other"]])
-def test_branch_that_a_reconnect_lost_is_aborted(either: XaServer, decisions: MemoryLog, names: list[str]) -> None:
-    """The reconnect bypasses the guard, as it does inside mysqlclient's C library."""
+def test_branch_that_a_reconnect_lost_is_reported(either: XaServer, decisions: MemoryLog, names: list[str]) -> None:
     participants = [either.participant(name, ssl_disabled=True) for name in names]
 
     def add() -> None:
@@ -363,16 +357,16 @@ def test_branch_that_a_reconnect_lost_is_aborted(either: XaServer, decisions: Me
             connection, *_ = [tx.enlist(name) for name in names]
             execute(connection, ADD)
             connection.close()
-            pymysql.Connection.connect(connection)
+            connection.connect()
 
-    with pytest.raises(transactions.AbortedError, match="reset or reconnected"):
+    with pytest.raises(transactions.HeuristicOutcomeError, match="lost in a reconnect"):
         add()
     assert counter(either) == 0
 
 
 @pytest.mark.parametrize("driver", [aiomysql, asyncmy])
-def test_ping_does_not_reconnect_in_a_transaction(mariadb: XaServer, decisions: MemoryLog, driver: Any) -> None:
-    """These drivers reconnect by default. The next statement would be committed by itself."""
+def test_reconnect_by_a_ping_is_not_called_an_abort(mariadb: XaServer, decisions: MemoryLog, driver: Any) -> None:
+    """These drivers reconnect by default. The next statement then commits by itself."""
 
     async def add() -> None:
         participants = [mariadb.participant("stock")]
@@ -388,9 +382,9 @@ def test_ping_does_not_reconnect_in_a_transaction(mariadb: XaServer, decisions: 
                 await own.ping()
                 await own.query(ADD)
 
-    with pytest.raises(UsageError, match=r"connect\(\) was refused"):
+    with pytest.raises(transactions.HeuristicOutcomeError, match="later statements perhaps committed"):
         asyncio.run(add())
-    assert counter(mariadb) == 0
+    assert counter(mariadb) == 1
 
 
 def query_with_asyncio(decisions: MemoryLog, participant: Any, query: str) -> Any:

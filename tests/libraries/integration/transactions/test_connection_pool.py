@@ -162,7 +162,7 @@ SESSION_STATE_QUERIES = {
     "(select count(*) from pg_cursors where is_holdable), pg_backend_pid()",
     "stock": "select database(), @@character_set_client, @@character_set_results, "
     "@@collation_connection, @@autocommit, @kept, @@sql_mode <> '', "
-    "is_free_lock('leftover'), @@lock_wait_timeout, connection_id()",
+    "is_free_lock('leftover'), @@lock_wait_timeout",
 }
 
 
@@ -218,6 +218,19 @@ def test_pooled_connection_is_reset_between_transactions(
     asyncio.run(main())
     bank.pg_run("drop role nobody")
     bank.my_run("drop database elsewhere")
+
+
+def test_mysql_connection_is_kept_unless_its_session_has_changed(bank: Bank, decisions: MemoryLog) -> None:
+    def session_after(statement: str) -> int:
+        with coordinator.transaction() as tx:
+            connection = tx.enlist("stock")
+            connection.cursor().execute(statement)
+            return int(connection.thread_id())
+
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        first = session_after("update accounts set balance = balance where 'a@b.c' <> ''")
+        assert session_after("select 1 into @kept") == first
+        assert session_after("select 1") != first
 
 
 def test_application_may_deallocate_all_statements(bank: Bank, decisions: MemoryLog) -> None:

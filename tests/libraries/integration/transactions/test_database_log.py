@@ -361,8 +361,9 @@ def test_blocking_drivers_and_sqlalchemy(bank: Bank, home: str) -> None:
         with bank.pg() as pg, closing(bank.my()) as my, coordinator.transaction() as tx:
             run(tx.enlist(pg), OUT)
             run(tx.enlist(my), IN)
-        engines = [coordinator.bind(sqlalchemy.create_engine(server.url)) for server in (bank.postgres, bank.mariadb)]
-        with Session(twophase=True) as session, session.begin():
+        engines = [sqlalchemy.create_engine(server.url) for server in (bank.postgres, bank.mariadb)]
+        with Session() as session, coordinator.transaction() as tx:
+            tx.enlist(session)
             for engine, statement in zip(engines, (OUT, IN), strict=True):
                 session.execute(sqlalchemy.text(statement), bind_arguments={"bind": engine})
         for engine in engines:
@@ -402,7 +403,7 @@ def test_own_commit_in_the_logs_database_is_noticed_before_the_others_vote(bank:
         async with coordinator_in(bank, "orders", transactions.Coordinator, watch=watch) as coordinator:
             tx = coordinator.transaction()
             await (await tx.enlist(own)).execute(OUT)
-            await asyncpg.Connection.execute(own, "commit")
+            await own.execute("close all; commit")
             async with (await tx.enlist("stock")).cursor() as cursor:
                 await cursor.execute(IN)
             with pytest.raises(HeuristicOutcomeError, match="orders committed on its own connection"):
@@ -410,23 +411,6 @@ def test_own_commit_in_the_logs_database_is_noticed_before_the_others_vote(bank:
         await own.close()
 
     asyncio.run(main())
-
-
-@pytest.mark.slow
-def test_prepared_transaction_cannot_be_committed_by_hand(bank: Bank) -> None:
-    """The branch in the log's database would be missing."""
-    import sqlalchemy
-
-    with coordinator_in(bank, "orders") as coordinator:
-        tx = coordinator.transaction()
-        move(tx)
-        tx.prepare()
-        engine = coordinator.bind(sqlalchemy.create_engine(bank.mariadb.url))
-        with engine.connect() as connection, pytest.raises(UsageError, match="cannot be committed by hand"):
-            connection.commit_prepared(f"{tx.gtid}/stock", recover=True)
-        engine.dispose()
-        tx.rollback()
-    bank.check(moved=0)
 
 
 @pytest.mark.slow

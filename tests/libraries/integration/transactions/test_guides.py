@@ -34,15 +34,12 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Postgres
         yield postgres, mariadb
 
 
-@pytest.mark.parametrize("two_phase", [False, True], ids=["enlisted", "bound"])
-def test_sqlalchemy(bank: Bank, monkeypatch: pytest.MonkeyPatch, two_phase: bool) -> None:
+def test_sqlalchemy(bank: Bank, monkeypatch: pytest.MonkeyPatch) -> None:
     bank.pg_run("drop table if exists orders")
     bank.my_run("drop table if exists stock")
     monkeypatch.setenv("ORDERS_URL", bank.postgres.url)
     monkeypatch.setenv("STOCK_URL", bank.mariadb.url)
     program = snippet(FRAMEWORKS, "class Order(Base)")
-    if two_phase:
-        program = program.partition("with Coordinator")[0] + snippet(FRAMEWORKS, "twophase=True")
     subprocess.run([sys.executable, "-c", program], check=True, timeout=TIMEOUT_S)
     assert bank.pg_run("select item from orders") == [(7,)]
     assert bank.my_run("select id, amount from stock") == [(7, 9)]

@@ -78,8 +78,9 @@ def test_cancelled_commit_is_reported_as_committed(cancelling: Bank, alone: bool
                 if not alone:
                     run(tx.enlist("stock"), IN)
             run(pg, "select 1")
-        engines = [coordinator.bind(sqlalchemy.create_engine(server.url)) for server in (bank.postgres, bank.mariadb)]
-        with Session(twophase=True) as session, session.begin():
+        engines = [sqlalchemy.create_engine(server.url) for server in (bank.postgres, bank.mariadb)]
+        with Session() as session, coordinator.transaction() as tx:
+            tx.enlist(session)
             for engine, statement in zip(engines, (CANCELLED,) if alone else (CANCELLED, IN), strict=False):
                 session.execute(sqlalchemy.text(statement), bind_arguments={"bind": engine})
         for engine in engines:

@@ -61,16 +61,6 @@ def test_transaction_inside_another_is_refused(bank: Bank, coordinator: Coordina
     bank.check(moved=7)
 
 
-def test_two_phase_session_inside_a_transaction_is_refused(
-    bank: Bank, coordinator: Coordinator, engines: list[Engine]
-) -> None:
-    with coordinator.transaction(), Session(coordinator.bind(engines[0], "orders"), twophase=True) as session:
-        session.execute(text(OUT))
-        with pytest.raises(UsageError, match="would commit even if"):
-            session.commit()
-    bank.check(moved=0)
-
-
 def test_task_of_a_transaction_cannot_begin_another(bank: Bank, decisions: MemoryLog) -> None:
     async def run() -> None:
         async with transactions.Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:

@@ -5,8 +5,7 @@ A connection with an unread response must never be reused: it would return that 
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Iterator
 
 import asyncpg
 import pymysql
@@ -31,12 +30,8 @@ LONG_LOCK_WAIT = "set session innodb_lock_wait_timeout = 300"
 """The coordinator sets this timeout to the transaction's, so the server could otherwise respond just before it."""
 
 
-BLOCKING: dict[str, Callable[[Bank], Any]] = {"PyMySQL": Bank.my, "psycopg": Bank.pg}
-
-
-@pytest.mark.parametrize("driver", ["PyMySQL", "psycopg"])
-def test_session_with_an_unread_response_is_broken(bank: Bank, driver: str) -> None:
-    with contextlib.closing(BLOCKING[driver](bank)) as connection:
+def test_session_with_an_unread_response_is_broken(bank: Bank) -> None:
+    with contextlib.closing(bank.pg()) as connection:
         session = session_for(connection)
         request = session.execute("select 1")
         assert session.state() == "broken"

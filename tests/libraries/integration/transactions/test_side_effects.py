@@ -191,7 +191,7 @@ def test_isolation_level_can_be_chosen(bank: Bank, decisions: MemoryLog) -> None
             tx.enlist("stock", isolation="READ_COMMITTED")
             assert levels(tx) == ("serializable", "READ COMMITTED")
         with coordinator.transaction() as tx:
-            tx.enlist("orders").execute("set transaction isolation level repeatable read")
+            tx.enlist("orders", isolation="repeatable read")
             tx.enlist("orders").execute(PG_OUT)
             with tx.enlist("stock").cursor() as cursor:
                 cursor.execute(MY_IN)
@@ -281,7 +281,7 @@ def test_documented_limits_match_the_servers(scene: Bank, decisions: MemoryLog) 
                     if then == "stays":
                         (query,) = [query for part, query in EFFECT_QUERIES.items() if part in statement]
                         assert _execute(connection, query[0]) == query[1], statement
-    assert seen == {"refused when": 8, "refused at once": 9, "stays": 12, "is rolled back": 1, "is kept": 3}
+    assert seen == {"refused when": 8, "refused at once": 10, "stays": 12, "is rolled back": 1, "is kept": 3}
     assert scene.pg_run("select to_regclass('mine')") == [(None,)]
     scene.check(moved=0)
 

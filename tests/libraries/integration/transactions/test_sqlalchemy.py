@@ -1,17 +1,13 @@
-"""Tests of the SQLAlchemy integration on real servers.
-
-They cover enlisted sessions, connections and engines, and SQLAlchemy's own two-phase transactions on bound engines.
-"""
+"""Tests of SQLAlchemy's enlisted sessions, connections and engines, on real servers."""
 
 import asyncio
-import gc
 import importlib.util
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, cast
 
+import psycopg
 import pytest
 import sqlalchemy
 from sqlalchemy import event, exc, select, text
@@ -28,10 +24,10 @@ from quorate import transactions
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.optimistic.retry import retry
-from quorate.transactions import AbortedError, HeuristicOutcomeError, NotYetAppliedError, Outcome
+from quorate.transactions import AbortedError, NotYetAppliedError, Outcome
 from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.executors.blocking import BlockingExecutor
-from quorate.transactions.gtid import new, parse
+from quorate.transactions.gtid import parse
 from quorate.transactions.protocol import commit as protocol
 from quorate.transactions.protocol.flow import call
 from quorate.transactions.protocol.participant import Branch
@@ -92,10 +88,6 @@ class Shop:
             self.points.append(point)
         self.inject(when, point)
 
-    def bind(self) -> None:
-        self.coordinator.bind(self.orders)
-        self.coordinator.bind(self.stock, "stock")
-
     def session(self, **options: Any) -> Session:
         return Session(binds={Out: self.orders, In: self.stock}, **options)
 
@@ -146,12 +138,9 @@ def transfer(session: Session) -> tuple[Out, In]:
 
 
 @pytest.mark.parametrize("mysql", BLOCKING)
-@pytest.mark.parametrize("twophase", [False, True])
-def test_session_over_two_databases(bank: Bank, decisions: MemoryLog, mysql: str, twophase: bool) -> None:
+def test_session_over_two_databases(bank: Bank, decisions: MemoryLog, mysql: str) -> None:
     shop = Shop(bank, decisions, mysql)
-    if twophase or mysql == "mysqldb":
-        shop.bind()
-    with shop.session(twophase=twophase) as session:
+    with shop.session() as session:
         for number in (1, 2):
             with shop.coordinator.transaction() as tx:
                 assert tx.enlist(session) is session
@@ -289,7 +278,7 @@ def test_direct_rollback_aborts_the_transaction(shop: Shop, misuse: Callable[[Se
     shop.bank.check(moved=0)
 
 
-def test_usage_errors_are_raised_immediately(shop: Shop, bank: Bank, decisions: MemoryLog) -> None:
+def test_usage_errors_are_raised_immediately(shop: Shop, bank: Bank) -> None:
     coordinator = shop.coordinator
     with shop.session() as session, coordinator.transaction() as tx:
         session.get(Out, 1, with_for_update=True)
@@ -306,19 +295,17 @@ def test_usage_errors_are_raised_immediately(shop: Shop, bank: Bank, decisions: 
     with pytest.raises(UsageError, match="cannot be enlisted"):
         coordinator.transaction().enlist(text("select 1"))
     asynchronous = create_async_engine(bank.postgres.url)
-    with pytest.raises(UsageError, match="an asynchronous engine needs"):
-        coordinator.bind(asynchronous, "orders")
+    with pytest.raises(UsageError, match="twophase=True"):
+        coordinator.transaction().enlist(shop.session(twophase=True))
     with pytest.raises(UsageError, match="an asynchronous engine needs"):
         coordinator.transaction().enlist(asynchronous)
     with pytest.raises(UsageError, match="there is no participant 'nobody'"):
-        coordinator.bind(shop.orders, "nobody")
-    with pytest.raises(UsageError, match="the engine is for PostgreSQL, and 'stock' is MariaDB"):
-        coordinator.bind(shop.orders, "stock")
-    with pytest.raises(UsageError, match="sqlite cannot be bound"):
-        coordinator.bind(sqlalchemy.create_engine("sqlite://"))
+        coordinator.transaction().enlist(shop.orders, "nobody")
+    with pytest.raises(UsageError, match="the connection is to PostgreSQL, and 'stock' is MariaDB"):
+        coordinator.transaction().enlist(shop.orders, "stock")
+    with pytest.raises(UsageError, match="not a connection that can be enlisted"):
+        coordinator.transaction().enlist(sqlalchemy.create_engine("sqlite://"))
     elsewhere = sqlalchemy.create_engine(bank.postgres.url.removesuffix("/postgres") + "/template1")
-    with pytest.raises(UsageError, match="cannot be determined; name it"):
-        coordinator.bind(elsewhere)
     with Session(elsewhere) as session:
 
         def works_elsewhere(tx: Transaction) -> None:
@@ -331,27 +318,19 @@ def test_usage_errors_are_raised_immediately(shop: Shop, bank: Bank, decisions: 
 
         shop.fails(UsageError, "to the database template1, and recovery's to postgres", works_elsewhere)
         shop.fails(AbortedError, "could not take part", ignore_error)
-    shop.bind()
-    shop.bind()
-    with Coordinator(decisions, bank.participants(), sweep_every=None) as other:
-        with pytest.raises(UsageError, match="is bound already, as 'orders'"):
-            other.bind(shop.orders)
-        with pytest.raises(UsageError, match="bound to another coordinator"), other.transaction() as tx:
-            tx.enlist(shop.orders)
     elsewhere.dispose()
     shop.assert_clean()
 
 
 def test_two_connections_of_one_participant_are_rejected(shop: Shop) -> None:
     second = sqlalchemy.create_engine(shop.bank.postgres.url)
-    shop.bind()
-    shop.coordinator.bind(second, "orders")
-    with Session(twophase=True, binds={Out: shop.orders, In: second}) as session:
+    tx = shop.coordinator.transaction()
+    with tx.enlist(Session(binds={Out: shop.orders, In: second})) as session:
         session.get(Out, 1)
         with pytest.raises(UsageError, match="is already enlisted with another connection"):
             session.get(In, 1)
         with pytest.raises(AbortedError, match="is already enlisted with another connection"):
-            session.commit()
+            tx.commit()
     second.dispose()
     shop.assert_clean()
 
@@ -382,13 +361,11 @@ def test_killed_connection_aborts(shop: Shop, then: str) -> None:
     shop.bank.check(moved=0)
 
 
-@sliced(name=["orders", "stock"], twophase=[False, True])
-def test_server_crash_after_the_decision(
-    shop: Shop, monkeypatch: pytest.MonkeyPatch, name: str, twophase: bool
-) -> None:
+@pytest.mark.parametrize("name", ["orders", "stock"])
+def test_server_crash_after_the_decision(shop: Shop, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     """The session treats the transaction as committed, and recovery completes it."""
     # One commit attempt per branch is enough, because the failing server is down.
-    monkeypatch.setattr(protocol, "APPLY_TIMEOUT", -30 * SECOND)
+    monkeypatch.setattr(protocol, "RETRY_BACKOFF", 3600 * SECOND)
     server = shop.bank.postgres if name == "orders" else shop.bank.mariadb
 
     def dies(when: str, point: str) -> None:
@@ -397,20 +374,13 @@ def test_server_crash_after_the_decision(
 
     shop.inject = dies
     objects: list[Any] = []
-    with shop.session(twophase=twophase) as session:
-        if twophase:
-            shop.bind()
-            objects += transfer(session)
-            with pytest.raises(NotYetAppliedError, match=name):
-                session.commit()
-        else:
+    with shop.session() as session:
 
-            def work(tx: Transaction) -> None:
-                tx.enlist(session)
-                objects.extend(transfer(session))
+        def work(tx: Transaction) -> None:
+            tx.enlist(session)
+            objects.extend(transfer(session))
 
-            tx = shop.fails(NotYetAppliedError, name, work)
-            assert tx.state == "committed"
+        assert shop.fails(NotYetAppliedError, name, work).state == "committed"
         assert not session.in_transaction()
         assert all(instance_state(found).expired for found in objects)
         server.start()
@@ -433,35 +403,14 @@ def test_isolation_levels_are_kept(shop: Shop) -> None:
         assert tx.enlist(serializable).scalar(text("show transaction_isolation")) == "serializable"
 
 
-# ---- SQLAlchemy's two-phase transactions
-
-
-def test_plain_sqlalchemy_loses_atomicity_on_a_lost_response(shop: Shop) -> None:
-    """The pitfall: the first branch commits, its response is lost, and the second branch is rolled back."""
-    lost: list[str] = []
-    for engine in (shop.orders, shop.stock):
-        original = engine.dialect.do_commit_twophase
-
-        def loses(connection: Any, xid: Any, is_prepared: bool = True, original: Any = original) -> None:
-            original(connection, xid, is_prepared)
-            lost.append(str(xid))
-            raise ConnectionResetError("the response is lost")
-
-        engine.dialect.do_commit_twophase = loses  # type: ignore[assignment,method-assign]  # fault injection
-    with shop.session(twophase=True) as session:
-        transfer(session)
-        with pytest.raises(ConnectionResetError):
-            session.commit()
-        session.rollback()
-    assert len(lost) == 1
-    assert sum(shop.bank.sums()) in (2 * 64 * START - 7, 2 * 64 * START + 7)
+# ---- Faults
 
 
 @pytest.mark.parametrize(
     "lost", ["orders: commit prepared", "stock: xa commit", "orders: prepare transaction", "stock: prepare"]
 )
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_bound_engines_keep_atomicity_on_a_lost_response(shop: Shop, lost: str, when: str) -> None:
+def test_session_keeps_atomicity_on_a_lost_response(shop: Shop, lost: str, when: str) -> None:
     """The connection breaks just before the server receives the statement, or just after it executes it."""
     broken: list[str] = []
 
@@ -473,15 +422,20 @@ def test_bound_engines_keep_atomicity_on_a_lost_response(shop: Shop, lost: str, 
             if when == "after":
                 raise ConnectionBrokenError("the response is lost")
 
-    shop.bind()
     shop.inject = breaks
-    with shop.session(twophase=True) as session:
-        transfer(session)
+    with shop.session() as session:
+        seen: list[str] = []
+        event.listen(session, "after_commit", lambda _: seen.append("commit"))
+        tx = shop.coordinator.transaction()
+        transfer(tx.enlist(session))
+        session.add(added := Out(id=100, balance=0))
         if "commit" in lost:
-            session.commit()
+            tx.commit()
         else:
             with pytest.raises(AbortedError):
-                session.commit()
+                tx.commit()
+        assert (seen, added in session) == ((["commit"], True) if "commit" in lost else ([], False))
+        shop.bank.pg_run("delete from accounts where id = 100")
         assert broken
         assert not session.in_transaction()
         source = session.get(Out, 1)
@@ -492,264 +446,57 @@ def test_bound_engines_keep_atomicity_on_a_lost_response(shop: Shop, lost: str, 
     shop.bank.check(moved=7 if "commit" in lost else 0)
 
 
-def test_one_decision_covers_all_connections_of_a_session(shop: Shop) -> None:
-    shop.bind()
-    with shop.session(twophase=True) as session:
-        with session.begin():
-            transfer(session)
-        (record,) = shop.records
-        assert sorted(branch.participant for branch in record.branches) == ["orders", "stock"]
-        # The session's next transaction gets its own decision.
-        with session.begin():
-            transfer(session)
-        with session.begin():
-            assert session.scalars(select(Out.balance).where(Out.id == 1)).one() == START - 14
-        # Both branches were prepared before the decision.
-        decided = shop.points.index("log: decide")
-        assert {"orders: prepare transaction", "stock: prepare"} <= set(shop.points[:decided])
-    assert len(shop.records) == 2
-    shop.assert_clean()
-    shop.bank.check(moved=14)
-
-
-def test_single_or_read_only_connection_needs_no_decision(shop: Shop) -> None:
-    """A single connection commits in one phase, and a read-only connection is not prepared."""
-    shop.bind()
-    with shop.session(twophase=True) as session:
-        target = session.get(In, 1)
-        assert target is not None
-        target.balance += 7
-        session.commit()
-        assert "stock: one phase" in shop.points
-        with (
-            shop.orders.execution_options(postgresql_readonly=True).connect() as reader,
-            reader.begin_twophase() as both,
-        ):
-            reader.execute(text("select * from accounts"))
-            both.prepare()
-            both.commit()
-        with shop.orders.connect() as connection, connection.begin_twophase():
-            connection.execute(text(OUT))
-    assert shop.records == []
-    shop.assert_clean()
-    shop.bank.check(moved=7)
-
-
-@sliced(end=["commit", "rollback"], alone=[True, False])
-def test_explicit_session_prepare_prepares_the_branches(shop: Shop, end: str, alone: bool) -> None:
-    shop.bind()
-    with shop.session(twophase=True) as session:
-        if alone:
-            session.execute(text(OUT), bind_arguments={"mapper": Out})
-        else:
-            transfer(session)
-        session.prepare()
-        assert len(shop.bank.prepared()) >= (1 if alone else 2)
-        getattr(session, end)()
-    assert [record.decision.value for record in shop.records] == ["commit" if end == "commit" else "abort"]
-    shop.assert_clean()
-    if alone and end == "commit":
-        shop.bank.pg_run("update accounts set balance = balance + 7 where id = 1")
-    shop.bank.check(moved=7 if end == "commit" and not alone else 0)
-
-
 def test_failed_statement_votes_no(shop: Shop) -> None:
     """PostgreSQL acknowledges the prepare of a failed transaction and rolls back. Plain SQLAlchemy would continue."""
-    shop.bind()
-    with shop.session(twophase=True) as session:
+    tx = shop.coordinator.transaction()
+    with tx.enlist(shop.session()) as session:
         transfer(session)
         session.flush()
         with pytest.raises(exc.DBAPIError):
             session.execute(text(DIVISION), bind_arguments={"mapper": Out})
         with pytest.raises(AbortedError, match="orders: a statement failed"):
-            session.commit()
+            tx.commit()
         assert not session.in_transaction()
     shop.assert_clean()
     shop.bank.check(moved=0)
 
 
 def test_fenced_branch_cannot_be_prepared(shop: Shop) -> None:
-    shop.bind()
     others = {participant.name: participant for participant in shop.bank.participants()}
     for name in ("orders", "stock"):
-        with shop.session(twophase=True) as session:
+        tx = shop.coordinator.transaction()
+        with tx.enlist(shop.session()) as session:
             transfer(session)
             session.flush()
-            # a transaction is open
-            gtid = parse(next(iter(session.get_transaction().connections)).get_transaction().xid.partition("/")[0])  # type: ignore[union-attr]
+            gtid = parse(tx.gtid)
             assert gtid is not None
             BlockingExecutor().run(call("fence", others[name].fence, Branch(gtid, name)))
             with pytest.raises(AbortedError, match=name):
-                session.commit()
+                tx.commit()
         shop.assert_clean()
     for participant in others.values():
         participant.pool.close()
     shop.bank.check(moved=0)
 
 
-@pytest.mark.parametrize("name", ["orders", "stock"])
-def test_core_connections(shop: Shop, name: str) -> None:
-    shop.bind()
-    engine = shop.orders if name == "orders" else shop.stock
-    with engine.connect() as connection:
-        begun = connection.begin_twophase()
-        connection.execute(text(OUT if name == "orders" else IN))
-        begun.prepare()
-        assert connection.recover_twophase() == [begun.xid]
-        begun.commit()
-        assert connection.recover_twophase() == []
-        connection.rollback()
-        begun = connection.begin_twophase()
-        connection.execute(text(OUT if name == "orders" else IN))
-        begun.rollback()
-        assert connection.scalar(text("select balance from accounts where id = 1")) in (START - 7, START + 7)
-        connection.rollback()
-        # Empty transactions work too.
-        connection.begin_twophase().rollback()
-        connection.begin_twophase().commit()
-        begun = connection.begin_twophase()
-        begun.prepare()
-        assert connection.recover_twophase() == [begun.xid]
-        begun.rollback()
-    decisions = {f"{record.gtid}/{name}": record.decision.value for record in shop.records}
-    assert (decisions.pop(begun.xid), list(decisions.values())) == ("abort", ["commit"])
-    shop.assert_clean()
-
-
-def test_user_supplied_xid_is_left_alone(shop: Shop) -> None:
-    shop.bind()
-    with shop.orders.connect() as connection:
-        begun = connection.begin_twophase("mine")
-        connection.execute(text(OUT))
-        begun.prepare()
-        with shop.orders.connect() as other:
-            assert other.recover_twophase() == ["mine"]
-        begun.rollback()
-    assert "orders: begin" not in shop.points
-    shop.assert_clean()
-
-
-@pytest.mark.parametrize("name", ["orders", "stock"])
-def test_driver_cursor_used_before_the_branch_begins_is_rejected(shop: Shop, name: str) -> None:
-    """The cursor's work would not be part of the branch."""
-    shop.bind()
-    engine = shop.orders if name == "orders" else shop.stock
-    with engine.connect() as connection:
-        begun = connection.begin_twophase()
-        cursor = connection.connection.cursor()
-        cursor.execute(OUT)
-        cursor.close()
-        with pytest.raises(UsageError, match="in a transaction already"):
-            begun.prepare()
-    shop.assert_clean()
-    shop.bank.check(moved=0)
-
-
-@pytest.mark.parametrize("decision", ["commit", "rollback"])
-def test_manual_decision_applies_to_all_branches(shop: Shop, decision: str) -> None:
-    """The session that prepared is gone. A manual decision for one branch applies to all, and is final."""
-    shop.bind()
-    session = shop.session(twophase=True)
-    transfer(session)
-    session.prepare()
-    connections = session.get_transaction().connections  # type: ignore[union-attr]  # a transaction is open
-    xids = {connection.get_transaction().xid for connection in connections}  # type: ignore[union-attr]  # as above
-    session.invalidate()
-    with shop.orders.connect() as one, shop.stock.connect() as other:
-        assert {*one.recover_twophase(), *other.recover_twophase()} == xids
-        ends = one.commit_prepared if decision == "commit" else one.rollback_prepared
-        for xid in one.recover_twophase():
-            ends(xid, recover=True)
-        assert other.recover_twophase() == []
-        (mine,) = [xid for xid in xids if xid.endswith("/stock")]
-        contrary = other.rollback_prepared if decision == "commit" else other.commit_prepared
-        with pytest.raises(UsageError, match="a decision is final"):
-            contrary(mine, recover=True)
-        for end in (other.commit_prepared, other.rollback_prepared):
-            with pytest.raises(UsageError, match="unknown transaction"):
-                end(f"{shop.coordinator.engine.new_gtid(None)}/stock", recover=True)
-            with pytest.raises(UsageError, match="belongs to the space 'another'"):
-                end(f"{new('another', time.time(), 5.0, 1)}/stock", recover=True)
-    (record,) = shop.records
-    assert record.done
-    assert len(record.branches) == 2
-    shop.assert_clean()
-    shop.bank.check(moved=7 if decision == "commit" else 0)
-
-
-def test_heuristic_outcome_during_manual_commit_is_recorded(shop: Shop) -> None:
-    shop.bind()
-    session = shop.session(twophase=True)
-    transfer(session)
-    session.prepare()
-    connections = session.get_transaction().connections  # type: ignore[union-attr]  # a transaction is open
-    gtid = next(iter(connections)).get_transaction().xid.partition("/")[0]  # type: ignore[union-attr]  # as above
-    session.invalidate()
-    with shop.orders.connect() as one, shop.stock.connect() as other:
-
-        def roll_back_manually(when: str, point: str) -> None:
-            if (when, point) == ("after", "log: decide"):
-                shop.bank.pg_run(f"rollback prepared '{gtid}/orders'")
-
-        shop.inject = roll_back_manually
-        with pytest.raises(HeuristicOutcomeError, match="decided to commit, but orders rolled back"):
-            other.commit_prepared(f"{gtid}/stock", recover=True)
-        assert one.recover_twophase() == other.recover_twophase() == []
-    (record,) = shop.records
-    assert record.heuristic == {"orders": "rolled back"}
-    # Repair the balance manually.
-    shop.bank.pg_run(OUT)
-    shop.assert_clean()
-    shop.bank.check(moved=7)
-
-
-@pytest.mark.parametrize("prepared", [False, True])
-@pytest.mark.parametrize("name", ["orders", "stock"])
-def test_garbage_collected_connection(shop: Shop, name: str, prepared: bool) -> None:
-    """The connection returns to the pool outside any transaction, and recovery finds a prepared branch."""
-    shop.bind()
-    engine = shop.orders if name == "orders" else shop.stock
-    connection = engine.connect()
-    begun = connection.begin_twophase()
-    connection.execute(text("update accounts set balance = balance - 7 where id = 3"))
-    if prepared:
-        begun.prepare()
-    xid = begun.xid
-    del connection, begun
-    gc.collect()
-    with engine.connect() as next_one:
-        found = next_one.recover_twophase()
-        assert found == ([xid] if prepared else [])
-        for one in found:
-            next_one.rollback_prepared(one, recover=True)
-    shop.assert_clean()
-    shop.bank.check(moved=0)
+def test_enlisting_alters_no_class(shop: Shop) -> None:
+    before = type(shop.orders.dialect)
+    with shop.coordinator.transaction() as tx:
+        driver = tx.enlist(shop.orders).connection.driver_connection
+        assert (type(shop.orders.dialect), driver.cursor_factory) == (before, psycopg.Cursor)
+        assert "commit" not in vars(driver)
 
 
 def test_concurrent_sessions(shop: Shop) -> None:
-    """Each thread has its own session. Half of them enlist it, and half use ``twophase``. No connection leaks."""
-    shop.bind()
+    """Each thread has its own session. No connection leaks."""
     failed: list[BaseException] = []
 
     def works(number: int) -> None:
         try:
             for _ in range(5):
-                with shop.session(twophase=True) as session:
-
-                    def move() -> None:
-                        source, target = session.get(Out, number), session.get(In, number)
-                        assert source is not None
-                        assert target is not None
-                        source.balance -= 1
-                        target.balance += 1
-
-                    if number % 2:
-                        move()
-                        session.commit()
-                    else:
-                        with shop.coordinator.transaction() as tx:
-                            tx.enlist(session)
-                            move()
+                with shop.session() as session, shop.coordinator.transaction() as tx:
+                    tx.enlist(session).get_one(Out, number).balance -= 1
+                    session.get_one(In, number).balance += 1
         except BaseException as error:
             failed.append(error)
 
@@ -767,36 +514,22 @@ def test_concurrent_sessions(shop: Shop) -> None:
 # ---- Conflicts
 
 
-@pytest.mark.parametrize("way", ["enlisted", "two-phase"])
-def test_conflict_is_retried(shop: Shop, way: str) -> None:
+def test_conflict_is_retried(shop: Shop) -> None:
     """Each of two transactions reads what the other writes, and PostgreSQL fails one of them at the prepare."""
-    shop.bind()
     engine = shop.orders.execution_options(isolation_level="SERIALIZABLE")
     attempts: list[int] = []
 
     @retry(first_pause=0.001)
     def works() -> None:
         attempts.append(1)
-        with Session(twophase=way == "two-phase", binds={Out: engine, In: shop.stock}) as session:
-
-            def body() -> None:
-                total = session.scalar(
-                    text("select sum(balance) from accounts where id in (1, 2)"), bind_arguments={"mapper": Out}
-                )
-                assert total
-                if len(attempts) == 1:
-                    interfere()
-                session.execute(text(OUT), bind_arguments={"mapper": Out})
-                session.execute(text(IN), bind_arguments={"mapper": In})
-                session.flush()
-
-            if way == "two-phase":
-                body()
-                session.commit()
-            else:
-                with shop.coordinator.transaction() as tx:
-                    tx.enlist(session)
-                    body()
+        with Session(binds={Out: engine, In: shop.stock}) as session, shop.coordinator.transaction() as tx:
+            tx.enlist(session)
+            query = text("select sum(balance) from accounts where id in (1, 2)")
+            assert session.scalar(query, bind_arguments={"mapper": Out})
+            if len(attempts) == 1:
+                interfere()
+            session.execute(text(OUT), bind_arguments={"mapper": Out})
+            session.execute(text(IN), bind_arguments={"mapper": In})
 
     def interfere() -> None:
         with shop.bank.pg() as other:
@@ -890,6 +623,7 @@ def test_async_sessions(bank: Bank, decisions: MemoryLog, drivers: tuple[str, st
         async with shop.coordinator.transaction() as tx:
             made = await tx.enlist(async_sessionmaker(binds={Out: shop.orders}))
             await made.execute(text(OUT), bind_arguments={"mapper": Out})
+            assert len([account async for account in await made.stream(select(Out))]) == 64
             connection = await tx.enlist(shop.stock)
             await connection.execute(text(IN))
         async with shop.orders.connect() as connection:
@@ -907,53 +641,16 @@ def test_async_sessions(bank: Bank, decisions: MemoryLog, drivers: tuple[str, st
     bank.check(moved=14)
 
 
-def test_async_two_phase(bank: Bank, decisions: MemoryLog, drivers: tuple[str, str]) -> None:
-    async def main() -> None:
-        shop = AsyncShop(bank, decisions, drivers)
-        assert shop.coordinator.bind(shop.orders, "orders") is shop.orders
-        shop.coordinator.bind(shop.stock)
-        async with shop.session(twophase=True) as session:
-            await async_transfer(session)
-            await session.commit()
-            await async_transfer(session)
-            await session.rollback()
-            await session.execute(text(IN), bind_arguments={"mapper": In})
-            await session.execute(text(OUT), bind_arguments={"mapper": Out})
-            with pytest.raises(exc.DBAPIError):
-                await session.execute(text(DIVISION), bind_arguments={"mapper": Out})
-            # asyncpg does not report a failed transaction until the next statement.
-            with pytest.raises(AbortedError, match=r"orders: (a statement failed|current transaction is aborted)"):
-                await session.commit()
-        await shop.coordinator._write_completed()
-        records = stored_records(shop.coordinator)
-        assert [len(record.branches) for record in records] == [2]
-        await shop.assert_clean()
-        await shop.close()
-
-    asyncio.run(main())
-    bank.check(moved=7)
-
-
-@sliced(twophase=[False, True], point=["orders: prepare transaction", "log: decide", "stock: xa commit"])
-def test_cancelled_commit_stays_atomic(
-    bank: Bank, decisions: MemoryLog, drivers: tuple[str, str], twophase: bool, point: str
-) -> None:
+@sliced(point=["orders: prepare transaction", "log: decide", "stock: xa commit"])
+def test_cancelled_commit_stays_atomic(bank: Bank, decisions: MemoryLog, drivers: tuple[str, str], point: str) -> None:
     """No connection that is still in use returns to its pool."""
 
     async def main() -> str:
         shop = AsyncShop(bank, decisions, drivers)
-        shop.coordinator.bind(shop.orders)
-        shop.coordinator.bind(shop.stock)
 
         async def works() -> None:
-            async with shop.session(twophase=twophase) as session:
-                if twophase:
-                    await async_transfer(session)
-                    await session.commit()
-                else:
-                    async with shop.coordinator.transaction() as tx:
-                        await tx.enlist(session)
-                        await async_transfer(session)
+            async with shop.session() as session, shop.coordinator.transaction() as tx:
+                await async_transfer(await tx.enlist(session))
 
         task = asyncio.create_task(works())
 

@@ -1,110 +1,96 @@
-"""Tests that an enlisted connection cannot commit or roll back directly, with any driver or method.
+"""Tests that the server keeps an enlisted connection from committing directly, with any driver or method.
 
-That would break atomicity. A statement that bypasses the guard is detected, and its actual outcome is reported.
+That would break atomicity. A commit that gets past this guard is detected, and its actual outcome is reported.
 """
 
 import asyncio
 import contextlib
 from collections.abc import Callable
-from functools import partial
+from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 
 import asyncpg
 import psycopg
 import pytest
-from psycopg import sql
-from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.libraries.support.bank import START, TRANSACTION_TIMEOUT, Bank
 from tests.libraries.unit.transactions.memory import MemoryLog
 
-from quorate.errors import UsageError
+from quorate.runtime.coroutines import resolved
 from quorate.transactions import AbortedError, HeuristicOutcomeError
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
-from quorate.transactions.drivers.guard import ending
+from quorate.transactions.aio import Transaction as AsyncTransaction
 from quorate.transactions.sync import Coordinator, Transaction
 
 PG_OUT = "update accounts set balance = balance - 7 where id = 1"
 MY_IN = "update accounts set balance = balance + 7 where id = 1"
-REJECTION_MESSAGE = "was refused: the connection takes part in transaction q"
-RAW = [
-    "commit",
-    "/* now */ ROLLBACK;",
-    "end",
-    "abort",
-    "begin",
-    "start transaction",
-    "prepare transaction 'mine'",
-    "select 1; commit",
-]
+REFUSED = "must not commit by itself"
+ENDINGS: dict[str, Callable[[Any], Any]] = {
+    "commit()": lambda connection: connection.commit(),
+    "rollback()": lambda connection: connection.rollback(),
+    "sql": lambda connection: connection.execute("select 1; end"),
+    "savepoint": lambda connection: connection.execute("savepoint mine; commit"),
+    "prepare": lambda connection: connection.execute("prepare transaction 'mine'"),
+}
 
 
-def psycopg_control_calls(connection: Any) -> dict[str, Callable[[], Any]]:
-    """Return the ways in which a psycopg connection can end its transaction or begin another."""
-    ways: dict[str, Callable[[], Any]] = {text: partial(connection.execute, text) for text in RAW}
-    return ways | {
-        "commit()": connection.commit,
-        "rollback()": connection.rollback,
-        "a cursor": lambda: connection.cursor().execute(b"commit"),
-        "composed": lambda: connection.execute(sql.SQL("{}").format(sql.SQL("commit"))),
-    }
-
-
-def _exit_block(connection: Any) -> None:
-    """Use the connection as a context manager, which commits on exit."""
-    with connection:
-        connection.execute("select 1")
-
-
-def _roll_back_savepoint(connection: Any) -> None:
-    with connection.transaction():
-        connection.execute(PG_OUT)
-        raise ValueError("undo this")
-
-
-def mysql_control_calls(connection: Any) -> dict[str, Callable[[], Any]]:
-    names = ["commit", "rollback", "begin", *(["change_user"] if hasattr(type(connection), "change_user") else [])]
-    return {f"{name}()": getattr(connection, name) for name in names}
-
-
-@pytest.mark.parametrize("driver", ["psycopg", "PyMySQL", *(["mysqlclient"] if find_spec("MySQLdb") else [])])
-def test_blocking_connection_cannot_end_the_transaction(bank: Bank, decisions: MemoryLog, driver: str) -> None:
-    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
-        orders: Any = bank.pg()
-        stock: Any = bank.my()
-        if driver == "mysqlclient":
-            import MySQLdb
-
-            stock = MySQLdb.connect(**bank.mariadb.parameters, autocommit=True)
-        given = orders if driver == "psycopg" else stock
+@pytest.mark.parametrize("source", ["pool", "autocommit", "manual"])
+def test_postgres_refuses_a_commit_and_all_later_writes(bank: Bank, decisions: MemoryLog, source: str) -> None:
+    with (
+        Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
+        contextlib.closing(bank.pg()) as own,
+    ):
+        own.autocommit = source == "autocommit"
+        for name, end in ENDINGS.items():
+            tx = coordinator.transaction()
+            connection = tx.enlist("orders" if source == "pool" else own)
+            connection.execute(PG_OUT)
+            tx.enlist("stock").cursor().execute(MY_IN)
+            with contextlib.nullcontext() if name == "rollback()" else pytest.raises(psycopg.Error):
+                end(connection)
+            with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
+                connection.execute(PG_OUT)
+            with pytest.raises(AbortedError, match="orders"):
+                tx.commit()
         with coordinator.transaction() as tx:
-            tx.enlist(orders, "orders").execute(PG_OUT)
-            with tx.enlist(stock, "stock").cursor() as cursor:
-                cursor.execute(MY_IN)
-                for text in ["commit", "rollback", "begin", "start transaction"]:
-                    with pytest.raises(Exception, match="XAER_RMFAIL"):
-                        cursor.execute(text)
-            for way in (psycopg_control_calls if driver == "psycopg" else mysql_control_calls)(given).values():
-                with pytest.raises(UsageError, match=REJECTION_MESSAGE):
-                    way()
-            if driver == "psycopg":
-                with pytest.raises(psycopg.ProgrammingError):
-                    given.autocommit = False
-                with pytest.raises(psycopg.ProgrammingError):
-                    given.tpc_begin("mine")
-                with pytest.raises(UsageError, match=REJECTION_MESSAGE):
-                    _exit_block(given)
-                with contextlib.suppress(ValueError):
-                    _roll_back_savepoint(given)
-                with given.transaction():
-                    given.execute("rollback to savepoint _pg3_1; select 'commit; '")
-        # The connection is back in its original state.
-        given.commit()
-        given.rollback()
-        assert "commit" not in vars(given)
-        orders.execute("begin")
-        orders.execute("commit")
-        assert type(orders.cursor()) is psycopg.Cursor
-        orders.close()
+            tx.enlist(own).execute("select 1")
+        assert own.execute("show default_transaction_read_only").fetchone() == ("off",)
+    bank.check(moved=0)
+
+
+@pytest.mark.parametrize("set_by", ["argument", "connection", "server"])
+def test_enlisting_takes_no_snapshot_at_repeatable_read(bank: Bank, decisions: MemoryLog, set_by: str) -> None:
+    """The application may still wait for a lock, and must then see what its holder has committed."""
+    with (
+        Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
+        bank.pg() as own,
+    ):
+        if set_by == "connection":
+            own.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+        elif set_by == "server":
+            own.execute("set default_transaction_isolation = 'repeatable read'")
+        with coordinator.transaction() as tx:
+            tx.enlist(own, isolation="repeatable read" if set_by == "argument" else "")
+            bank.pg_run(PG_OUT)
+            own.execute("lock table accounts")
+            assert own.execute("select min(balance) from accounts").fetchone() == (START - 7,)
+            tx.enlist("stock").cursor().execute(MY_IN)
+    bank.check(moved=7)
+
+
+@pytest.mark.parametrize("driver", ["PyMySQL", *(["mysqlclient"] if find_spec("MySQLdb") else [])])
+def test_mysql_refuses_to_end_the_transaction(bank: Bank, decisions: MemoryLog, driver: str) -> None:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        stock: Any = import_module("MySQLdb" if driver == "mysqlclient" else "pymysql").connect(
+            **bank.mariadb.parameters, autocommit=True
+        )
+        with coordinator.transaction() as tx:
+            tx.enlist("orders").execute(PG_OUT)
+            tx.enlist(stock).cursor().execute(MY_IN)
+            for end in (stock.commit, stock.rollback, stock.begin):
+                with pytest.raises(stock.Error, match="XAER_RMFAIL"):
+                    end()
+        stock.commit()
         stock.close()
     bank.check(moved=7)
 
@@ -127,45 +113,36 @@ async def _connect_async(bank: Bank, driver: str) -> Any:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg", "aiomysql", "asyncmy"])
-def test_async_connection_cannot_end_the_transaction(bank: Bank, decisions: MemoryLog, driver: str) -> None:
-    asyncio.run(_check_async_connection(bank, decisions, driver))
-
-
-async def _check_async_connection(bank: Bank, decisions: MemoryLog, driver: str) -> None:
-    given = await _connect_async(bank, driver)
+def test_async_connection_cannot_commit(bank: Bank, decisions: MemoryLog, driver: str) -> None:
     is_postgres = driver in ("psycopg", "asyncpg")
-    async with AsyncCoordinator(
-        decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT
-    ) as coordinator:
-        async with coordinator.transaction() as tx:
-            orders = await tx.enlist(given if is_postgres else "orders")
-            stock = await tx.enlist("stock" if is_postgres else given)
-            await orders.execute(PG_OUT)
-            async with stock.cursor() as cursor:
-                await cursor.execute(MY_IN)
-            if driver == "asyncpg":
-                ways: dict[str, Any] = {text: partial(given.execute, text) for text in RAW}
-                ways |= {"fetch": lambda: given.fetch("commit"), "prepare": lambda: given.prepare("rollback")}
-            else:
-                ways = psycopg_control_calls(given) if is_postgres else mysql_control_calls(given)
-            for way in ways.values():
-                with pytest.raises(UsageError, match=REJECTION_MESSAGE):
-                    await way()
-            if is_postgres:
-                with contextlib.suppress(ValueError):
-                    async with given.transaction():
-                        await given.execute(PG_OUT)
-                        raise ValueError("undo this")
-        if driver == "asyncpg":
-            assert type(given) is asyncpg.Connection
+
+    async def transfer(tx: AsyncTransaction, given: Any) -> None:
+        await (await tx.enlist(given if is_postgres else "orders")).execute(PG_OUT)
+        async with (await tx.enlist("stock" if is_postgres else given)).cursor() as cursor:
+            await cursor.execute(MY_IN)
+
+    async def main() -> None:
+        given = await _connect_async(bank, driver)
+        async with AsyncCoordinator(
+            decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT
+        ) as coordinator:
+            await transfer(tx := coordinator.transaction(), given)
+            with pytest.raises(Exception, match=REFUSED if is_postgres else "XAER_RMFAIL"):
+                await (given.execute("commit") if is_postgres else given.commit())
+            await tx.rollback()
+            async with coordinator.transaction() as tx:
+                await transfer(tx, given)
+                if is_postgres:
+                    with contextlib.suppress(ValueError):
+                        async with given.transaction():
+                            await given.execute(PG_OUT)
+                            raise ValueError("undo this")
+        if is_postgres:
             async with given.transaction():
-                await given.execute("select 1")
-            await given.close()
-        else:
-            await given.commit()
-            closing = given.close()
-            if closing is not None:
-                await closing
+                await given.execute("update accounts set balance = balance")
+        await resolved(given.close())
+
+    asyncio.run(main())
     bank.check(moved=7)
 
 
@@ -173,8 +150,8 @@ async def _check_async_connection(bank: Bank, decisions: MemoryLog, driver: str)
 
 
 def execute_unguarded(connection: Any, *statements: str) -> None:
-    """Run the statements through libpq directly, without a cursor."""
-    for statement in statements:
+    """Run the statements without the cursor that forbids a commit, and ignore their errors."""
+    for statement in ("close all", *statements):
         connection.pgconn.exec_(statement.encode())
 
 
@@ -263,29 +240,6 @@ def test_closing_a_connection_aborts_the_transaction(bank: Bank, decisions: Memo
             with pytest.raises(AbortedError, match=name), coordinator.transaction() as tx:
                 work(tx, name)
     bank.check(moved=0)
-
-
-@pytest.mark.parametrize(
-    ("text", "found"),
-    [
-        ("update t set x = 1; COMMIT", "COMMIT"),
-        ("-- now\n rollback  work", "ROLLBACK"),
-        ("Start  Transaction read only", "START TRANSACTION"),
-        ("rollback to savepoint a", ""),
-        ("rollback work to a", ""),
-        ("release savepoint a", ""),
-        ("prepare p as select 1", ""),
-        ("insert into t values ('a; commit'), (E'\\'; commit'); select 1", ""),
-        ('select ";commit" /* ; commit */ -- ; commit\n; select 2', ""),
-        ("create function f() returns int language plpgsql as $x$ begin; commit; end $x$; select 1", ""),
-        ("create function f() returns int begin atomic select 1; end", ""),
-        ("select case when a then 1 end; select 2", ""),
-        ("ending; committee", ""),
-        (" " * 100_000 + "/*" * 1000, ""),
-    ],
-)
-def test_transaction_control_statements_are_detected(text: str, found: str) -> None:
-    assert ending(text) == found
 
 
 @pytest.mark.slow

@@ -1,7 +1,6 @@
 """The commit protocol: the caller's result and each participant's final state, for every vote and failure point."""
 
 import itertools
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -463,17 +462,6 @@ def test_forced_commit_does_not_pass_for_that_of_the_attached_writes(late: bool)
     with pytest.raises(HeuristicOutcomeError, match="decided to commit, but its write set rolled back"):
         case.world.run(commit_prepared(case.gtid, voted_yes, case.log, "me", attached_writes=object()))
     assert case.log.kept[case.gtid.text].waits_for_operator
-
-
-def test_commit_by_hand_in_the_same_process_does_not_pass_for_its_own() -> None:
-    from quorate.transactions.sqlalchemy import manual_recovery
-
-    case = Case()
-    voted_yes = case.world.run(prepare(case.gtid, case.branches, case.log, "me"))
-    engine: Any = SimpleNamespace(participants={"a": case.a, "b": case.b}, log=case.log, space="unit", by="me")
-    case.world.run(manual_recovery._resolve(engine, case.gtid, Decision.COMMIT))
-    with pytest.raises(HeuristicOutcomeError, match="its write set rolled back"):
-        case.world.run(commit_prepared(case.gtid, voted_yes, case.log, "me", attached_writes=object()))
 
 
 class Replicated(OnePhaseMemory, ReplicatedParticipant):

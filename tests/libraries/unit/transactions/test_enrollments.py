@@ -2,7 +2,6 @@
 
 from copy import deepcopy
 from itertools import count
-from types import SimpleNamespace
 
 import pytest
 from tests.libraries.unit.transactions.memory import Memory, MemoryLog, Store, World
@@ -102,18 +101,6 @@ def test_branch_that_the_log_itself_lists_is_no_orphan_below_the_horizon(scene: 
     without_enrollment.horizon = gtid.deadline + 1
     assert scene.sweep(without_enrollment).orphaned == {}
     assert scene.state(gtid) == "rolled back"
-
-
-def test_commit_prepared_of_sqlalchemy_refuses_a_transaction_of_another_log(scene: Scene) -> None:
-    from quorate.transactions.sqlalchemy import manual_recovery
-
-    gtid = scene.prepared()
-    scene.participants["a"].store.end_manually(gtid, "rolled back")
-    engine = SimpleNamespace(participants=scene.participants, log=MemoryLog(), space="unit", by="script")
-    coordinator = SimpleNamespace(engine=engine, executor=scene.world)
-    with pytest.raises(UsageError, match="add --force"):
-        manual_recovery.resolve(coordinator, gtid, Decision.COMMIT)
-    assert scene.state(gtid) == "rolled back prepared"
 
 
 def test_force_does_not_commit_a_transaction_that_the_log_knows(scene: Scene) -> None:
