@@ -12,13 +12,13 @@ from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.intents.client import SimKv
 from lab.simulation.paxos.world import World
-from lab.simulation.transactions.executor import VirtualExecutor
 from quorate.clients.kv.errors import ConflictError, DeadlineExceededError, OutcomeUnknownError
 from quorate.clients.kv.records import modified_at, put
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError
 from quorate.transactions import gtid as gtids
 from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError
+from quorate.transactions.executors.virtual import VirtualExecutor
 from quorate.transactions.kv_log import KvLog
 from quorate.transactions.participants.kv import Kv, WriteSet
 from quorate.transactions.protocol.commit import EnlistedBranch, commit

@@ -8,7 +8,7 @@ from typing import Any, cast
 from lab.simulation.engine import trace as kinds
 from lab.simulation.engine.scheduler import RandomStream
 from lab.simulation.engine.trace_format import Exchange
-from lab.simulation.transactions.executor import PendingResult, VirtualExecutor
+from lab.simulation.transactions.executor import PendingResult, show_request
 from lab.simulation.transactions.kafka_cluster import NAME as KAFKA
 from lab.simulation.transactions.kafka_workload import KafkaWorkload
 from lab.simulation.transactions.options import LOG_FAULTS
@@ -23,6 +23,7 @@ from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.database_log.losses import MISSING, LossCheck
 from quorate.transactions.engine import database_of
 from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError
+from quorate.transactions.executors.virtual import VirtualExecutor
 from quorate.transactions.kv_log import KvLog, KvWrites
 from quorate.transactions.participants.mariadb import MariaDBParticipant
 from quorate.transactions.participants.mysql import MySQLParticipant
@@ -88,7 +89,7 @@ class CoordinatorProcess:
         self.skew = (self.stream.between(0, 2000) / 1000 - 1) * skew
         self.executor = VirtualExecutor(world.scheduler, lambda: world.seconds() + self.skew, self._at_point)
         if world.trace.events is not None:
-            self.executor.new_exchange = partial(Exchange, world, self.name)
+            self.executor.on_wait = partial(show_request, partial(Exchange, world, self.name))
         self.armed: list[Any] | None = None
         """The pending fault: [protocol points until it fires, "die", "sleep" or "silent", duration in nanoseconds]."""
         self.slept = 0
