@@ -666,8 +666,10 @@ class TransactionState:
     def prepare(self) -> Flow[None]:
         """Run the first phase, for a caller that drives the phases itself. ``commit`` or ``rollback`` must follow.
 
-        Raises AbortedError or HeuristicOutcomeError.
+        Raises AbortedError or HeuristicOutcomeError, or UsageError if a Session of SQLAlchemy is enlisted.
         """
+        if self.savepoints.sessions:
+            raise UsageError("a transaction with a SQLAlchemy Session cannot be prepared separately, expected commit()")
         with self._ending:
             self.check_active()
             self.state = COMMITTING

@@ -1,6 +1,6 @@
 """The adapter for asyncpg."""
 
-from typing import Any
+from typing import Any, cast
 
 import asyncpg
 
@@ -39,7 +39,10 @@ class AsyncpgSession:
 
     def reported(self, setting: str) -> str | None:
         """Return the value that the server has last reported for a setting, or None."""
-        return getattr(self.connection.get_settings(), setting, None)
+        try:
+            return cast(str, getattr(self.connection.get_settings(), setting))
+        except AttributeError:  # ``get_settings`` raises it too, once the connection is closed.
+            return None
 
     def state(self) -> str:
         if self._disconnected or self._in_flight or self.connection.is_closed():

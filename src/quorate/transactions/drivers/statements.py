@@ -19,7 +19,7 @@ _MYSQL_ROWS = re.compile(
     rb"(?:[\s(]|/\*[^!*]*\*/)*(?:select|insert|update|delete|replace|with|show|savepoint|release|rollback)\b",
     re.IGNORECASE,
 )
-_MYSQL_STATE = re.compile(rb":=|into\s+@|;\s*(?:set|use|create|prepare|call|handler)\b", re.IGNORECASE)
+_MYSQL_STATE = re.compile(rb":=|into(?:\s|/\*[^*]*\*/)*@|;\s*(?:set|use|create|prepare|call|handler)\b", re.IGNORECASE)
 
 
 def is_plain(text: str) -> bool:

@@ -100,7 +100,7 @@ _NOT_OURS = "quorate.ended"
 """A setting that does not exist. Reading it raises an error that nothing else raises."""
 _PERHAPS_COMMITTED = "ended on its own connection, perhaps committed"
 _ENDS = {"0": None, "1": "committed on its own connection", "2": _PERHAPS_COMMITTED}
-"""The outcomes, by the number of rows that the query of ``_undo`` returns.
+"""The outcomes, by the number of rows that the query of ``_how_ended`` returns.
 
 The outcome is encoded as a row count, because even asyncpg reports that count for the last of several statements.
 """
@@ -295,7 +295,9 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             yield from self._execute(session, f"begin{options}; {settings}", "begin")
             return
         before = self._first_query(branch, session)
-        begun.forbids_writes = self._setup.is_direct(session) and cast(Any, session).reported(_REPORTED) == "off"
+        # A driver that begins each transaction with READ WRITE would override the session's default.
+        follows_default = "read write" not in options and cast(Any, session).reported(_REPORTED) == "off"
+        begun.forbids_writes = self._setup.is_direct(session) and follows_default
         if begun.forbids_writes:
             before += f"; set {_REPORTED} = on"
             options += " read write"
@@ -531,6 +533,13 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         If the application has already committed the branch, or may have, return a description of that. Otherwise return
         None.
         """
+        if begun.session.state() == sessions.OPEN and begun.has_reported_end:
+            # The query fails if only a statement has failed, which asyncpg does not reveal.
+            with suppress(SqlError):
+                how = yield from self._how_ended(branch, begun, "")
+                # This is another transaction, perhaps of the next user of a pool. A rollback would go unnoticed there.
+                begun.session.disconnect()
+                return None if begun.read_only else how or _PERHAPS_COMMITTED
         is_idle = begun.session.state() == sessions.IDLE
         undo = "" if is_idle else "rollback; "
         if begun.read_only:
@@ -543,18 +552,22 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         held = ""
         if begun.stage is not Stage.ACTIVE:
             held = f" from pg_locks where {_holds(branch)} and pid = pg_backend_pid()"
-        result = yield from self._execute(
-            begun.session,
-            f"{undo}select pg_advisory_unlock_shared({lock_key(branch)}){held}; "
-            f"select from generate_series(1, case current_setting('{_MARK}', true) "
-            f"when '{gid(branch)} rolled back' then 0 when '{gid(branch)} committed' then 1 else 2 end)",
-            "rollback",
-        )
-        how = _ENDS[result.tag.rpartition(" ")[2]]
+        undo += f"select pg_advisory_unlock_shared({lock_key(branch)}){held}; "
+        how = yield from self._how_ended(branch, begun, undo)
         if how is None and is_idle and begun.ended and not begun.forbids_writes:
             # The branch was rolled back, but later statements may have committed by themselves.
             return _PERHAPS_COMMITTED
         return how
+
+    def _how_ended(self, branch: Branch, begun: PostgresBranch, before: str) -> Flow[str | None]:
+        """Run the statements ``before``, and return the value of ``_ENDS`` that the branch's setting shows."""
+        result = yield from self._execute(
+            begun.session,
+            f"{before}select from generate_series(1, case current_setting('{_MARK}', true) "
+            f"when '{gid(branch)} rolled back' then 0 when '{gid(branch)} committed' then 1 else 2 end)",
+            "rollback",
+        )
+        return _ENDS[result.tag.rpartition(" ")[2]]
 
     def _finish(self, branch: Branch, statement: str) -> Flow[None]:
         """End a prepared branch on its own session if that is still usable, and otherwise on a pooled one."""

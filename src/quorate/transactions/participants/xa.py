@@ -207,7 +207,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             ),
             *([f"SET TRANSACTION {modes}"] if str(modes) else []),
             f"XA START {xid(branch)}",
-            f"SET @quorate_wait = @@innodb_lock_wait_timeout, SESSION innodb_lock_wait_timeout = {wait}",
+            f"SET @quorate_wait = @@innodb_lock_wait_timeout, SESSION innodb_lock_wait_timeout = {wait}, "
+            f"@quorate_table_wait = @@lock_wait_timeout, SESSION lock_wait_timeout = {wait}",
         )
         try:
             yield from self._execute(session, statement, "begin")
@@ -250,12 +251,13 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     def _after(self, branch: Branch) -> Sequence[str]:
         """Return the statements that restore the session after the branch.
 
-        A pooled session needs only its locks released, because its next branch sets the timeout again.
+        A pooled session keeps its timeouts, because its next branch sets them again.
         """
         if getattr(self._begun[branch.gtid.text].session, "is_own", False):
-            return ("DO RELEASE_ALL_LOCKS()",)
+            return ("DO RELEASE_ALL_LOCKS(), LAST_INSERT_ID(0)",)
         return (
-            "SET SESSION innodb_lock_wait_timeout = COALESCE(@quorate_wait, @@innodb_lock_wait_timeout)",
+            "SET SESSION innodb_lock_wait_timeout = COALESCE(@quorate_wait, @@innodb_lock_wait_timeout), "
+            "SESSION lock_wait_timeout = COALESCE(@quorate_table_wait, @@lock_wait_timeout)",
             f"DO RELEASE_LOCK({lock_name(branch)})",
         )
 

@@ -67,6 +67,7 @@ class EnlistedBranch:
         guards: True if it wrote nothing, but its locks may guard what the other branches wrote.
         reads: True if it was declared read-only. It is rolled back after the other branches have ended.
         ended_before: True if it had already ended when the decision reached it.
+        stray_end: The error of an earlier rollback, if the branch had been ended on its own connection.
     """
 
     def __init__(self, branch: Branch, participant: Participant) -> None:
@@ -74,6 +75,7 @@ class EnlistedBranch:
         self.guards = False
         self.reads = False
         self.ended_before = False
+        self.stray_end: BranchEndedError | None = None
         self.branch = branch
         self.participant = participant
 
@@ -565,6 +567,8 @@ def finish(decision: Decision, part: EnlistedBranch, until: float) -> Flow[Outco
 
 def finish_once(decision: Decision, part: EnlistedBranch) -> Flow[Outcome]:
     """Apply the decision to one branch, and return its outcome. Raise an error if that is unknown."""
+    if part.stray_end is not None:
+        raise part.stray_end
     committing = decision is Decision.COMMIT
     verb, end = ("commit", part.participant.commit) if committing else ("rollback", part.participant.rollback)
     try:

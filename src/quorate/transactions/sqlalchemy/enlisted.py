@@ -168,7 +168,7 @@ class EnlistedResources:
     def commit(self) -> None:
         """Flush and commit. Raises the errors of ``Transaction.commit``, and SQLAlchemy's for a failed flush."""
         scope = self._scope
-        scope.transaction._txn.check_active()
+        scope.transaction._txn.check_open()
         try:
             scope.check()
             scope.ending = True

@@ -19,15 +19,17 @@ from quorate.sql.sqlalchemy import ENLISTED
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Session
 from quorate.transactions.engine import COMMITTING, OPEN, PREPARED
-from quorate.transactions.errors import AbortedError, ConfigurationError, ParticipantError
+from quorate.transactions.errors import AbortedError, BranchEndedError, ConfigurationError, ParticipantError
 from quorate.transactions.framework_api import TransactionApi
 from quorate.transactions.protocol.commit import EnlistedBranch, abort
-from quorate.transactions.protocol.flow import Flow, Value
+from quorate.transactions.protocol.flow import Failed, Flow, Value
 
 KEY = ENLISTED
 """The key of an enlistment in a pool entry's ``info``, and of a scope in a Session's ``info``."""
 
 _by_connection: "weakref.WeakKeyDictionary[Connection, Enlistment]" = weakref.WeakKeyDictionary()
+_barred: "weakref.WeakKeyDictionary[Connection, Scope]" = weakref.WeakKeyDictionary()
+"""The connections that have left their scope, or failed to join it. Their statements would run outside it."""
 
 
 class Scope:
@@ -81,7 +83,16 @@ class Scope:
             Enlistment(self, connection, resource)
         except BaseException as error:
             self.doom(f"a connection could not take part: {error}")
+            if known is None:
+                self.bar(connection)
             raise
+
+    def bar(self, connection: Connection) -> None:
+        """Make the connection's statements raise AbortedError until the transaction has ended."""
+        if self.state in OPEN:
+            _barred[connection] = self
+            if not event.contains(connection, "before_cursor_execute", _check_barred):
+                event.listen(connection, "before_cursor_execute", _check_barred)
 
     def commit(self, enlisted: EnlistedBranch) -> None:
         """Handle SQLAlchemy's commit of one connection. The errors are those of ``Transaction.commit``."""
@@ -104,8 +115,11 @@ class Scope:
             return
         txn = self.transaction._txn
         self.doom(f"the connection of {enlisted.name} was ended separately")
-        txn.branches.remove(enlisted)
-        self.run(abort([enlisted]))
+        (result,) = self.run(abort([enlisted]))
+        if isinstance(result, Failed) and isinstance(result.error, BranchEndedError):
+            enlisted.stray_end = result.error
+        else:
+            txn.branches.remove(enlisted)
         _let_go(enlisted)
         self.run(txn.restore_sessions())
 
@@ -158,6 +172,7 @@ class Enlistment:
     def leave(self, connection: Connection) -> None:
         """Leave the scope. A connection that is broken, or still busy with the transaction, is invalidated."""
         del _by_connection[connection]
+        self.scope.bar(connection)
         if connection.invalidated:
             return
         connection.info.pop(KEY, None)
@@ -214,6 +229,11 @@ def _rollback(connection: Connection) -> None:
             enlistment.scope.roll_back(enlistment.enlisted)
         finally:
             enlistment.leave(connection)
+
+
+def _check_barred(connection: Connection, *_: Any) -> None:
+    if (scope := _barred.get(connection)) is not None and scope.state in OPEN:
+        scope.check()
 
 
 def _executed(connection: Connection, cursor: Any, statement: str, *_: Any) -> None:

@@ -687,3 +687,49 @@ def test_cancelled_commit_stays_atomic(bank: Bank, decisions: MemoryLog, drivers
 
     found = asyncio.run(main())
     bank.check(moved=7 if found == "committed" else 0)
+
+
+@pytest.mark.parametrize("database", ["orders", "stock"])
+def test_a_connection_runs_nothing_after_its_rollback_until_the_block_ends(shop: Shop, database: str) -> None:
+    with getattr(shop, database).execution_options(isolation_level="AUTOCOMMIT").connect() as connection:
+
+        def work(tx: Transaction) -> None:
+            tx.enlist(connection).rollback()
+            connection.execute(text(OUT))
+
+        shop.fails(AbortedError, "ended separately", work)
+        assert connection.scalar(text("select 1")) == 1
+    shop.bank.check(moved=0)
+
+
+def test_a_session_runs_nothing_after_its_rollback(shop: Shop) -> None:
+    def work(tx: Transaction) -> None:
+        session = tx.enlist(sessionmaker(shop.orders))
+        session.execute(text("select 1"))
+        session.rollback()
+        for _ in range(2):
+            with suppress(AbortedError):
+                session.execute(text(OUT))
+        session.commit()
+
+    shop.fails(AbortedError, "ended separately", work)
+    shop.bank.check(moved=0)
+
+
+def test_a_rollback_does_not_hide_a_stray_commit(shop: Shop) -> None:
+    def work(tx: Transaction) -> None:
+        session = tx.enlist(sessionmaker(shop.orders.execution_options(isolation_level="REPEATABLE READ")))
+        session.execute(text("commit"))
+        session.rollback()
+
+    shop.fails(transactions.HeuristicOutcomeError, "orders committed on its own connection", work)
+
+
+def test_only_connections_can_be_prepared_separately(shop: Shop) -> None:
+    with shop.coordinator.transaction() as tx:
+        tx.enlist(shop.orders).execute(text(OUT))
+        tx.enlist(shop.stock).execute(text(IN))
+        tx.prepare()
+    with shop.session() as session:
+        shop.fails(UsageError, "cannot be prepared separately", lambda tx: (tx.enlist(session), tx.prepare()))
+    shop.bank.check(moved=7)

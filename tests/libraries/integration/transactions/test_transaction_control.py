@@ -252,3 +252,51 @@ def test_pymysql_connection_is_restored_after_rollback(bank: Bank, decisions: Me
         connection.begin()
         connection.commit()
         connection.close()
+
+
+def test_a_driver_that_begins_read_write_can_commit_after_a_rollback(bank: Bank, decisions: MemoryLog) -> None:
+    with (
+        Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
+        contextlib.closing(bank.pg()) as own,
+    ):
+        own.autocommit, own.read_only = False, False
+        tx = coordinator.transaction()
+        tx.enlist(own).rollback()
+        own.execute("update accounts set balance = balance")
+        own.commit()
+        own.execute("select 1")
+        with pytest.raises(HeuristicOutcomeError, match="perhaps committed"):
+            tx.commit()
+
+
+@pytest.mark.slow
+def test_the_next_user_of_a_pool_is_not_rolled_back_silently(bank: Bank, decisions: MemoryLog) -> None:
+    async def main() -> None:
+        url = bank.postgres.url.replace("postgresql+psycopg", "postgresql")
+        async with (
+            asyncpg.create_pool(url, min_size=1, max_size=1) as pool,
+            AsyncCoordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as ours,
+        ):
+            tx = ours.transaction()
+            async with pool.acquire() as first:
+                await tx.enlist(first)
+            async with pool.acquire() as second:
+                await second.execute(f"begin; {PG_OUT}")
+                with pytest.raises(HeuristicOutcomeError):
+                    await tx.commit()
+                with pytest.raises(asyncpg.InterfaceError):
+                    await second.execute("commit")
+
+    asyncio.run(main())
+    bank.check(moved=0)
+
+
+@pytest.mark.slow
+def test_the_timeout_ends_a_wait_for_a_table_of_mysql(bank: Bank, decisions: MemoryLog) -> None:
+    with (
+        Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
+        coordinator.transaction() as tx,
+        tx.enlist("stock").cursor() as cursor,
+    ):
+        cursor.execute("select @@lock_wait_timeout")
+        assert cursor.fetchone()[0] <= TRANSACTION_TIMEOUT
