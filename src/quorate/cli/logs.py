@@ -19,7 +19,7 @@ def add_argument(parser: argparse.ArgumentParser) -> None:
         "--log-level",
         choices=LEVELS,
         default="info",
-        help="the minimum level to log; debug adds the messages of Paxos and Zab (default: info)",
+        help="the minimum level to log; debug adds the replication messages (default: info)",
     )
 
 

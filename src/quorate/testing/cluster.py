@@ -88,8 +88,8 @@ class Cluster:
             mysql: One real MySQL server, or MariaDB if MySQL is not installed.
             mariadb: One real MariaDB server, in place of ``mysql``. The property ``mysql`` returns it.
             data_dir: A directory that is kept after ``close``. By default, a temporary one is used.
-            log_level: The minimum level in the members' logs. With "debug", the logs include the messages of Paxos and
-                Zab.
+            log_level: The minimum level in the members' logs. With "debug", the logs include the messages of Paxos, Zab
+                and Kafka's replication.
             fsync: Whether the members sync their files even in a temporary directory. With ``data_dir`` they always do.
 
         Raises:

@@ -730,6 +730,8 @@ def test_only_connections_can_be_prepared_separately(shop: Shop) -> None:
         tx.enlist(shop.orders).execute(text(OUT))
         tx.enlist(shop.stock).execute(text(IN))
         tx.prepare()
-    with shop.session() as session:
-        shop.fails(UsageError, "cannot be prepared separately", lambda tx: (tx.enlist(session), tx.prepare()))
+    with shop.session() as session, shop.coordinator.transaction() as tx:
+        tx.enlist(session)
+        with pytest.raises(UsageError, match="cannot be prepared separately"):
+            tx.prepare()
     shop.bank.check(moved=7)

@@ -19,6 +19,7 @@ from quorate.common.disk import Disk, Sync
 from quorate.common.disk import Write as FileWrite
 from quorate.common.environment import Environment
 from quorate.errors import CorruptionError, RemoteProtocolError, UsageError
+from quorate.servers.consensus import trace
 from quorate.servers.consensus.contract import NEVER
 from quorate.servers.consensus.driver import Driver
 from quorate.servers.consensus.paxos import admission, members, readiness, snapshots, validation, wire
@@ -27,8 +28,8 @@ from quorate.servers.consensus.paxos.handshake import Keys, no_key
 from quorate.servers.consensus.paxos.journal import GroupLog, Journal
 from quorate.servers.consensus.paxos.links import Links
 from quorate.servers.consensus.paxos.members import DIRECTORY, PEER, Members, PaxosMember
-from quorate.servers.consensus.paxos.message_format import describe
-from quorate.servers.consensus.paxos.messages import Heartbeat, HeartbeatReply, Install, StoreDecided, Write
+from quorate.servers.consensus.paxos.message_format import describe, trace_event
+from quorate.servers.consensus.paxos.messages import Heartbeat, HeartbeatReply, Install, Message, StoreDecided, Write
 from quorate.servers.consensus.paxos.peer import PaxosOutput, PaxosPeer
 from quorate.servers.consensus.paxos.reconfiguration import ChangeCallback
 from quorate.servers.consensus.paxos.reconfiguration_requests import ADD, LEAD, REMOVE, ChangeRequest, ChangeRouter
@@ -423,7 +424,7 @@ class Host(Driver):
             frame: list[bytes] = []
             for message in messages:
                 if debug and not isinstance(message, Heartbeat | HeartbeatReply):
-                    log.debug("to member %d: %s", sid, describe(message))
+                    self._log_sent(sid, message)
                 # A message for several members is packed only once.
                 pieces = packed.get(id(message))
                 if pieces is None:
@@ -434,6 +435,12 @@ class Host(Driver):
                     frame = []
             if frame:
                 self.links.send(sid, wire.frame(frame))
+
+    def _log_sent(self, sid: int, message: Message) -> None:
+        acceptor = self.group.peer.acceptor
+        state = {"promised": acceptor.promised, "last": acceptor.log.last, "decided": acceptor.log.decided}
+        log.debug("to member %d: %s", sid, describe(message))
+        trace.emit(trace_event(self.settings.sid, sid, message, state))
 
     def send_item(self, sid: int, kind: int, body: list[bytes]) -> None:
         self.links.send(sid, wire.frame(wire.pack_item(kind, body)))

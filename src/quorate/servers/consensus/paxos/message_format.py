@@ -1,6 +1,7 @@
-"""Describes Paxos messages in one line each, for debug logs and simulation traces. Payloads are never shown."""
+"""Describes Paxos messages in one line each, or as events, for debug logs and traces. Payloads are never shown."""
 
 from quorate.servers.consensus.paxos.messages import Accept, AcceptSync, Message, Promise, proposer_of, round_of
+from quorate.servers.consensus.trace import TraceEvent
 
 _BALLOTS = ("ballot", "accepted", "promised", "released")
 
@@ -27,3 +28,9 @@ def describe(message: Message) -> str:
             ballot = f"{name} {format_ballot(value)}"
             parts.insert(0 if name == "ballot" else len(parts), ballot)
     return f"{type(message).__name__} {', '.join(parts)}"
+
+
+def trace_event(sender: int, receiver: int, message: Message, state: dict[str, int]) -> TraceEvent:
+    """Return a message's numbers. The field ``entries`` is the number of its entries."""
+    fields = {name: len(value) if name == "entries" else value for name, value in vars(message).items()}
+    return TraceEvent("paxos", type(message).__name__, sender, receiver, fields, state)

@@ -1,7 +1,8 @@
-"""Describes Zab messages in one line each, for debug logs and simulation traces. Payloads are never shown."""
+"""Describes Zab messages in one line each, or as events, for debug logs and traces. Payloads are never shown."""
 
 from typing import Final, assert_never
 
+from quorate.servers.consensus.trace import TraceEvent
 from quorate.servers.consensus.zab.messages import (
     REQUEST,
     REVALIDATE,
@@ -58,6 +59,26 @@ def describe(message: Notification | Packet) -> str:
         case UpToDate():
             return "UPTODATE"
     assert_never(message)
+
+
+def trace_event(sender: int, receiver: int, message: Notification | Packet, state: dict[str, int]) -> TraceEvent:
+    """Return a message's main numbers. The field ``zxid`` is the last one that it names."""
+    match message:
+        case Notification(vote=vote):
+            fields = {"state": message.state, "leader": vote.leader, "zxid": vote.zxid, "epoch": vote.epoch}
+        case Proposals(entries=entries):
+            fields = {"zxid": entries[-1].zxid}
+        case Acks() | Commits():
+            fields = {"zxid": message.last}
+        case LeaderInfo():
+            fields = {"epoch": message.epoch}
+        case AckEpoch():
+            fields = {"zxid": message.last_zxid}
+        case Diff() | Trunc() | Snap() | NewLeader():
+            fields = {"zxid": message.zxid}
+        case _:
+            fields = {}
+    return TraceEvent("zab", type(message).__name__, sender, receiver, fields, state)
 
 
 def format_zxid(zxid: int) -> str:

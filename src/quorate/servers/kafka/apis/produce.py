@@ -9,6 +9,7 @@ from struct import Struct
 from typing import Final
 
 from quorate.common.time_units import MILLISECOND
+from quorate.servers.consensus import trace
 from quorate.servers.kafka.apis.busy_thresholds import BusyThresholds
 from quorate.servers.kafka.apis.metadata import INTERNAL, add_current_leaders
 from quorate.servers.kafka.apis.produce_batching import SMALL, AppendBatcher
@@ -49,6 +50,9 @@ _ATTRIBUTES_AT: Final = 22
 _PRODUCER: Final = Struct(">qhi")
 """A batch's producer id, producer epoch and first sequence number."""
 _PRODUCER_AT: Final = 43
+_COUNT: Final = Struct(">i")
+"""The number of a batch's records."""
+_COUNT_AT: Final = 57
 
 
 class ProduceApi:
@@ -216,6 +220,9 @@ class _DelayedProduce:
     def append(self, produced: ProducePartition, replica: PartitionReplica, batch: ClientBatch) -> None:
         body = self.body
         stored = partial(_DelayedProduce.stored, self, produced, replica)
+        if trace.is_on():
+            (count,) = _COUNT.unpack_from(produced.records or b"", _COUNT_AT)
+            replica.trace("Produce", trace.CLIENT, replica.partition.broker, acks=body.acks, records=count)
         replica.current().append(batch, body.acks, body.timeout_ms * MILLISECOND, stored)
 
     def stored(
@@ -240,6 +247,9 @@ class _DelayedProduce:
             produced.base_offset = appended.first_offset
             produced.log_append_time = appended.log_append_time
             produced.log_start_offset = appended.log_start_offset
+        if trace.is_on() and replica is not None:
+            end = -1 if appended is None else appended.last_offset + 1
+            replica.trace("ProduceResponse", replica.partition.broker, trace.CLIENT, error=produced.error_code, end=end)
         self._missing -= 1
         if not self._missing:
             try:

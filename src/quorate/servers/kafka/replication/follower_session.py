@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.common.environment import Timer
 from quorate.common.time_units import MILLISECOND
+from quorate.servers.consensus import trace
 from quorate.servers.kafka.config.definitions import RACK_AWARE_SELECTOR
 from quorate.servers.kafka.log.damage import DamageError
 from quorate.servers.kafka.log.reader import SCARCE_FILES_MAX, FileSlice
@@ -334,6 +335,8 @@ class FollowerSession:
                 diverging = replica.partition.on_fetch(
                     self._env.now(), fetch.replica_id, fetch.broker_epoch, offset, last_epoch, leader_epoch, log_start
                 )
+                if trace.is_on():
+                    replica.trace("Fetch", fetch.replica_id, replica.partition.broker, offset=offset)
             finally:
                 replica.drain()
         except KafkaError as error:

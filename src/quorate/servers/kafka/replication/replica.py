@@ -12,6 +12,7 @@ from typing import NamedTuple, Protocol
 
 from quorate.common.environment import Environment
 from quorate.common.time_units import MILLISECOND
+from quorate.servers.consensus.trace import TraceEvent, emit
 from quorate.servers.kafka.log.partition import LogAppendInfo, PartitionLog
 from quorate.servers.kafka.log.validation import ClientBatch
 from quorate.servers.kafka.metadata.image import MetadataImage
@@ -166,6 +167,11 @@ class PartitionReplica:
         while replica.successor is not None:
             replica = replica.successor
         return replica
+
+    def trace(self, name: str, sender: int, receiver: int, **fields: int) -> None:
+        """Log a message of this partition, which this broker has just received or is about to send."""
+        state = {"end": self.log.end_offset, "high_watermark": self.partition.high_watermark}
+        emit(TraceEvent(self.log.folder, name, sender, receiver, fields, state))
 
     # ---- as the leader
 

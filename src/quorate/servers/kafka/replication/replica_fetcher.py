@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.common.environment import Environment, Timer
 from quorate.common.time_units import MILLISECOND
+from quorate.servers.consensus import trace
 from quorate.servers.kafka.client.network_client import NodeConnection
 from quorate.servers.kafka.protocol import ErrorCode, KafkaError
 from quorate.servers.kafka.protocol.bounds import check_offset
@@ -339,6 +340,8 @@ class ReplicaFetcher:
             self._delay(key, fetch_state)
             return
         fetch_state.backoff = 0
+        if records and trace.is_on():
+            replica.trace("FetchResponse", self.leader, replica.partition.broker, offset=position.offset)
         if position.offset != own.end_offset or start != own.start_offset or diverging is not None or error_code:
             self._changed[key] = None
 

@@ -18,6 +18,7 @@ from quorate.common.environment import Environment
 from quorate.common.names import Resolve, no_dns
 from quorate.common.time_units import MILLISECOND
 from quorate.errors import RemoteProtocolError, StorageError, UsageError
+from quorate.servers.consensus import trace
 from quorate.servers.consensus.batching import Batching
 from quorate.servers.consensus.contract import NEVER
 from quorate.servers.consensus.driver import Driver
@@ -28,7 +29,7 @@ from quorate.servers.consensus.zab.election_links import ElectionLinks
 from quorate.servers.consensus.zab.leader import Leader
 from quorate.servers.consensus.zab.learner import LearnerPhase
 from quorate.servers.consensus.zab.listeners import Listeners
-from quorate.servers.consensus.zab.message_format import STATES, describe
+from quorate.servers.consensus.zab.message_format import STATES, describe, trace_event
 from quorate.servers.consensus.zab.messages import (
     Activate,
     Diff,
@@ -449,9 +450,11 @@ class ZooKeeperMember(Driver):
             sid = peer.learner.leader
         elif peer.leader is not None and channel in peer.leader.learners:
             sid = peer.leader.learners[channel].sid
-        for message in messages:
+        state = {"epoch": peer.epoch, "committed": peer.replica.history.committed}
+        for message in cast(list[Notification | Packet], messages):
             if not isinstance(message, Ping):
-                log.debug("to member %s: %s", sid if sid >= 0 else "?", describe(cast(Notification | Packet, message)))
+                log.debug("to member %s: %s", sid if sid >= 0 else "?", describe(message))
+                trace.emit(trace_event(self.config.my_id, sid, message, state))
 
     def _fill_pings(self, messages: list[Message]) -> None:
         for message in messages:
