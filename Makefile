@@ -70,8 +70,8 @@ up: bytecode
 	@PATH="$$PATH:$$PWD/.deps/databases/postgresql/bin" exec $(BIN)/quorate up --faults $(ARGS)
 
 demo: bytecode $(VENV)/demo.stamp
-	@$(if $(filter paxos zab kafka sentinel registry,$(ARGS)),,scripts/deps/install demo)
-	@PATH="$$PATH:$$PWD/.deps/databases/postgresql/bin:$$PWD/.deps/databases/mariadb/bin" exec $(BIN)/quorate demo $(ARGS)
+	@$(if $(filter 2pc paxos zab kafka sentinel registry,$(ARGS)),,scripts/deps/install demo)
+	@PATH="$$PATH:$$PWD/.deps/databases/postgresql/bin" exec $(BIN)/quorate demo $(ARGS)
 
 shop: export PATH := $(CURDIR)/$(BIN):$(PATH):$(CURDIR)/.deps/databases/postgresql/bin
 shop: bytecode $(VENV)/demo.stamp

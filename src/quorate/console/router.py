@@ -37,6 +37,7 @@ _SECURITY: Final = (
 )
 _PRIVATE: Final = (*_SECURITY, ("Cache-Control", "no-store"))
 _DEMO_API: Final = "learn/run"
+_PLAYGROUND_API: Final = "learn/replay"
 _FAULTS_API: Final = ("faults/rules", "faults/wait", "faults/requests")
 _FAULT_METHODS: Final = {"faults": ("POST",), "faults/rules": ("POST", "DELETE")}
 _TOKEN_REQUIRED: Final = translatable("this console requires a token: open the URL that was printed when it started")
@@ -72,7 +73,10 @@ def _editor(folder: str) -> tuple[str, ...]:
 
 _SECTIONS: Final = (
     Section("", "Overview", "", "overview", ("env",), {"": "overview.overview"}),
-    Section("", "Learn", "learn", "learn", ("lessons",), {"learn": "learn.lessons", "learn/demo": "learn.lesson"}),
+    Section(
+        "", "Learn", "learn", "learn", ("lessons",),
+        {"learn": "learn.lessons", "learn/demo": "learn.lesson", "learn/playground": "learn.playground"},
+    ),
     Section("", "Faults", "faults", "faults", ("faults",), {"faults": "faults.faults"}),
     Section(
         "Kafka", "Topics", "kafka/topics", "topics", ("kafka",),
@@ -164,10 +168,11 @@ class Console:
             response = await api(self.sources, request, query)
             response.headers = _PRIVATE
             return response
-        if query.path == _DEMO_API and self.sources.lessons:
+        if query.path in (_DEMO_API, _PLAYGROUND_API) and self.sources.lessons:
             from quorate.console.views import learn
 
-            response = learn.api(self.sources, request, query)
+            is_demo = query.path == _DEMO_API
+            response = learn.api(self.sources, request, query) if is_demo else await learn.replay(self.sources, query)
             response.headers = _PRIVATE
             return response
         section = next((one for one in self._navigation if query.path in (*one.views, *one.forms)), None)

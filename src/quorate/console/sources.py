@@ -44,6 +44,14 @@ class Job(Protocol):
     async def close(self) -> None: ...
 
 
+class Playgrounds(Protocol):
+    """The functions of ``demos.playground.session``."""
+
+    def describe_all(self) -> Mapping[str, Mapping[str, Any]]: ...
+
+    def replay(self, name: str, moves: str) -> Mapping[str, object]: ...
+
+
 @dataclass
 class Sources:
     """The client of each service, or None if the console does not show it.
@@ -60,6 +68,7 @@ class Sources:
         jobs: The latest run of each demo, and the latest ``writer.Writer`` of each service. A writer's key is the name
             of the attribute that holds the service's client.
         lessons: Returns the description of each demo, by its name.
+        playgrounds: Loads the playgrounds, which import the protocol cores.
     """
 
     env: Environment
@@ -81,6 +90,7 @@ class Sources:
     connect: "Callable[[], Sources] | None" = None
     jobs: dict[str, Job] = field(default_factory=dict)
     lessons: Callable[[], Mapping[str, Mapping[str, Any]]] | None = None
+    playgrounds: Callable[[], Playgrounds] | None = None
 
     async def close(self) -> None:
         """End the jobs, and close all connections."""

@@ -4,7 +4,8 @@ A demo shows what goes wrong without the mechanism, the mechanism at work, and a
 ``quorate.testing``, uses ordinary clients, and checks every claim that it prints.
 
 Each module has a function ``run(demo)``. The module ``narration`` reports a demo's progress as ``events``. The modules
-``terminal`` and ``page`` display those events. ``zh.toml`` has the Chinese texts.
+``terminal`` and ``page`` display those events. ``zh.toml`` has the Chinese texts, also those of the
+``playground``.
 """
 
 from typing import Final, NamedTuple

@@ -8,7 +8,7 @@ import functools
 import json
 import tomllib
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from importlib import resources
 from typing import Final, Literal, NamedTuple
 
@@ -66,9 +66,14 @@ class Clear:
 Event = Step | NodeState | Clear
 
 
+def as_json(event: Event) -> dict[str, object]:
+    """Return an event's fields, with the name of its class in "type"."""
+    return {"type": type(event).__name__, **vars(event)}
+
+
 def encode(event: Event) -> str:
-    """Return an event as one line of JSON, with the name of its class in "type"."""
-    return json.dumps({"type": type(event).__name__, **asdict(event)}) + "\n"
+    """Return an event as one line of JSON."""
+    return json.dumps(as_json(event)) + "\n"
 
 
 def decode(line: str | bytes) -> Event:

@@ -3,42 +3,59 @@
 The high watermark is the offset below which all in-sync replicas have the records. Consumers read no further.
 """
 
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from kafka import KafkaProducer
+from kafka.errors import NotEnoughReplicasError
 
-from quorate.common.time_units import SECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.demos.kafka_state import KafkaState
 from quorate.demos.narration import TIMEOUT, Demo
-from quorate.testing import Cluster, KafkaService
+from quorate.demos.server_trace import ServerTrace, Traced, named
+from quorate.testing import Cluster, KafkaService, Member
 
 BATCH = 100
+LINGER = 300 * MILLISECOND
+"""The producer waits this long for more records, so that a batch is one request."""
 
 
 class Topic:
     """A topic with one partition, and its producer."""
 
-    def __init__(self, demo: Demo, kafka: KafkaService, name: str, acks: int | str) -> None:
-        self.demo, self.kafka, self.name, self.acks = demo, kafka, name, acks
-        settings = {"acks": acks, "enable_idempotence": acks == "all", "linger_ms": 50}
-        self.producer = KafkaProducer(**kafka.kafka_python_config(), **settings)
+    def __init__(self, demo: Demo, kafka: KafkaService, name: str, **settings: object) -> None:
+        self.demo, self.kafka, self.name = demo, kafka, name
+        self.producer = KafkaProducer(**kafka.kafka_python_config(), linger_ms=LINGER // MILLISECOND, **settings)
         self.futures: list[Any] = []
-        kafka.create_topic(name, partitions=1, config={"min.insync.replicas": 2})
+        self.trace = ServerTrace(demo, kafka, f"{name}-0", client="producer")
         self.state = KafkaState(demo, kafka, name)
-        self.state.show_leader(kafka.leader_of(name))
-        demo.node("producer", facts={"acks": acks})
+        self.state.show_partition()
+        demo.node("producer", facts={"topic": name, "acks": settings["acks"], "acknowledged": 0})
 
     def send(self) -> None:
-        """Send a batch of numbered records, and return when they begin to reach the leader."""
-        before = len(self.futures)
         for _ in range(BATCH):
             self.futures.append(self.producer.send(self.name, b"%d" % len(self.futures)))
-        self.demo.wait_for(lambda: max(self.kafka.log_end_offsets(self.name).values()) > before, "the leader")
 
     def flush(self) -> None:
         """Wait until all records are acknowledged."""
         for future in self.futures:
             future.get(TIMEOUT / SECOND)
+
+    @property
+    def acknowledged(self) -> int:
+        return sum(future.succeeded() for future in self.futures)
+
+    def show(self, events: Sequence[Traced]) -> None:
+        is_refused = any(each.event.fields.get("error") for each in events)
+        for each in events:
+            self.state.show_message(each, is_refused)
+            if each.event.name == "ProduceResponse" and not each.event.fields["error"]:
+                self.demo.node("producer", facts={"acknowledged": each.event.fields["end"]})
+
+    def show_until(self, name: str) -> None:
+        """Show the producer's messages until one of the type ``name``."""
+        self.show(named(self.trace.take(lambda events: named(events, name)), "Produce", "ProduceResponse"))
 
     def await_replicas(self) -> None:
         def in_sync() -> bool:
@@ -47,104 +64,125 @@ class Topic:
 
         self.demo.wait_for(in_sync, "the replicas")
 
-    def show(self) -> tuple[int, list[int]]:
-        """Print the partition's state. Return the number of acknowledged records, and each replica's log end offset."""
-        acknowledged = sum(future.succeeded() for future in self.futures)
-        partition, ends = self.kafka.partition(self.name), self.kafka.log_end_offsets(self.name)
-        self.state.show_logs(self.kafka.leader_of(self.name))
-        self.demo.event(
-            self.name,
-            "log ends {ends}  ISR {isr:5}  high watermark {watermark}  acknowledged {acknowledged}",
-            ends=" ".join(f"{ends.get(number, '-'):>3}" for number in (1, 2, 3)),
-            isr=",".join(map(str, sorted(partition.isr))),
-            watermark=partition.end_offset,
-            acknowledged=acknowledged,
-        )
-        self.state.show_isr(partition.isr, partition.end_offset or 0)
-        self.demo.node("producer", facts={"sent": len(self.futures), "acknowledged": acknowledged})
-        return acknowledged, list(ends.values())
+    def cut_off_leader(self) -> Member:
+        leader = self.kafka.leader_of(self.name)
+        self.demo.fault(leader, "the leader is cut off from its followers")
+        self.kafka.cut(leader)
+        self.demo.node(leader, status="cut off")
+        self.trace.take()
+        return leader
+
+    def replace(self, leader: Member) -> None:
+        self.demo.fault(leader, "the leader is killed with SIGKILL")
+        leader.kill()
+        self.demo.node(leader, status="down", leads=False, facts={"in the ISR": "no"})
+        new = self.kafka.leader_of(self.name)
+        self.demo.event(new, "is the new leader, elected from the ISR")
+        self.demo.node(new, role="leader", leads=True)
 
     def close(self) -> dict[str, int]:
         """Close the producer, and count the records."""
         self.producer.close()
         values = [record.value for record in self.kafka.records(self.name)]
-        acknowledged = sum(future.succeeded() for future in self.futures)
-        return {"count": acknowledged, "present": len(set(values)), "duplicates": len(values) - len(set(values))}
-
-
-def lose_the_leader(demo: Demo, kafka: KafkaService, topic: Topic) -> None:
-    """Send a batch to a leader that its followers cannot reach, and then kill that leader."""
-    leader = kafka.leader_of(topic.name)
-    demo.fault(leader, "the leader is cut off from its followers")
-    kafka.cut(leader)
-    demo.node(leader, status="cut off")
-    topic.send()
-    if topic.acks == 1:
-        topic.flush()
-    acknowledged, ends = topic.show()
-    if topic.acks == "all":
-        demo.state(acknowledged < max(ends), "The leader has new records, but does not acknowledge them yet")
-    demo.fault(leader, "the leader is killed with SIGKILL")
-    leader.kill()
-    demo.node(leader, status="down", leads=False)
-    demo.event(kafka.leader_of(topic.name), "is the new leader, elected from the ISR")
-    topic.state.show_leader(kafka.leader_of(topic.name))
-    topic.flush()  # The producer sends its unacknowledged records to the new leader.
-    topic.show()
-    kafka.heal()
-    leader.start()
-    topic.await_replicas()
-    demo.event(leader, "has restarted, and must make its log equal to the new leader's")
-    demo.node(leader, status="up")
-    topic.show()
+        return {"count": self.acknowledged, "present": len(set(values)), "duplicates": len(values) - len(set(values))}
 
 
 def run(demo: Demo) -> None:
-    with Cluster(kafka=3) as cluster:
+    with Cluster(kafka=3, log_level="debug") as cluster:
         kafka = cluster.kafka
+        for name, least in {"clicks": 2, "orders": 2, "payments": 3}.items():
+            kafka.create_topic(name, partitions=1, config={"min.insync.replicas": least})
 
         demo.part("Without it: acks=1 does not wait for the followers")
-        demo.say("A producer sends {count} records at a time to the topic clicks.", count=BATCH)
-        demo.say("With acks=1, the leader acknowledges a record as soon as it has the record itself.")
-        demo.say("The three numbers after 'log ends' show how many records brokers 1, 2 and 3 have.")
-        demo.say("The ISR lists the in-sync replicas. The lowest log end among them is the high watermark.")
-        topic = Topic(demo, kafka, "clicks", acks=1)
+        topic = Topic(demo, kafka, "clicks", acks=1, enable_idempotence=False)
         topic.send()
         topic.flush()
         topic.await_replicas()
-        topic.show()
-        lose_the_leader(demo, kafka, topic)
+        demo.say(
+            "Three brokers have {count} records. With acks=1, the leader acknowledges new ones as soon as it has them "
+            "itself.",
+            count=BATCH,
+        )
+        topic.state.show_partition()
+        demo.node("producer", facts={"acknowledged": topic.acknowledged})
+        leader = topic.cut_off_leader()
+        topic.send()
+        topic.flush()
+        topic.show_until("ProduceResponse")
+        topic.replace(leader)
+        kafka.heal()
+        leader.start()
+        topic.await_replicas()
+        demo.event(leader, "restarts, and discards the records that the new leader lacks")
+        demo.node(leader, status="up")
+        topic.state.show_partition()
         found = topic.close()
         demo.anomaly(found["present"] < found["count"], "{count} acknowledged, but only {present} present", **found)
 
         demo.clear()
-        demo.part("The mechanism: acks=all waits until the high watermark has passed the record")
-        demo.say("On the topic orders, the leader acknowledges a record only when the whole ISR has it.")
-        topic = Topic(demo, kafka, "orders", acks="all")
+        demo.part("The mechanism: followers fetch, and acks=all waits until they have the records")
+        demo.wait_for(lambda: len(kafka.partition("orders").isr) == 3, "the replicas")
+        topic = Topic(demo, kafka, "orders", acks="all", enable_idempotence=True)
+        demo.say(
+            "The leader pushes nothing. Each follower asks it with Fetch, and the offset in the request tells what "
+            "that follower has."
+        )
+        demo.say(
+            "The ISR is the set of in-sync replicas. The high watermark is the end of the shortest log among them."
+        )
         topic.send()
         topic.flush()
-        topic.show()
-        demo.say("A follower that stops fetching holds the high watermark back, until it leaves the ISR.")
-        follower = next(broker for broker in kafka.followers if broker != kafka.leader_of("orders"))
-        demo.fault(follower, "is cut off from the other members")
-        kafka.cut(follower)
-        demo.node(follower, status="cut off")
-        topic.send()
-        acknowledged, ends = topic.show()
-        demo.state(acknowledged < max(ends), "The leader has new records, but does not acknowledge them yet")
-        topic.flush()
-        acknowledged, ends = topic.show()
-        text = "Writes go on: {count} acknowledged, while the replica outside the ISR has {least}"
-        demo.check(acknowledged > min(ends), text, count=acknowledged, least=min(ends))
-        kafka.heal()
-        topic.await_replicas()
-        demo.event(follower, "is connected again, and must catch up to rejoin the ISR")
-        demo.node(follower, status="up")
-        topic.show()
+        leader = kafka.leader_of("orders")
+        events = topic.trace.take(lambda events: named(events, "ProduceResponse"))
+        # The partition may have had another leader during part 1.
+        topic.show([each for each in events if each.event.name != "Fetch" or each.receiver == leader.name])
+        ends = list(kafka.log_end_offsets("orders").values())
+        demo.check(
+            ends == [topic.acknowledged] * 3,
+            "{count} acknowledged, and every in-sync replica has them",
+            count=topic.acknowledged,
+        )
+        topic.state.show_partition()
 
         demo.part("A fault: the failover of part 1, now with acks=all")
-        demo.say("The leader acknowledges nothing alone, so the producer sends the records again.")
-        lose_the_leader(demo, kafka, topic)
+        leader = topic.cut_off_leader()
+        topic.send()
+        topic.show_until("Produce")
+        demo.state(
+            topic.acknowledged == BATCH, "No follower fetches the new records, so the leader does not acknowledge them"
+        )
+        topic.replace(leader)
+        topic.flush()
+        demo.say(
+            "The producer sends them again. The ISR now has two replicas, which is enough for min.insync.replicas=2."
+        )
+        events = topic.trace.take(
+            lambda events: any(each.event.fields["end"] == 2 * BATCH for each in named(events, "ProduceResponse"))
+        )
+        topic.show(
+            named(events, "Produce")[-1:]
+            + named(events, "FetchResponse", "Fetch")[-2:]
+            + named(events, "ProduceResponse")[-1:]
+        )
         found = topic.close()
         intact = found["present"] == found["count"] and not found["duplicates"]
         demo.check(intact, "{count} acknowledged, {present} present, {duplicates} duplicates", **found)
+        topic.state.show_partition()
+
+        demo.clear()
+        demo.part("The limit: min.insync.replicas refuses writes when the ISR is too small")
+        demo.wait_for(lambda: len(kafka.partition("payments").isr) == 2, "the replicas")
+        topic = Topic(demo, kafka, "payments", acks="all", enable_idempotence=False, retries=0)
+        demo.node(leader, status="down")
+        demo.say(
+            "acks=all waits only for the ISR, which could shrink to the leader alone. This topic has "
+            "min.insync.replicas=3."
+        )
+        topic.send()
+        with suppress(NotEnoughReplicasError):
+            topic.flush()
+        topic.show_until("ProduceResponse")
+        found = topic.close()
+        demo.check(
+            not any(found.values()), "The leader stores and acknowledges nothing while too few replicas are in sync"
+        )

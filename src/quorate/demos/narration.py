@@ -2,15 +2,12 @@
 
 import multiprocessing
 import os
-import re
 import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorate.common.time_units import MILLISECOND, MINUTE, SECOND
@@ -18,7 +15,7 @@ from quorate.demos.events import Clear, Event, Kind, LogItem, NodeState, Status,
 from quorate.errors import QuorateError
 
 if TYPE_CHECKING:
-    from quorate.testing import Member, Service
+    from quorate.testing import Member
 
 Value = TypeVar("Value")
 
@@ -26,14 +23,7 @@ TIMEOUT: Final = 1 * MINUTE
 """The time limit for anything that a demo waits for. A busy machine needs far longer than an idle one."""
 
 _POLL_INTERVAL: Final = 20 * MILLISECOND
-_LOG_LINE: Final = re.compile(
-    r"(?:(?P<quorate>\S+ \S+) \[myid:\d+\] \w+ +\S+:|\d+:X (?P<redis>\d+ \w+ \d+ \S+) .) (?P<message>.*)\n"
-)
-_TIME_FORMATS: Final = {"quorate": "%Y-%m-%d %H:%M:%S,%f", "redis": "%d %b %Y %H:%M:%S.%f"}
-
-_printing = threading.RLock()
-_logs: list["_Log"] = []
-"""The logs that this process follows."""
+_printing = threading.Lock()
 
 
 class CheckFailedError(QuorateError):
@@ -42,12 +32,6 @@ class CheckFailedError(QuorateError):
     def __init__(self, reason: Text) -> None:
         super().__init__(reason["en"])
         self.reason = reason
-
-
-class Lost(str):
-    """In ``Demo.following``, the template of a message that does not arrive."""
-
-    __slots__ = ()
 
 
 @dataclass
@@ -66,7 +50,7 @@ class Demo:
     _parts: int = 0
 
     def part(self, title: str) -> None:
-        """Begin the next of the demo's three parts."""
+        """Begin the next of the demo's parts."""
         self._parts += 1
         self._step("part", {language: f"{self._parts}. {text}" for language, text in phrase(title).items()})
 
@@ -74,15 +58,23 @@ class Demo:
         """Explain the next step, or a term that it uses for the first time."""
         self._step("say", phrase(text, **values))
 
-    def event(self, source: "str | Member", text: str, /, **values: object) -> None:
-        """Print something that has just happened to a client or a member."""
-        self._step("event", phrase(text, **values), source)
+    def event(self, source: "str | Member", text: str, /, *, at: float = 0, **values: object) -> None:
+        """Print something that has happened to a client or a member. ``at`` is its Unix time, if it is not now."""
+        self._step("event", phrase(text, **values), source, at=at)
 
     def message(
-        self, source: "str | Member", target: "str | Member", text: str, /, *, lost: bool = False, **values: object
+        self,
+        source: "str | Member",
+        target: "str | Member",
+        text: str,
+        /,
+        *,
+        lost: bool = False,
+        at: float = 0,
+        **values: object,
     ) -> None:
         """Print a message from one node to another. The page shows the message's name, if ``text`` begins with one."""
-        self._step("lost" if lost else "message", phrase(text, **values), source, target)
+        self._step("lost" if lost else "message", phrase(text, **values), source, target, at)
 
     def node(
         self,
@@ -109,7 +101,7 @@ class Demo:
             log: All its entries. About eight fit.
             marker: The name of the point after the last committed entry, such as "high watermark".
         """
-        self._print(
+        _write(
             NodeState(
                 _name(node),
                 None if role is None else term(role),
@@ -123,7 +115,7 @@ class Demo:
 
     def clear(self) -> None:
         """Begin a new picture with the next step. The nodes so far are no longer shown."""
-        self._print(Clear())
+        _write(Clear())
 
     def fault(self, source: "str | Member", text: str, /, **values: object) -> None:
         """Print a fault that is about to be injected."""
@@ -156,85 +148,15 @@ class Demo:
             time.sleep(_POLL_INTERVAL / SECOND)
         return found
 
-    @contextmanager
-    def following(
-        self,
-        service: "Service",
-        events: Mapping[str, str],
-        *,
-        until: Sequence[str],
-        history: bool = False,
-        names: Mapping[str, str] | None = None,
-        observe: Callable[[str, str], None] | None = None,
-    ) -> Iterator[None]:
-        """Print events from the logs of a service's members while the block runs, in the order of their times.
-
-        Args:
-            service: The service.
-            events: Maps regular expressions to templates. A line gets the template of the first matching expression.
-                The named groups are the template's values. The group ``to`` is the number or name of the node that
-                receives a message. A ``Lost`` template marks a message that does not arrive. No line is printed twice.
-            until: Texts that the logs must contain. The block ends when all of them have appeared.
-            history: Whether to include the earlier log lines, back to when the members started.
-            names: Texts to replace in the log lines before the search, such as addresses.
-            observe: Called with the member's name and the text of every log line, after the line's event. It may
-                call ``node`` and ``message``.
-
-        Raises:
-            CheckFailedError: One of ``until`` has not appeared after ``TIMEOUT``.
-        """
-        printed: set[tuple[str, str, str]] = set()
-        missing = set(until)
-
-        def show(when: float, member: str, message: str) -> None:
-            missing.difference_update([text for text in missing if text in message])
-            for old, new in (names or {}).items():
-                message = message.replace(old, new)
-            for pattern, template in events.items():
-                if found := re.search(pattern, message):
-                    values = found.groupdict()
-                    to = values.get("to", "")
-                    target = f"{member.rpartition('/')[0]}/{to}" if to.isdigit() else to
-                    if target == member:  # such as a vote for itself
-                        target = ""
-                    kind: Kind = "lost" if isinstance(template, Lost) else "message" if target else "event"
-                    text = phrase(template, **values)
-                    if (member, target, text["en"]) not in printed:
-                        printed.add((member, target, text["en"]))
-                        _write(Step(kind, text, when - self.began, member, target))
-                    break
-            if observe:
-                observe(member, message)
-
-        def poll() -> None:
-            while not stopped.wait(_POLL_INTERVAL / SECOND):
-                self._print()
-
-        stopped = threading.Event()
-        _logs.append(_Log(service, history, show))
-        threading.Thread(target=poll, daemon=True).start()
-        try:
-            yield
-            self.wait_for(lambda: not missing, "the protocol's events")
-        finally:
-            stopped.set()
-            with _printing:
-                _logs.pop().catch_up()
-
-    def _step(self, kind: Kind, text: Text, source: "str | Member" = "", target: "str | Member" = "") -> None:
-        self._print(Step(kind, text, time.time() - self.began, _name(source), _name(target)))
+    def _step(
+        self, kind: Kind, text: Text, source: "str | Member" = "", target: "str | Member" = "", at: float = 0
+    ) -> None:
+        _write(Step(kind, text, (at or time.time()) - self.began, _name(source), _name(target)))
 
     def _verdict(self, expected: bool, kind: Kind, text: Text) -> None:
         if not expected:
             raise CheckFailedError(phrase("this statement does not hold: {text}", text=text))
         self._step(kind, text)
-
-    def _print(self, *events: Event) -> None:
-        """Print the events that were logged until now, and then ``events``."""
-        with _printing:
-            for log in _logs:
-                log.catch_up()
-            _write(*events)
 
 
 def until_killed(function: Callable[..., None], *arguments: object) -> None:
@@ -249,42 +171,7 @@ def _name(node: "str | Member") -> str:
     return node if isinstance(node, str) else node.name
 
 
-def _write(*events: Event) -> None:
-    sys.stdout.write("".join(map(encode, events)))
-    sys.stdout.flush()
-
-
-class _Log:
-    """The merged logs of a service's members. ``show`` gets each entry's time, member and message."""
-
-    def __init__(self, service: "Service", history: bool, show: Callable[[float, str, str], None]) -> None:
-        self._show = show
-        self._paths = {member.name: member.log for member in service}
-        self._offsets = {name: 0 if history else os.path.getsize(path) for name, path in self._paths.items()}
-        self._entries: list[tuple[float, str, str]] = []
-        self._showing = False
-
-    def catch_up(self) -> None:
-        if self._showing:
-            # An ``observe`` callback is printing. Its output belongs to the current entry, so do not show later entries
-            # yet.
-            return
-        # Show only the entries up to this time. A newer one could appear out of order, because a file that has already
-        # been read may get an entry that precedes it.
-        now = time.time()
-        for name, path in self._paths.items():
-            with open(path, "rb") as file:
-                file.seek(self._offsets[name])
-                lines = [line for line in file if line.endswith(b"\n")]
-            self._offsets[name] += sum(map(len, lines))
-            for found in filter(None, (_LOG_LINE.fullmatch(line.decode(errors="replace")) for line in lines)):
-                kind = "quorate" if found["quorate"] else "redis"
-                when = datetime.strptime(found[kind], _TIME_FORMATS[kind]).timestamp()
-                self._entries.append((when, name, found["message"]))
-        self._entries.sort(key=lambda entry: entry[0])
-        self._showing = True
-        try:
-            while self._entries and self._entries[0][0] <= now:
-                self._show(*self._entries.pop(0))
-        finally:
-            self._showing = False
+def _write(event: Event) -> None:
+    with _printing:
+        sys.stdout.write(encode(event))
+        sys.stdout.flush()

@@ -50,11 +50,12 @@ class Shop:
             connection.execute("insert into orders values (%s)", (number,))
             if self.safe:
                 outbox.add(connection, "order", number, "created", {"item": "apples"})
-                self.demo.message(
-                    "shop", "postgres", "INSERT: adds order {number} and its event to one transaction", number=number
-                )
         if cancel:
-            self.demo.message("shop", "postgres", "ROLLBACK: rolls order {number} back", number=number)
+            self.demo.message("shop", "postgres", "ROLLBACK: rolls order {number} and its event back", number=number)
+        elif self.safe:
+            self.demo.message(
+                "shop", "postgres", "COMMIT: commits order {number} together with its event", number=number
+            )
         else:
             self.demo.message("shop", "postgres", "COMMIT: commits order {number}", number=number)
         self.demo.node("shop", status="up")
@@ -71,7 +72,7 @@ class Shop:
                 lambda: [one for one in consumer.consume(1, 0.1) if not one.error()], "the order's event"
             )
             number = int(message.key() or b"")
-            text = "Fetch: the event of order {number}, at offset {offset}"
+            text = "FetchResponse: the event of order {number}, at offset {offset}"
             self.demo.message("kafka", "consumer", text, number=number, offset=message.offset())
             self.demo.node("consumer", status="up", log=[LogItem(f"#{number}", "pending")])
             with psycopg.connect(self.database) as connection, connection.transaction():

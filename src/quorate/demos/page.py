@@ -9,7 +9,7 @@ from typing import Final
 
 from quorate.console import assets
 from quorate.demos import MECHANISMS
-from quorate.demos.events import Event, decode, encode, term
+from quorate.demos.events import Event, as_json, decode, term
 
 RECORDINGS: Final = Path(__file__).with_name("recordings")
 """The events of one real run of each demo, which ``scripts/record_demos.py`` has written."""
@@ -20,6 +20,11 @@ _POLICY: Final = "default-src 'none'; script-src data:; style-src 'unsafe-inline
 def source_file(module: str) -> Path:
     """Return the file of a module, whose name is relative to the package ``quorate``."""
     return _PACKAGE.joinpath(*module.split(".")).with_suffix(".py")
+
+
+def source_path(module: str) -> str:
+    """Return the path of that file as a page shows it."""
+    return str(source_file(module).relative_to(_PACKAGE.parent))
 
 
 def recording(name: str) -> list[Event]:
@@ -35,15 +40,15 @@ def lessons() -> dict[str, dict[str, object]]:
 
 def _lesson(name: str, events: Sequence[Event]) -> dict[str, object]:
     mechanism = MECHANISMS[name]
-    files = {"rule": source_file(mechanism.source), "demo": source_file(f"demos.{mechanism.demo}")}
+    modules = {"rule": mechanism.source, "demo": f"demos.{mechanism.demo}"}
     return {
         "title": term(mechanism.title),
         "problem": term(mechanism.problem),
         "sources": {
-            key: {"path": str(file.relative_to(_PACKAGE.parent)), "code": file.read_text(encoding="utf-8")}
-            for key, file in files.items()
+            key: {"path": source_path(module), "code": source_file(module).read_text(encoding="utf-8")}
+            for key, module in modules.items()
         },
-        "events": [json.loads(encode(event)) for event in events],
+        "events": list(map(as_json, events)),
     }
 
 
@@ -61,6 +66,7 @@ def render(name: str, events: Sequence[Event], language: str = "") -> str:
 <body class="recording">
 <main><div id="player" data-lesson="{escape(json.dumps(lesson))}"><noscript>This page needs JavaScript.</noscript></div>
 </main>
+<script src="{assets.data_url("stage.js")}"></script>
 <script src="{assets.data_url("player.js")}"></script>
 </body>
 </html>

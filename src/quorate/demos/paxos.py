@@ -1,37 +1,26 @@
 """Multi-Paxos: a value that a majority has accepted is chosen, and every later leader keeps it."""
 
-from quorate.clients.kv import DeadlineExceededError
-from quorate.clients.kv.sync import Client
-from quorate.common.time_units import SECOND
-from quorate.demos.narration import TIMEOUT, Demo, Lost
-from quorate.demos.paxos_state import PaxosState
-from quorate.testing import Cluster, Kv
+import time
 
-# These lines are in the members' debug logs. A ballot consists of a round number and the proposing member's number.
-SENT = r"to member (?P<to>\d): {} ballot (?P<ballot>[\d.]+)"
-ELECTION = {
-    SENT.format("Prepare"): "Prepare   ballot {ballot}: will you follow me?",
-    SENT.format("Promise") + r".* last (?P<last>\d+)": (
-        "Promise   ballot {ballot}: I reject lower ballots; my log ends at entry {last}"
-    ),
-    r"leading, ballot (?P<ballot>\S+)": "has a majority, and leads in ballot {ballot}",
-    r"no leader": "has no leader",
-}
-REPLICATION = {
-    SENT.format("Accept") + r", index (?P<first>\d+)": "Accept    ballot {ballot}, entry {first}: store this write",
-    SENT.format("Accepted") + r", last (?P<last>\d+)": "Accepted  ballot {ballot}, entry {last} is on my disk",
-    SENT.format("AcceptSync") + r", index (?P<first>\d+)": (
-        "AcceptSync ballot {ballot}: make your log equal to mine from entry {first} on"
-    ),
-    SENT.format("Nack") + r", promised (?P<promised>\S+)": (
-        "Nack      ballot {ballot}: rejected, because I have promised {promised}"
-    ),
-}
-CUT_OFF = {  # OLD is the number of the member that is cut off.
-    r"to member (?P<to>\d): Accept ballot (?P<ballot>\d+\.OLD), index": "Accept    ballot {ballot}: does not arrive",
-    r"to member (?P<to>OLD): Prepare ballot (?P<ballot>[\d.]+)": "Prepare   ballot {ballot}: does not arrive",
-}
-WRITES = 100
+from quorate.clients.kv import ConflictError
+from quorate.clients.kv.sync import Client
+from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.demos.narration import TIMEOUT, Demo
+from quorate.demos.paxos_state import PaxosState
+from quorate.demos.server_trace import ServerTrace, named
+from quorate.testing import Cluster, Kv, Service
+
+ELECTION_TIMEOUT = 2 * SECOND
+
+
+def all_have(store: Service, seats: dict[str, bytes]) -> bool:
+    """Return whether each running member has exactly these seats. A member serves reads from its own copy."""
+    copies = []
+    for member in store:
+        if member.pid:
+            with Client(member.address, timeout=TIMEOUT / SECOND) as kv:
+                copies.append({item.key: item.value for item in kv.list()})
+    return all(copy == seats for copy in copies)
 
 
 def run(demo: Demo) -> None:
@@ -49,70 +38,79 @@ def run(demo: Demo) -> None:
 
     demo.clear()
     demo.part("The mechanism: a majority elects a leader, and a majority accepts each value")
-    demo.say("Three members start. In phase 1, one sends Prepare, and it leads when a majority responds with Promise.")
-    demo.say("A ballot numbers an attempt to lead: 2.3 is round 2, by member 3. The higher ballot wins.")
-    members = Kv(3, config={"kv.election_timeout_ms": 2000})  # slow enough to watch
-    with Cluster(kv=members, log_level="debug") as cluster, Client(cluster.kv.hosts, timeout=TIMEOUT / SECOND) as kv:
-        store, chosen = cluster.kv, {}
-        state = PaxosState(demo, store)
+    with Cluster(
+        kv=Kv(3, config={"kv.election_timeout_ms": ELECTION_TIMEOUT // MILLISECOND}), log_level="debug"
+    ) as cluster:
+        store = cluster.kv
+        trace, state, old = ServerTrace(demo, store, "paxos"), PaxosState(demo, store), store.leader
+        demo.say("A ballot numbers an attempt to lead: 2.3 is round 2, by member 3. The higher ballot wins.")
+        demo.say("In phase 1, a member sends Prepare. It leads once a majority, itself included, has promised.")
+        state.show_election(trace.take(lambda events: len(named(events, "AcceptSync")) >= 2), old.name)
+        demo.event(old, "has a majority, and leads")
+        demo.node(old, role="leader", leads=True)
+        informed, lagging = store.followers
 
-        def book(client: Client, key: str, name: bytes, timeout: float = TIMEOUT / SECOND) -> None:
-            client.put(key, name, version=0, timeout=timeout)
-            chosen[key] = name
+        with Client(old.address, timeout=TIMEOUT / SECOND) as kv:
 
-        def check_copies() -> None:
-            copies = []
-            for member in store:
-                with Client(
-                    member.address, timeout=TIMEOUT / SECOND
-                ) as one:  # Any member serves reads from its own copy.
-                    copies.append({item.key: item.value for item in one.list()})
-            present = sum(all(copy.get(key) == value for copy in copies) for key, value in chosen.items())
-            text = "{count} acknowledged, {present} present on all three members"
-            demo.check(copies == [chosen] * 3, text, count=len(chosen), present=present)
-            state.show()
+            def book(key: str, name: str, unreachable: str = "") -> None:
+                trace.take()
+                demo.message("client", old, "put: {key}={name}, if the seat is free", key=key, name=name)
+                kv.put(key, name.encode(), version=0)
+                events = trace.take(lambda events: len(named(events, "Accepted")) >= (1 if unreachable else 2))
+                accept = next(each.event for each in named(events, "Accept") if each.event.fields["entries"])
+                state.writes[accept.fields["first"]] = f"{key}={name}"
+                for each in named(events, "Accept", "Accepted"):
+                    if state.carried(each) or each.event.name == "Accepted":
+                        state.show_message(each, lost=each.receiver == unreachable)
+                demo.message(
+                    old, "client", "OK: a majority has accepted {key}={name}, so it is chosen", key=key, name=name
+                )
+                state.show_chosen()
 
-        with demo.following(store, ELECTION, until=["Prepare", "Promise"], history=True, observe=state.observe):
-            book(kv, "seat/0", b"driver")
-        state.show()
-        demo.say("In phase 2, the leader sends each write in an Accept, as the next entry of the log.")
-        demo.say("The write is chosen, which means final, when two of the three members have accepted it.")
-        with demo.following(store, REPLICATION, until=["Accept ", "Accepted"], observe=state.observe):
-            book(kv, "seat/7", b"alice")
-            demo.event("client", "the write of {key} is chosen, and acknowledged", key="seat/7")
-        state.show()
-        for number in range(WRITES):
-            book(kv, f"ticket/{number}", b"sold")
-        demo.event("client", "{count} more writes are acknowledged", count=WRITES)
-        state.show()
-        check_copies()
+            # Let the client open its session, and all members log that, so that the next entry is a booking.
+            kv.delete("seat/7")
+            all_have(store, {})
+            demo.say(
+                "In phase 2, the leader sends each write in an Accept. The write is chosen, which means final, when a "
+                "majority has stored it."
+            )
+            book("seat/7", "alice")
+            demo.check(all_have(store, {"seat/7": b"alice"}), "All three members have the same owner for seat 7")
+            state.show_chosen()
 
-        demo.part("A fault: the leader is cut off from the other members")
-        demo.say("The old leader still gets a write for seat 8, but it is now a minority.")
-        demo.say("A new leader's first Accept is an AcceptSync, which also replaces entries that differ from its own.")
-        old = store.leader
-        lost = {pattern.replace("OLD", old.name[-1]): Lost(text) for pattern, text in CUT_OFF.items()}
-        with demo.following(store, lost | ELECTION | REPLICATION, until=["Promise", "leading"], observe=state.observe):
-            demo.fault(old, "is cut off from the other members")
-            store.cut(old)
-            demo.node(old, status="cut off")
+            demo.part("A fault: the leader dies, and its successor must adopt what a majority may have accepted")
+            demo.fault(lagging, "is cut off from the leader")
+            lagging.cut(old)
+            book("seat/8", "bob", unreachable=lagging.name)
+
+        demo.fault(old, "the leader is killed with SIGKILL")
+        old.kill()
+        demo.node(old, status="down", leads=False)
+        demo.fault(informed, "is killed too, and restarts with what is on its disk")
+        informed.kill()
+        # Either member may win, but the one that lacks the write shows the rule. It tries every one to two election
+        # timeouts. So restart the other one just before that period, which leaves its own first attempt until after it.
+        trace.take()
+        trace.take(lambda events: named(events, "Probe"))
+        time.sleep(0.9 * ELECTION_TIMEOUT / SECOND)
+        informed.start()
+        new = store.leader
+        events = trace.take(lambda events: named(events, "Accepted"))
+        if adopted := state.show_election(events, new.name):
+            demo.event(new, "leads. It must adopt {listed}, which may have been chosen", listed=", ".join(adopted))
+        else:
+            demo.event(new, "leads. It keeps its own log, which is the newest of the majority")
+        demo.node(new, role="leader", leads=True)
+        sync, accepted = (named(events, name)[-1] for name in ("AcceptSync", "Accepted"))
+        state.show_sender(sync)
+        demo.message(new, sync.receiver, "AcceptSync: accept my log, now in my ballot", at=sync.at)
+        state.show_message(accepted)
+        with Client(new.address, timeout=TIMEOUT / SECOND) as kv:
+            demo.message("client", new, "put: {key}={name}, if the seat is free", key="seat/8", name="carol")
+            state.show_chosen()
             try:
-                book(kv, "seat/8", b"alice", timeout=0.5)
-            except DeadlineExceededError:
-                demo.event("client", "the write of {key} has no majority, and times out", key="seat/8")
-            new = store.leader
-        state.show()
-        demo.say("The majority goes on, and gives seat 8 to Bob. Then the network is repaired.")
-        demo.say("If the old leader still sends its old ballot, the others refuse it with a Nack.")
-        with Client(new.address, timeout=TIMEOUT / SECOND) as majority:
-            book(majority, "seat/8", b"bob")
-            demo.event("client", "the write of {key} is chosen, and acknowledged", key="seat/8")
-        state.show()
-        with demo.following(store, ELECTION | REPLICATION, until=["AcceptSync"], observe=state.observe):
-            demo.event(old, "is connected again")
-            demo.node(old, status="up")
-            store.heal()
-            with Client(old.address, timeout=TIMEOUT / SECOND) as repaired:
-                (seat,) = repaired.list("seat/8")
-            demo.event(old, "now has {name} for seat 8", name=seat.value.decode())
-        check_copies()
+                kv.put("seat/8", b"carol", version=0)
+            except ConflictError:
+                demo.message(new, "client", "Conflict: the seat is taken")
+        kept = all_have(store, {"seat/7": b"alice", "seat/8": b"bob"})
+        demo.check(kept, "The new leader has kept both bookings, and no seat has two owners")

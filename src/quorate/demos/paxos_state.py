@@ -1,73 +1,82 @@
-"""Reads the state of the Paxos demo's members from their journals, their status API and their debug logs."""
+"""Shows the messages of the Paxos demo, and the state of their senders, from the members' trace events."""
 
-import re
-from pathlib import Path
+from collections.abc import Sequence
 
+from quorate.demos.events import LogItem
 from quorate.demos.narration import Demo
-from quorate.demos.probes import get, opened
-from quorate.demos.replica_log import ReplicaLog, read_live
-from quorate.servers.consensus.paxos.journal import Journal
+from quorate.demos.probes import get
+from quorate.demos.server_trace import Traced, named
 from quorate.servers.consensus.paxos.message_format import format_ballot
-from quorate.servers.consensus.paxos.messages import Kind, PaxosEntry
 from quorate.servers.kv.protocol.admin_paths import STATUS
-from quorate.servers.kv.protocol.commands import batch_of
 from quorate.testing import Service
-
-_SENT = re.compile(r"to member \d: (?P<kind>Prepare|Promise|Accept|AcceptSync|Accepted) ballot (?P<ballot>[\d.]+)")
-_SENDERS = {"Prepare": "candidate", "Accept": "leader", "AcceptSync": "leader"}
 
 
 class PaxosState:
-    """Reports each member's role, ballot, log and commit point."""
+    """Reports each member's role, ballot and log. A log shows the clients' writes, without the store's own entries.
+
+    Attributes:
+        writes: The label of each write, by its index.
+    """
 
     def __init__(self, demo: Demo, store: Service) -> None:
         self._demo, self._store = demo, store
-        self._folders = {member.name: str(Path(member.log).with_name("data")) for member in store}
-        self._logs = {name: ReplicaLog() for name in self._folders}
-        self._seen: set[tuple[str, str, str]] = set()
-        self._won_ballots: set[str] = set()
+        self.writes: dict[int, str] = {}
+        self._last = {member.name: 0 for member in store}
+        for name in self._last:
+            demo.node(name, role="follower", log=[], marker="chosen")
 
-    def show(self) -> None:
-        """Report the current state of all members."""
-        for member in self._store:
-            status = get(member, STATUS)
-            self._read(member.name)
-            self._logs[member.name].committed = status["applied"]
-            self._report(member.name, "leader" if status["leading"] else "follower", format_ballot(status["ballot"]))
+    def carried(self, message: Traced) -> list[str]:
+        """Return the writes among a message's entries."""
+        first, count = (message.event.fields.get(name, 0) for name in ("first", "entries"))
+        return [label for index, label in self.writes.items() if first <= index < first + count]
 
-    def observe(self, name: str, line: str) -> None:
-        """Report the state that a member had when it wrote this line of its debug log."""
-        if "no leader" in line:
-            self._demo.node(name, role="follower", leads=False)
-        if not (sent := _SENT.search(line)):
-            return
-        last = re.search(r"(?:last |index (?:\d+\.\.)?)(\d+)", line)
-        if last and sent["kind"].startswith("Accept") and (name, sent["ballot"], last[1]) not in self._seen:
-            self._seen.add((name, sent["ballot"], last[1]))
-            self._read(name, int(last[1]))
-        if decided := re.search(r"decided (\d+)", line):
-            self._logs[name].committed = max(self._logs[name].committed, int(decided[1]))
-        # A leader also sends Prepare, to a member that has missed its election.
-        has_won = sent["kind"] == "Prepare" and sent["ballot"] in self._won_ballots
-        self._report(name, "leader" if has_won else _SENDERS.get(sent["kind"], "follower"), sent["ballot"])
+    def show_election(self, events: Sequence[Traced], leader: str) -> list[str]:
+        """Show phase 1 of the ballot that has won, and return the writes that the leader has learned in it."""
+        ballot = next(each for each in named(events, "AcceptSync") if each.sender == leader).event.fields["ballot"]
+        running = [member.name for member in self._store if member.pid]
+        shown: dict[object, Traced] = {}
+        for each in named(events, "Prepare", "Promise"):
+            if each.event.fields["ballot"] == ballot and each.receiver in running:
+                shown.setdefault((each.sender, each.receiver), each)
+        self._demo.node(leader, role="candidate")
+        for each in shown.values():
+            self.show_message(each)
+        return [write for each in shown.values() for write in self.carried(each)]
 
-    def _read(self, name: str, last: int | None = None) -> None:
-        with opened(self._folders[name]) as disk:
-            journal, _ = read_live(self._demo, lambda: Journal(disk).recover())
-        self._logs[name].update(dict(enumerate(map(_label, journal.entries), journal.start + 1)), last)
-
-    def _report(self, name: str, role: str, ballot: str) -> None:
-        if role == "leader":
-            self._won_ballots.add(ballot)
-        log = self._logs[name].ranges()
-        self._demo.node(
-            name, role=role, leads=role == "leader", facts={"ballot": ballot}, log=log, marker="commit point"
+    def show_message(self, message: Traced, lost: bool = False) -> None:
+        event, writes = message.event, ", ".join(self.carried(message))
+        match event.name:
+            case "Prepare":
+                text = "Prepare {ballot}: promise to reject lower ballots"
+            case "Promise" if writes:
+                text = "Promise {ballot}: I promise, and I have accepted {listed}"
+            case "Promise":
+                text = "Promise {ballot}: I promise, and I have nothing newer than you"
+            case "Accept":
+                text = "Accept {ballot}: store {listed}"
+            case _:
+                text = "Accepted {ballot}: it is on my disk"
+        ballot = format_ballot(event.fields["ballot"])
+        self._demo.message(
+            message.sender, message.receiver, text, lost=lost, at=message.at, ballot=ballot, listed=writes
         )
+        self.show_sender(message)
 
+    def show_sender(self, message: Traced) -> None:
+        state = message.event.state
+        self._last[message.sender] = state["last"]
+        self._demo.node(message.sender, facts={"ballot": format_ballot(state["promised"])})
+        self._show_log(message.sender, state["decided"])
 
-def _label(entry: PaxosEntry) -> str:
-    """Return the write in an entry, or "" for the store's own entries. All tickets share one label."""
-    for command in batch_of(entry.payload) if entry.kind == Kind.COMMAND else ():
-        if isinstance(put := command[-1], tuple):
-            return "ticket/*" if put[0].startswith(b"ticket/") else f"{put[0].decode()}={put[1].decode()}"
-    return ""
+    def show_chosen(self) -> None:
+        """Report which entries each running member knows to be chosen."""
+        for member in self._store:
+            if member.pid:
+                applied = get(member, STATUS)["applied"]
+                self._last[member.name] = max(self._last[member.name], applied)
+                self._show_log(member.name, applied)
+
+    def _show_log(self, name: str, decided: int) -> None:
+        held = {index: label for index, label in self.writes.items() if index <= self._last[name]}
+        log = [LogItem(label, "committed" if index <= decided else "pending") for index, label in held.items()]
+        self._demo.node(name, log=log)

@@ -8,28 +8,15 @@ client whether its writes have reached the replicas, but only if it is sent afte
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from redis import Redis, Sentinel
+from redis import ReadOnlyError, Redis, ResponseError, Sentinel
 from redis.client import Pipeline
 
 from quorate.clients.sentinel import OutcomeUnknownError, execute_confirmed
 from quorate.common.time_units import SECOND
 from quorate.demos.narration import TIMEOUT, Demo
-from quorate.demos.sentinel_state import SentinelState
+from quorate.demos.sentinel_state import RedisState, SentinelState
 from quorate.testing import Cluster, Member, SentinelService
 
-# These are the events of Redis Sentinel, from the sentinels' logs.
-FAILOVER = {
-    r"\+sdown master \w+ (?P<name>\S+)": "+sdown: {name} does not answer me (subjectively down)",
-    r"\+odown master \w+ (?P<name>\S+) #quorum (?P<count>\d)": "+odown: {count} of us agree (objectively down)",
-    r"\+try-failover": "+try-failover: asks the others for their votes",
-    r"\+vote-for-leader (?P<to>(?P<name>\S+)) (?P<epoch>\d+)": "+vote-for-leader: {name}, in epoch {epoch}",
-    r"\+elected-leader": "+elected-leader: has a majority, and runs the failover",
-    r"\+promoted-slave slave \S+ (?P<to>(?P<name>\S+))": "+promoted-slave: {name} is now the master",
-    r"\+slave-reconf-done slave \S+ (?P<to>(?P<name>\S+))": "+slave-reconf-done: {name} follows the new master",
-    r"\+tilt": "+tilt: was stalled, distrusts its timers, and starts no failover for 30 s",
-    r"(?P<event>-failover-abort\S+)": "{event}: gives up this attempt, and another one follows",
-    r"\+switch-master \w+ \S+ (?P<name>\S+)": "+switch-master: sends clients to {name}",
-}
 BATCH = 100
 
 
@@ -67,83 +54,115 @@ def confirm(demo: Demo, master: Member, writes: Pipeline, replicas: int, timeout
 
 def break_replication(demo: Demo, sentinels: SentinelService, client: Redis) -> None:
     """Disconnect the replicas from the master, and keep them from connecting again."""
-    # Wait until no sentinel is in TILT mode. After a stall of this machine, a sentinel distrusts its timers for 30 s,
-    # and starts no failover.
-    for host, port in sentinels.hosts:
-        with Redis(host, port) as sentinel:
-            demo.wait_for(lambda: not sentinel.info("sentinel")["sentinel_tilt"], "the end of TILT mode")
     demo.fault(sentinels.master, "the master loses its links to the replicas")
     client.execute_command("ACL SETUSER default -psync -sync")  # type: ignore[no-untyped-call]
     client.client_kill_filter(_type="slave")
     demo.node(sentinels.master, status="cut off")
 
 
-def run(demo: Demo) -> None:
-    demo.part("Without waiting for the replicas: a failover loses the newest writes")
-    demo.say("The master acknowledges each write at once, and sends it to its two replicas later.")
+def kill(demo: Demo, master: Member) -> None:
+    demo.fault(master, "the master is killed with SIGKILL")
+    master.kill()
+    demo.node(master, status="down", leads=False)
+
+
+def fail_over(demo: Demo, sentinels: SentinelService, watchers: SentinelState, servers: RedisState) -> None:
+    """Kill the master, and show only the result of the election."""
+    with watchers.recording():
+        kill(demo, sentinels.master)
+    watchers.show_promotion()
+    watchers.show_master()
+    servers.show()
+
+
+def without_sentinels(demo: Demo) -> None:
+    demo.part("Without it: nobody replaces a dead master")
+    with Cluster(redis=3) as cluster:
+        master, (replica, _) = cluster.redis.leader, cluster.redis.followers
+        RedisState(demo, cluster.redis).show()
+        demo.say("The master takes all writes, and sends them to its two replicas.")
+        kill(demo, master)
+        is_refused = False
+        with Redis.from_url(f"redis://{replica.address}") as client:
+            try:
+                client.sadd("orders", 0)
+            except ReadOnlyError:
+                is_refused = True
+                demo.message(replica, "client", "READONLY: a replica takes no writes")
+    demo.anomaly(is_refused, "Two servers run, but every write fails")
+
+
+def failover(demo: Demo) -> None:
+    demo.part("The mechanism: the sentinels agree that the master is down, and elect one to replace it")
     with deployment() as (sentinels, client):
-        state = SentinelState(demo, sentinels)
-        state.show()
-        # Wait until both replicas have this first batch, which stands for older writes.
         execute_confirmed(orders(client, 0), replicas=2, timeout=TIMEOUT / SECOND)
-        demo.message(sentinels.master, "client", "OK: {count} writes are acknowledged", count=BATCH)
-        state.show()
+        watchers, servers = SentinelState(demo, sentinels), RedisState(demo, sentinels.redis)
+        servers.show()
+        demo.say("Three sentinels ping the master. Names that begin with + are their events, and a slave is a replica.")
+        demo.say("An epoch numbers an election. Each sentinel votes once per epoch, so at most one can win.")
+        with watchers.recording():
+            kill(demo, sentinels.master)
+        watchers.show_election()
+        watchers.show_promotion()
+        watchers.show_reconfiguration()
+        text = "The sentinels send the client to {master}, which has all {count} writes"
+        demo.check(client.scard("orders") == BATCH, text, master=sentinels.master.name, count=BATCH)
+        watchers.show_master()
+        servers.show()
+
+
+def loss(demo: Demo) -> None:
+    demo.part("A fault: a failover loses the writes that no replica has")
+    with deployment() as (sentinels, client):
+        execute_confirmed(orders(client, 0), replicas=2, timeout=TIMEOUT / SECOND)
+        watchers, servers = SentinelState(demo, sentinels), RedisState(demo, sentinels.redis)
+        servers.show()
+        demo.say(
+            "All servers have {count} writes. The master acknowledges new ones at once, and replicates them later.",
+            count=BATCH,
+        )
         break_replication(demo, sentinels, client)
         orders(client, BATCH).execute()
-        demo.message(sentinels.master, "client", "OK: {count} writes are acknowledged", count=BATCH)
-        state.show()
-        master = sentinels.master
-        demo.fault(master, "the master is killed with SIGKILL")
-        master.kill()
-        demo.node(master, status="down", leads=False)
-        demo.event(sentinels.master, "is the new master")
-        state.show()
+        demo.message(sentinels.master, "client", "OK: {count} more writes are acknowledged", count=BATCH)
+        servers.show()
+        fail_over(demo, sentinels, watchers, servers)
         found = {"count": 2 * BATCH, "present": client.scard("orders")}
     demo.anomaly(found["present"] != found["count"], "{count} acknowledged, but only {present} present", **found)
 
-    demo.clear()
-    demo.part("The mechanism: sentinels watch the master, and the client waits for the replicas")
-    demo.say("The command WAIT reports how many replicas have received the writes of its connection.")
-    demo.say("The client counts a write as done only when all running replicas have it.")
-    with deployment() as (sentinels, client):
-        state = SentinelState(demo, sentinels)
-        state.show()
-        names = {server.address.replace(":", " "): server.name for server in sentinels.redis}
-        for member, (host, port) in zip(sentinels, sentinels.hosts, strict=True):
-            with Redis(host, port, decode_responses=True) as sentinel:
-                names[sentinel.execute_command("SENTINEL MYID")] = member.name
-                view = sentinel.info("sentinel")["master0"]
-            known = {"master": names[view["address"].replace(":", " ")], "replicas": view["slaves"]}
-            demo.event(member, "watches the master {master} and {replicas} replicas", **known)
-            demo.node(member, role="sentinel", facts={"master": known["master"], "master's state": view["status"]})
-        confirmed = BATCH * confirm(demo, sentinels.master, orders(client, 0), 2, TIMEOUT / SECOND)
-        state.show()
 
-        demo.part("A fault: the failover of part 1, now with WAIT")
-        demo.say("The client now notices that its writes are unsafe, and repeats them after the failover.")
+def prevention(demo: Demo) -> None:
+    demo.part("What prevents the loss: WAIT, min-replicas-to-write and strict mode")
+    with deployment() as (sentinels, client):
+        execute_confirmed(orders(client, 0), replicas=2, timeout=TIMEOUT / SECOND)
+        watchers, servers = SentinelState(demo, sentinels), RedisState(demo, sentinels.redis)
+        servers.show()
+        demo.say("The client now sends WAIT after its writes. It counts them as done only when the replicas have them.")
         break_replication(demo, sentinels, client)
-        confirmed += BATCH * confirm(demo, sentinels.master, orders(client, BATCH), 2, 0.2)
-        state.show()
-        master = sentinels.master
-        demo.say("Names that begin with + are events in the sentinels' logs, which call a replica a slave.")
-        demo.say("An epoch numbers an election. Each sentinel votes once per epoch, so at most one can win.")
-        # Add a delay, so that a request and its reply get different millisecond timestamps in the logs.
-        sentinels.delay(5)
-        with demo.following(
-            sentinels,
-            FAILOVER,
-            until=["+odown", "+elected-leader", "+slave-reconf-done"],
-            names=names,
-            observe=state.observe,
-        ):
-            demo.fault(master, "the master is killed with SIGKILL")
-            master.kill()
-            demo.node(master, status="down", leads=False)
-            demo.event(sentinels.master, "is the new master")
-        state.show()
+        confirmed = BATCH + BATCH * confirm(demo, sentinels.master, orders(client, BATCH), 2, 0.2)
+        servers.show()
+        demo.say(
+            "With min-replicas-to-write 1, a master refuses writes once it notices that it has no replica. That "
+            "limits the loss, but only WAIT tells which writes are safe."
+        )
+        client.config_set("min-replicas-to-write", 1)
+        try:
+            client.sadd("orders", BATCH)
+        except ResponseError as error:
+            demo.message(sentinels.master, "client", "{code}: the write is refused", code=str(error).split()[0])
+        fail_over(demo, sentinels, watchers, servers)
         demo.event("client", "repeats the {count} writes that were not confirmed", count=BATCH)
         confirmed += BATCH * confirm(demo, sentinels.master, orders(client, confirmed), 1, TIMEOUT / SECOND)
-        state.show()
+        servers.show()
         present = client.scard("orders")
     text = "{count} confirmed by WAIT, {present} present on the new master"
     demo.check(present == confirmed == 2 * BATCH, text, count=confirmed, present=present)
+    demo.say(
+        "This client waited for all replicas, because Sentinel may promote any. In Quorate's strict mode, one is "
+        "enough: the sentinels promote only a replica that has every confirmed write."
+    )
+
+
+def run(demo: Demo) -> None:
+    for part in without_sentinels, failover, loss, prevention:
+        demo.clear()
+        part(demo)

@@ -8,20 +8,23 @@ import logging
 import multiprocessing
 import socket
 import threading
+from http import HTTPStatus
 from multiprocessing.process import BaseProcess
 
 from kazoo.client import KazooClient
+from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.retry import KazooRetry
 
 from quorate.common.time_units import SECOND
 from quorate.demos.narration import TIMEOUT, Demo
-from quorate.demos.probes import get
+from quorate.demos.probes import get, send, send_word
 from quorate.demos.registry_state import RegistryState
-from quorate.testing import Cluster
+from quorate.testing import Cluster, Member, Service
 
 PATH = "/services/web"
 SESSION_TIMEOUT = 4 * SECOND
 CALLS = 30
+DATA_CENTER = {"@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo", "name": "MyOwn"}
 
 
 def connect(hosts: str, session_s: float) -> KazooClient:
@@ -58,6 +61,59 @@ def failed_calls(ports: list[int]) -> int:
         with socket.socket() as connection:
             failures += connection.connect_ex(("127.0.0.1", ports[call % len(ports)])) != 0
     return failures
+
+
+def refuses_sessions(member: Member) -> bool:
+    zk = KazooClient(member.address)
+    try:
+        zk.start(timeout=1)
+    except KazooTimeoutError:
+        return True
+    zk.stop()
+    return False
+
+
+def partition(demo: Demo, ensemble: Service, registry: Service) -> None:
+    """Try to register an instance at the first server of each registry, while that is cut off from the others."""
+    zookeeper, consul = ensemble[1], registry[1]
+
+    def listed(number: int) -> list[str]:
+        found = get(registry[number], "/eureka/apps/CART")
+        names = [each["instanceId"] for each in found["application"]["instance"]] if found else []
+        demo.node(f"eureka/{number}", facts={"instances of cart": ", ".join(names) or "none"})
+        return names
+
+    demo.clear()
+    demo.part("A partition: ZooKeeper and Consul stay consistent, and Eureka stays available")
+    for number in (1, 2):
+        listed(number)
+    demo.fault(
+        "eureka/1",
+        "the first server of each registry is cut off from the other two. That is the choice in CAP: refuse, or "
+        "disagree",
+    )
+    ensemble.cut(zookeeper)
+    registry.cut(consul)
+    for name in zookeeper, consul, "eureka/1":
+        demo.node(name, status="cut off")
+    demo.wait_for(lambda: "not currently serving" in send_word(zookeeper.address, b"srvr"), "the registry")
+    demo.wait_for(lambda: refuses_sessions(zookeeper), "the registry")
+    demo.message(zookeeper, "cart-1", "closes the connection: without a majority, it opens no session")
+    demo.wait_for(lambda: get(consul, "/v1/status/leader") == "", "the registry")
+    entry = {"Node": "cart-host", "Address": "127.0.0.1", "Service": {"ID": "cart-1", "Service": "cart"}}
+    refused = send(consul, "PUT", "/v1/catalog/register", entry)
+    demo.message(consul, "cart-1", "{status}: without a majority, the catalog takes no registration", status=refused)
+    lease = {"instanceId": "cart-1", "app": "CART", "hostName": "cart-host", "ipAddr": "127.0.0.1", "status": "UP"}
+    accepted = send(consul, "POST", "/eureka/apps/CART", {"instance": lease | {"dataCenterInfo": DATA_CENTER}})
+    demo.message("eureka/1", "cart-1", "{status}: Eureka accepts the registration by itself", status=accepted)
+    demo.wait_for(lambda: listed(1), "the registry")
+    disagree = (refused, accepted) == (HTTPStatus.INTERNAL_SERVER_ERROR, HTTPStatus.NO_CONTENT) and not listed(2)
+    demo.state(disagree, "Eureka's servers disagree: only eureka/1 lists cart-1")
+    demo.event("eureka/1", "The network is repaired, and Eureka copies the registration to its peers")
+    registry.heal()
+    for name in zookeeper, consul, "eureka/1":
+        demo.node(name, status="up")
+    demo.check(demo.wait_for(lambda: listed(2), "the registry") == listed(1), "Eureka's servers have converged")
 
 
 def run(demo: Demo) -> None:
@@ -147,10 +203,9 @@ def run(demo: Demo) -> None:
             found = get(registry[2], "/eureka/apps/WEB")
             return sorted(each["instanceId"] for each in found["application"]["instance"]) if found else []
 
-        for name, listing in (("consul-api", consul), ("eureka-api", eureka)):
-            demo.wait_for(lambda: listing() == watched, "the registry")  # noqa: B023
-            demo.event(name, "the instances are {names}", names=", ".join(listing()))
-            demo.node(name, facts={"view": ", ".join(listing())})
+        demo.wait_for(lambda: consul() == eureka() == watched, "the registry")
         text = "{count} instances run, and the APIs of ZooKeeper, Consul and Eureka list just these"
         demo.check(watched == consul() == eureka() == sorted(running), text, count=len(running))
         zk.stop()
+        leader.start()
+        partition(demo, ensemble, registry)

@@ -1,39 +1,18 @@
 """Zab: one leader numbers all writes, a majority logs each, and all members apply them in that order."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 
 from kazoo.client import KazooClient
 from kazoo.retry import KazooRetry
 
 from quorate.common.time_units import SECOND
 from quorate.demos.narration import TIMEOUT, Demo
+from quorate.demos.server_trace import ServerTrace, Traced, named
 from quorate.demos.zab_state import ZabState
-from quorate.testing import Cluster
-
-# These lines are in the members' debug logs. A zxid is the leader's epoch, followed by a counter of eight digits.
-BROADCAST = {
-    r"member (?P<to>\d): PROPOSAL (?P<zxid>\S+)": "PROPOSAL {zxid}: store this write",
-    r"member (?P<to>\d): ACK (?P<zxid>\S+)": "ACK      {zxid}: it is on my disk",
-    r"member (?P<to>\d): COMMIT (?P<zxid>\S+)": "COMMIT   {zxid}: a majority has it, so apply it",
-}
-ELECTION = {
-    r"Notification LOOKING round \d+ vote (?P<vote>\d) \(epoch \d+, (?P<zxid>\w+)": (
-        "votes for member {vote}, whose last zxid is {zxid}"
-    ),
-    r"member (?P<to>\d): LEADERINFO epoch (?P<epoch>\d+)": "LEADERINFO: I propose epoch {epoch}",
-    r"member (?P<to>\d): ACKEPOCH (?P<zxid>\w+)": "ACKEPOCH: agreed; my last zxid is {zxid}",
-    r"LEADING, epoch 0x(?P<epoch>\w+)": "leads in epoch {epoch}",
-}
-CATCH_UP = {
-    r"member (?P<to>\d): ACKEPOCH (?P<zxid>\w+)": "ACKEPOCH: agreed; my last zxid is {zxid}",
-    r"member (?P<to>\d): TRUNC (?P<zxid>\w+)": "TRUNC: discard all after {zxid}; it was never committed",
-    r"member (?P<to>\d): DIFF (?P<zxid>\w+)": "DIFF: here is what you missed, up to {zxid}",
-    r"member (?P<to>\d): SNAP (?P<zxid>\w+)": "SNAP: here is all the data, as of {zxid}",
-    r"member (?P<to>\d): UPTODATE": "UPTODATE: you may serve clients",
-    r"FOLLOWING, epoch 0x(?P<epoch>\w+), leader (?P<leader>\d)": "follows member {leader} in epoch {epoch}",
-}
-WRITES = 200
+from quorate.servers.consensus.zab.messages import State
+from quorate.testing import Cluster, Member
 
 
 @contextmanager
@@ -46,6 +25,15 @@ def connect(hosts: str) -> Iterator[KazooClient]:
     finally:
         zk.stop()
         zk.close()
+
+
+def is_logged(member: Member, path: bytes) -> bool:
+    """Return whether a member has written a path to its transaction log."""
+    for file in Path(member.log).parent.rglob("log.*"):
+        with file.open("rb") as log:
+            if path in log.read(1 << 16):  # The rest is preallocated.
+                return True
+    return False
 
 
 def run(demo: Demo) -> None:
@@ -68,60 +56,76 @@ def run(demo: Demo) -> None:
     demo.part("The mechanism: the leader gives each write its place in one order")
     with Cluster(zookeeper=3, log_level="debug") as cluster:
         ensemble = cluster.zookeeper
-        old, state = ensemble.leader, ZabState(demo, ensemble)
-        demo.say("A client writes through a follower, which passes the request to {leader}.", leader=old.name)
-        demo.say("The leader numbers each write with a zxid: 0x100000002 is epoch 1, write 2, in hexadecimal.")
-        demo.say("The epoch counts the leaders, so a new leader's zxids are higher than all earlier ones.")
-        with connect(ensemble.followers[0].address) as zk:
-            zk.sync("/")
-            state.show()
-            with demo.following(ensemble, BROADCAST, until=["PROPOSAL", "ACK", "COMMIT"], observe=state.observe):
-                _, stat = zk.create("/orders", include_data=True)
-                demo.event("client", "{path} is created with zxid {zxid:#x}", path="/orders", zxid=stat.czxid)
-            state.show()
+        trace, old, follower = ServerTrace(demo, ensemble, "zab"), ensemble.leader, ensemble.followers[0]
+        with connect(follower.address) as zk, connect(old.address) as unlucky:
+            _, stat = zk.create("/orders", include_data=True)
+            state = ZabState(demo, ensemble, stat.czxid)
+            demo.say("The leader numbers each write with a zxid: 0x100000004 is epoch 1, write 4, in hexadecimal.")
+            demo.say("The epoch counts the leaders, so a new leader's zxids are higher than all earlier ones.")
+            trace.take()
+            demo.message("client", follower, "create: {path}", path="/orders/1")
+            _, stat = zk.create("/orders/1", include_data=True)
+            state.paths[stat.czxid] = "/orders/1"
 
-            def write(numbers: range) -> None:
-                for number in numbers:
-                    zk.retry(zk.ensure_path, f"/orders/{number}")  # A repeated attempt does no harm.
-                demo.event("client", "{count} more writes are acknowledged", count=len(numbers))
-                state.show()
+            def broadcast(events: Sequence[Traced]) -> list[Traced]:
+                return [each for each in events if each.event.fields.get("zxid") == stat.czxid]
 
-            write(range(WRITES // 2))
+            events = trace.take(lambda events: len(broadcast(events)) == 6)  # PROPOSAL, ACK and COMMIT, twice
+            for each in [*named(events, "Service")[:1], *broadcast(events)]:
+                state.show_message(each)
+            demo.message(
+                follower, "client", "OK: {path} is created with zxid {zxid:#x}", path="/orders/1", zxid=stat.czxid
+            )
 
-            demo.part("A fault: the leader dies")
-            with connect(old.address) as unlucky:
-                zk.sync("/")
-                state.show()
-                demo.fault(old, "the leader is cut off from its followers")
-                ensemble.cut(old)
-                demo.node(old, status="cut off")
-                reply = unlucky.create_async("/lost")
-                demo.wait_for(lambda: reply.ready() or "/lost" in state.on_disk(old.name).values(), "the leader")
-                demo.message("client", old, "create: {path} reaches no follower, and is not committed", path="/lost")
-                state.show_log(old.name)
-                demo.say(
-                    "The others elect the member with the highest zxid, "
-                    "or among equals the one with the highest number."
-                )
-                demo.say("It proposes a new epoch with LEADERINFO, and a majority must agree with ACKEPOCH.")
-                with demo.following(
-                    ensemble, ELECTION, until=["Notification", "LEADING, epoch"], observe=state.observe
-                ):
-                    demo.fault(old, "the leader is killed with SIGKILL")
-                    old.kill()
-                    demo.node(old, status="down", leads=False)
-                    zk.retry(zk.sync, "/")
-            ensemble.heal()
-            write(range(WRITES // 2, WRITES))
+            demo.part("A fault: the leader dies with a write that no follower has")
+            demo.fault(old, "the leader is cut off from its followers")
+            ensemble.cut(old)
+            demo.node(old, status="cut off")
+            demo.message("client", old, "create: {path}", path="/orders/2")
+            unlucky.create_async("/orders/2")
+            proposals = named(trace.take(lambda events: len(named(events, "Proposals")) >= 2), "Proposals")
+            for each in proposals[:2]:
+                state.paths[each.event.fields["zxid"]] = "/orders/2"
+                state.show_message(each, lost=True)
+            demo.wait_for(lambda: is_logged(old, b"/orders/2"), "the leader")
+            demo.fault(old, "the leader is killed with SIGKILL")
+            old.kill()
+            demo.node(old, status="down", leads=False)
+            demo.say(
+                "The others elect the member with the highest zxid, or among equals the one with the highest number."
+            )
+            zk.retry(zk.sync, "/")
+            new = ensemble.leader
+            events = [
+                each for each in trace.take(lambda events: named(events, "UpToDate")) if each.receiver != old.name
+            ]
+            votes = {
+                each.sender: each
+                for each in named(events, "Notification")
+                if each.event.fields["state"] == State.LOOKING
+            }
+            offer, agreement = (named(events, name)[-1] for name in ("LeaderInfo", "AckEpoch"))
+            for each in [*sorted(votes.values(), key=lambda each: each.at), offer, agreement]:
+                state.show_message(each)
+            epoch = offer.event.fields["epoch"]
+            demo.event(
+                new, "leads in epoch {epoch}, since a majority has accepted it and has the same log", epoch=epoch
+            )
+            state.serves(new.name, True, epoch)
+            state.serves(agreement.sender, False, epoch)
+        ensemble.heal()
 
-        demo.say("The old leader starts again. It must catch up before it serves clients.")
-        with demo.following(ensemble, CATCH_UP, until=["UPTODATE", "FOLLOWING, epoch"], observe=state.observe):
-            old.start()
-        state.show()
-        present = {str(number) for number in range(WRITES)}
+        demo.event(old, "starts again. It must make its log equal to the leader's before it serves clients")
+        demo.node(old, role="looking", status="up")
+        trace.take()
+        old.start()
+        events = trace.take(lambda events: named(events, "UpToDate"))
+        for each in named(events, "LeaderInfo", "AckEpoch", "Trunc", "Snap", "UpToDate"):
+            state.show_message(each)
+        state.serves(old.name, False, epoch)
+        copies = []
         for member in ensemble:
             with connect(member.address) as zk:
                 zk.sync("/")
-                present &= set(zk.get_children("/orders"))
-        text = "{count} acknowledged, {present} present on all three members"
-        demo.check(len(present) == WRITES, text, count=WRITES, present=len(present))
+                copies.append(zk.get_children("/orders"))
+        demo.check(copies == [["1"]] * 3, "All three members have the acknowledged write, and none has the other one")

@@ -1,63 +1,62 @@
-"""Reads the state of the Zab demo's members from their transaction logs, ``srvr`` and their debug logs."""
-
-import re
-from pathlib import Path
+"""Shows the messages of the Zab demo, and the state of the members, from their trace events."""
 
 from quorate.demos.narration import Demo
-from quorate.demos.probes import opened, send_word
-from quorate.demos.replica_log import ReplicaLog, read_live
-from quorate.servers.zookeeper.persistence.txn_log import FOLDER, LogReader, log_files
+from quorate.demos.replica_log import ReplicaLog
+from quorate.demos.server_trace import Traced
+from quorate.servers.consensus.zab.messages import epoch_of
 from quorate.testing import Service
 
-_PATHS = ("/orders/", "/orders", "/lost")
-"""The paths that the demo writes. Its other transactions open and close sessions."""
+MESSAGES = {
+    "Service": "REQUEST: passes the write on to the leader",
+    "Proposals": "PROPOSAL: store {zxid:#x} {path}",
+    "Acks": "ACK: {zxid:#x} is on my disk",
+    "Commits": "COMMIT: a majority has {zxid:#x}, so apply it",
+    "Notification": "Vote: for member {leader}, whose last zxid is {zxid:#x}",
+    "LeaderInfo": "LEADERINFO: I propose epoch {epoch}",
+    "AckEpoch": "ACKEPOCH: agreed; my last zxid is {zxid:#x}",
+    "Trunc": "TRUNC: discard all after {zxid:#x}",
+    "Snap": "SNAP: here is all the data, as of {zxid:#x}",
+    "UpToDate": "UPTODATE: you may serve clients",
+}
+"""The text of each type of message."""
 
 
 class ZabState:
-    """Reports each member's role, epoch, vote, log and commit point."""
+    """Reports each member's role, epoch and log. A log shows the writes of paths, without those of sessions.
 
-    def __init__(self, demo: Demo, ensemble: Service) -> None:
-        self._demo, self._ensemble = demo, ensemble
-        self._folders = {member.name: Path(member.log).parent for member in ensemble}
-        self._logs = {name: ReplicaLog("#x") for name in self._folders}
+    Attributes:
+        paths: The path that each of the demo's writes creates, by its zxid.
+    """
 
-    def show(self) -> None:
-        """Report the current state of the members that serve."""
-        for member in self._ensemble:
-            if found := re.search(r"Zxid: (\w+)\nMode: (\w+)", send_word(member.address, b"srvr")):
-                self._logs[member.name].committed = int(found[1], 16)
-                epoch = (self._folders[member.name] / FOLDER / "currentEpoch").read_text()
-                self._serves(member.name, found[2] == "leader", int(epoch))
-                self.show_log(member.name)
+    def __init__(self, demo: Demo, ensemble: Service, zxid: int) -> None:
+        self._demo = demo
+        self.paths: dict[int, str] = {}
+        self._logs = {member.name: ReplicaLog("#x") for member in ensemble}
+        for member in ensemble:
+            self.serves(member.name, member == ensemble.leader, epoch_of(zxid))
 
-    def show_log(self, name: str, last: int | None = None) -> None:
-        """Report a member's log, up to the zxid ``last``."""
-        log = self._logs[name]
-        if last not in log.entries:
-            log.update(self.on_disk(name), last)
-        self._demo.node(name, log=log.ranges(), marker="commit point")
-
-    def observe(self, name: str, line: str) -> None:
-        """Report the state that a member had when it wrote this line of its debug log."""
-        if found := re.search(r": (PROPOSAL|ACK|COMMIT) (0x\w+)(\w{8})(?:\.\.(\w+))?", line):
-            kind, epoch, first, last = found.groups()
-            zxid = int(epoch, 16) << 32 | int(last or first, 16)
-            if kind == "COMMIT":
-                self._logs[name].committed = max(self._logs[name].committed, zxid)
-            self.show_log(name, zxid)
-        elif found := re.search(r"Notification LOOKING round \d+ vote (\d)", line):
-            self._demo.node(name, role="looking", leads=False, status="up", facts={"vote": f"zookeeper/{found[1]}"})
-        elif found := re.search(r"(LEADING|FOLLOWING), epoch (0x\w+)", line):
-            self._serves(name, found[1] == "LEADING", int(found[2], 16))
-
-    def on_disk(self, name: str) -> dict[int, str]:
-        """Return the path that each transaction in a member's files writes, by its zxid."""
-        with opened(str(self._folders[name])) as disk:
-            entries = read_live(
-                self._demo, lambda: [entry for _, path in log_files(disk) for entry in LogReader(disk, path)]
-            )
-        return {entry.zxid: next((path for path in _PATHS if path.encode() in entry.payload), "") for entry in entries}
-
-    def _serves(self, name: str, leads: bool, epoch: int) -> None:
+    def serves(self, name: str, leads: bool, epoch: int) -> None:
         role = "leader" if leads else "follower"
         self._demo.node(name, role=role, leads=leads, status="up", facts={"epoch": epoch, "vote": None})
+        self._show_log(name)
+
+    def show_message(self, message: Traced, lost: bool = False) -> None:
+        name, fields = message.event.name, message.event.fields
+        sender, receiver = message.sender, message.receiver
+        zxid = fields.get("zxid", 0)
+        path = self.paths.get(zxid, "")
+        self._demo.message(sender, receiver, MESSAGES[name], lost=lost, at=message.at, path=path, **fields)
+        match name:
+            case "Proposals" | "Acks":
+                self._logs[sender].entries[zxid] = path
+            case "Commits":
+                self._logs[sender].committed = self._logs[receiver].committed = zxid
+            case "Trunc" | "Snap":
+                self._logs[receiver].update(self._logs[sender].entries)
+            case "Notification":
+                self._demo.node(sender, role="looking", facts={"vote": f"zookeeper/{fields['leader']}"})
+        self._show_log(sender)
+        self._show_log(receiver)
+
+    def _show_log(self, name: str) -> None:
+        self._demo.node(name, log=self._logs[name].ranges(), marker="commit point")

@@ -39,7 +39,7 @@ from quorate.runtime.process.tree import signal_group
 
 _ALL: Final = "all"
 _OUTBOX: Final = "outbox"
-_WITH_POSTGRES: Final = ("2pc", "optimistic", _OUTBOX)
+_WITH_POSTGRES: Final = ("optimistic", _OUTBOX)
 _TIME_LIMIT: Final = 10 * MINUTE
 _SOCKET_ROOM: Final = 64
 """The path length, in bytes, to reserve for a demo's directory and the unix sockets of the clusters in it."""
@@ -68,17 +68,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--postgres",
         metavar="ADDRESS",
         default="",
-        help="a PostgreSQL database for 2pc, optimistic and outbox, as a URL or connection string; the demo creates "
-        "a schema or table there, and drops it (default: a temporary server, if PostgreSQL is installed)",
+        help="a PostgreSQL database for optimistic and outbox, as a URL or connection string; the demo creates "
+        "a schema there, and drops it (default: a temporary server, if PostgreSQL is installed)",
     )
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Return 0 if every check held, 1 if one did not, or 128 plus the number of the signal that ended the run."""
     if arguments.postgres and arguments.name not in (*_WITH_POSTGRES, _ALL):
-        raise UsageError(
-            f"--postgres has no effect on the demo {arguments.name}, expected 2pc, optimistic, outbox or all"
-        )
+        raise UsageError(f"--postgres has no effect on the demo {arguments.name}, expected optimistic, outbox or all")
     if arguments.name == _ALL and (arguments.html or arguments.json):
         raise UsageError(f"--html and --json need the name of one demo, expected one of {', '.join(MECHANISMS)}")
     if arguments.html and (arguments.html.is_dir() or not os.access(arguments.html.parent, os.W_OK)):

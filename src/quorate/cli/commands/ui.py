@@ -22,7 +22,7 @@ from quorate.cluster.services import HOST, SERVICES
 from quorate.common.address import is_host_port, is_loopback, split_host_port
 from quorate.common.time_units import SECOND
 from quorate.console.server import ConsoleServer
-from quorate.console.sources import Sources
+from quorate.console.sources import Playgrounds, Sources
 from quorate.demos.page import lessons
 from quorate.errors import UsageError
 from quorate.runtime import loop
@@ -118,7 +118,7 @@ def run(arguments: argparse.Namespace) -> int:
     def connect(env: AsyncioEnvironment) -> Sources:
         create = partial(_sources, env, endpoints, transactions, data_dir, arguments.faults)
         sources = create(_TIMEOUT / SECOND)
-        sources.lessons = lessons
+        sources.lessons, sources.playgrounds = lessons, _playgrounds
         sources.writers = create(_WRITE_TIMEOUT / SECOND) if arguments.write else None
         return sources
 
@@ -186,6 +186,12 @@ def _secret(path: str) -> str:
             return file.read().rstrip("\r\n")
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {describe_access_error(path, error)}") from None
+
+
+def _playgrounds() -> Playgrounds:
+    from quorate.demos.playground import session  # Most consoles never need the protocol cores.
+
+    return session
 
 
 def _sources(

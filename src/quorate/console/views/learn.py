@@ -1,4 +1,7 @@
-"""The Learn section. It runs ``quorate demo``, which has its own servers, and passes the events to ``player.js``."""
+"""The Learn section. It runs ``quorate demo``, which has its own servers, and passes the events to ``player.js``.
+
+A playground needs no process and no state here, because each request has all the moves.
+"""
 
 import asyncio
 import json
@@ -7,16 +10,18 @@ import signal
 import subprocess
 import tempfile
 import time
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 from quorate.cluster import console_launcher, launcher
 from quorate.cluster.inspection.errors import NotFoundError
-from quorate.common.net.http.message import Request, Response, json_response
+from quorate.common.net.http.message import Request, Response, error_response, json_response
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.console.language import LANGUAGE
+from quorate.console.language import LANGUAGE, _
 from quorate.console.query import Query
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context
+from quorate.errors import UsageError
 from quorate.runtime.process import pdeathsig
 
 _LEASE: Final = 5 * SECOND
@@ -106,7 +111,7 @@ def _contents(descriptor: int) -> bytes:
 
 
 async def lessons(sources: Sources, query: Query) -> Context:
-    return {"lessons": require(sources.lessons)(), "refreshes": False}
+    return {"lessons": require(sources.lessons)(), "playgrounds": await _playgrounds(sources), "refreshes": False}
 
 
 async def lesson(sources: Sources, query: Query) -> Context:
@@ -114,7 +119,34 @@ async def lesson(sources: Sources, query: Query) -> Context:
     if name not in known:
         raise NotFoundError(f"there is no demo {name[:40]!r}, expected one of {', '.join(known)}")
     title = known[name]["title"][LANGUAGE.get()]
-    return {"title": title, "name": name, "lesson": json.dumps(known[name]), "refreshes": False}
+    return {
+        "title": title,
+        "name": name,
+        "lesson": json.dumps(known[name]),
+        "has_playground": name in await _playgrounds(sources),
+        "refreshes": False,
+    }
+
+
+async def _playgrounds(sources: Sources) -> Mapping[str, Mapping[str, Any]]:
+    return await asyncio.to_thread(lambda: require(sources.playgrounds)().describe_all())
+
+
+async def playground(sources: Sources, query: Query) -> Context:
+    name, known = query.required("name"), await _playgrounds(sources)
+    if name not in known:
+        raise NotFoundError(f"there is no playground {name[:40]!r}, expected one of {', '.join(known)}")
+    title = _("Playground: {protocol}", protocol=known[name]["title"][LANGUAGE.get()])
+    return {"title": title, "name": name, "playground": json.dumps(known[name]), "refreshes": False}
+
+
+async def replay(sources: Sources, query: Query) -> Response:
+    """Respond with the state of the playground ``name`` after ``moves``."""
+    load, name, moves = require(sources.playgrounds), query.text("name"), query.text("moves")
+    try:
+        return json_response(await asyncio.to_thread(lambda: load().replay(name, moves)))
+    except UsageError as error:
+        return error_response(400, str(error))
 
 
 def api(sources: Sources, request: Request, query: Query) -> Response:

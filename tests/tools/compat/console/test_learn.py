@@ -16,11 +16,10 @@ from tests.support.processes import free_ports, wait_until
 from tests.support.up import Up
 
 from quorate.console.query import url
-from quorate.demos import MECHANISMS, paxos
-from quorate.demos.events import Step, decode
+from quorate.demos import MECHANISMS
+from quorate.demos.events import Step
 from quorate.demos.narration import CheckFailedError, Demo
 from quorate.demos.page import recording, render
-from quorate.testing import Cluster
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 
@@ -34,6 +33,10 @@ WALK = """(() => {
       text: all("#sentence .text")[0].textContent,
       leaders: all(".node.leads[data-status=up]").map((node) => node.dataset.name),
       flies: all(".flight").length > 0,
+      showsActor: all(".node.active").length === 0 || all(".node.active").some((node) => {
+        const { top, bottom } = node.getBoundingClientRect();
+        return top >= 0 && bottom <= all(".narration")[0].getBoundingClientRect().top + 1;
+      }),
       fits: document.documentElement.scrollWidth <= innerWidth,
     };
   });
@@ -43,7 +46,8 @@ WALK = """(() => {
 
 @pytest.fixture(scope="module")
 def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
-    with Page("about:blank", tmp_path_factory.mktemp("profile"), 360) as page:
+    with Page("about:blank", tmp_path_factory.mktemp("profile")) as page:
+        page.resize(360, 640)
         yield page
 
 
@@ -74,8 +78,8 @@ def test_a_page_shows_every_step_in_both_languages_on_a_phone(page: Page, tmp_pa
     steps = open_recording(page, tmp_path, name)
     assert text_of(page, "#verdict") == "Recorded run: all checks passed"
     for language in ("en", "zh"):
-        shown = [(each["text"], each["flies"], each["fits"]) for each in page.run(WALK)]
-        assert shown == [(step.text[language], bool(step.target), True) for step in steps]
+        shown = [(each["text"], each["flies"], each["fits"], each["showsActor"]) for each in page.run(WALK)]
+        assert shown == [(step.text[language], bool(step.target), True, True) for step in steps]
         click(page, "#language")
 
 
@@ -99,36 +103,6 @@ def test_the_mouse_and_the_keyboard_play_and_step(page: Page, tmp_path: Path) ->
     assert "Prepare" in text_of(page, "#rule[open] pre")
 
 
-def test_the_page_follows_a_run_with_another_leader(
-    page: Page, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    def leaders_before_the_fault() -> list[str]:
-        return next(list(step["leaders"]) for step in page.run(WALK) if step["text"].startswith("3. "))
-
-    open_recording(page, tmp_path, "paxos")
-    (recorded,) = leaders_before_the_fault()
-    elected = []
-
-    class WithAnotherLeader(Cluster):
-        def __enter__(self) -> Cluster:
-            super().__enter__()
-            if len(list(self.kv)) > 1:
-                if (first := self.kv.leader).name == recorded:
-                    first.kill()
-                    assert self.kv.leader.name != recorded
-                    first.start()
-                elected.append(self.kv.leader.name)
-            return self
-
-    monkeypatch.setattr(paxos, "Cluster", WithAnotherLeader)
-    paxos.run(Demo("0"))
-    events = [decode(line) for line in capsys.readouterr().out.splitlines()]
-    (file := tmp_path / "changed.html").write_text(render("paxos", events), encoding="utf-8")
-    page.open(file.as_uri())
-    assert leaders_before_the_fault() == elected != [recorded]
-    assert "seat/8=bob" in text_of(page, f".node[data-name='{elected[0]}'] > :first-child .log")
-
-
 def test_a_failed_check_is_a_failure_and_never_markup(page: Page, tmp_path: Path) -> None:
     with pytest.raises(CheckFailedError) as failed:
         Demo("0").check(False, "Alice now has {balance}", balance=MARKUP)
@@ -140,7 +114,7 @@ def test_a_failed_check_is_a_failure_and_never_markup(page: Page, tmp_path: Path
 
 def test_the_command_writes_the_page_of_a_run_that_fails(page: Page, tmp_path: Path) -> None:
     file, closed = tmp_path / "page.html", f"host=127.0.0.1 port={free_ports(1)[0]} password=sekret"
-    command = [sys.executable, "-m", "quorate", "demo", "2pc", "--lang=zh", f"--html={file}", "--postgres", closed]
+    command = [sys.executable, "-m", "quorate", "demo", "outbox", "--lang=zh", f"--html={file}", "--postgres", closed]
     assert subprocess.run(command, capture_output=True, timeout=TIMEOUT_S, check=False).returncode == 1
     assert b"sekret" not in file.read_bytes()
     page.open(file.as_uri())
@@ -170,7 +144,7 @@ def test_the_console_runs_a_demo_until_its_page_is_closed(
             assert get(page_of(console, RUN), {"Origin": "http://example.com"}, b"run").status == 403
             assert get(page_of(console, url("learn/run", name="all")), body=b"run").status == 404
             page.open(page_of(console, url("learn")))
-            page.follow("a[href$=paxos]")
+            page.follow("a[href$='demo?name=paxos']")
             supervisor = psutil.Process(up.process.pid)
             processes, files = set(supervisor.children(recursive=True)), os.listdir(folder)
             click(page, "#run")

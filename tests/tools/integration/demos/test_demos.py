@@ -14,7 +14,7 @@ from pathlib import Path
 import psutil
 import psycopg
 import pytest
-from tests.support.databases import INSTALLED, Postgres, path_with_postgres, why_no_mariadb, why_no_postgres
+from tests.support.databases import Postgres, path_with_postgres, why_no_postgres
 from tests.support.limits import TIMEOUT_S
 from tests.support.processes import free_ports, restore_signals, wait_until
 
@@ -80,9 +80,9 @@ def interrupt(process: "subprocess.Popen[str]", after: str, number: signal.Signa
     assert (process.returncode, errors) == (128 + number, "")
 
 
-def check_steps(output: str, bugs: int = 1) -> None:
-    assert re.findall(r"^(\d)\. ", output, re.MULTILINE) == ["1", "2", "3"]
-    assert re.fullmatch("✗" * bugs + "✓+", "".join(re.findall("^   ([✗✓])", output, re.MULTILINE)))
+def check_steps(output: str) -> None:
+    assert re.findall(r"^(\d)\. ", output, re.MULTILINE)[:3] == ["1", "2", "3"]
+    assert re.fullmatch("✗[✗✓]*✓", "".join(re.findall("^   ([✗✓])", output, re.MULTILINE)))
     files = re.findall(r"/\S+\.py", output.splitlines()[-1])
     assert [Path(file).is_file() for file in files] == [True, True]
 
@@ -90,25 +90,21 @@ def check_steps(output: str, bugs: int = 1) -> None:
 @pytest.mark.soak
 @pytest.mark.parametrize("name", WITHOUT_DATABASE)
 def test_a_demo_shows_its_point(name: str) -> None:
-    """In CI, the next test runs these demos, and the test with PostgreSQL checks the steps of two."""
+    """In CI, the next test runs these demos, and the test with PostgreSQL checks the steps of one."""
     check_steps(passed(name))
 
 
 @pytest.mark.slow
-def test_all_demos_end_with_a_table_in_the_language_of_the_locale(monkeypatch: pytest.MonkeyPatch) -> None:
-    if reason := why_no_postgres() or why_no_mariadb():
+def test_all_demos_end_with_a_table_in_the_language_of_the_locale() -> None:
+    if reason := why_no_postgres():
         pytest.skip(reason)
-    monkeypatch.setenv("PATH", str(INSTALLED / "mariadb/bin"), prepend=os.pathsep)
     output = passed("all", "--step", locale="zh_CN.UTF-8")  # Without a terminal, --step does not wait.
     *_, summary = output.split("\n\n")
     verdicts = dict(re.findall(r"^(\w+) +(?:\d+ s +)?(\S+)", summary.partition("\n")[2], re.MULTILINE))
     assert verdicts == dict.fromkeys(MECHANISMS, "通过")
-    assert "PostgreSQL 中的记录数：2" in output
-    assert re.search("(MySQL|MariaDB) 中的记录数：2", output)
     assert "该行的值为 200" in output
     assert output.startswith("--step ")
-    assert re.findall(r"已把 (\w+?)\b", output) == ["COMMIT", "ABORT", "COMMIT"]
-    assert re.findall("(.) 悬而未决", output) == ["•", "•"]
+    assert re.findall("(.) 悬而未决", output) == ["•"]
 
 
 @pytest.mark.slow
@@ -163,7 +159,7 @@ def test_a_reader_that_exits_ends_the_run() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("address", ["host=127.0.0.1 port={port} password=sekret", "postgres//user:sekret@host"])
 def test_a_demo_that_cannot_run_fails(address: str) -> None:
-    with demo("2pc", "--lang=zh", "--postgres", address.format(port=free_ports(1)[0])) as process:
+    with demo("outbox", "--lang=zh", "--postgres", address.format(port=free_ports(1)[0])) as process:
         output, errors = process.communicate()
     assert (process.returncode, errors) == (1, "")
     assert re.search("失败：(PostgreSQL|--postgres): ", output)
@@ -175,20 +171,13 @@ def test_postgres_takes_part_and_keeps_nothing(tmp_path: Path) -> None:
     if reason := why_no_postgres():
         pytest.skip(reason)
     with Postgres(tmp_path / "postgres") as server, psycopg.connect(server.conninfo, autocommit=True) as connection:
-        remains = "select gid from pg_prepared_xacts union select tablename from pg_tables where schemaname = 'public'"
-        output = passed("2pc", "--postgres", server.conninfo)
-        assert "Rows in PostgreSQL: 2" in output
-        check_steps(output)
-        assert connection.execute(remains).fetchall() == []
-        with demo("2pc", "--postgres", server.conninfo) as process:
-            interrupt(process, "In doubt")
-        assert connection.execute(remains).fetchall() == []
-
+        with demo("outbox", "--postgres", server.conninfo) as process:
+            interrupt(process, "A dual write")
         # The demo must neither publish the events of the user's own outbox nor drop it.
         for statement in outbox.ddl("postgresql"):
             connection.execute(statement.encode())
         with connection.transaction():
             own = outbox.add(connection, "order", 1, "created", None)
-        check_steps(passed("outbox", "--postgres", server.conninfo), bugs=2)
+        check_steps(passed("outbox", "--postgres", server.conninfo))
         assert connection.execute("select id from quorate_outbox").fetchall() == [(own,)]
         assert connection.execute("select nspname from pg_namespace where nspname ~ 'demo'").fetchall() == []

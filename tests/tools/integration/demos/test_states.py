@@ -41,38 +41,37 @@ class Run:
         return [fate for fate, _ in groupby(entry.state for entry in entries if entry.label.endswith(text))]
 
 
-def test_paxos_discards_the_write_of_a_minority() -> None:
+def test_paxos_keeps_a_write_that_one_survivor_lacks() -> None:
     run = Run("paxos")
-    (old,) = run.victims
+    lagging, _, informed = run.victims
     assert run.messages >= {"Prepare", "Promise", "Accept", "Accepted", "AcceptSync"}
-    assert len(run.values(old, "ballot")) > 1
-    assert run.fates(old, "seat/8=alice") == ["pending", "discarded"]
-    assert [run.fates(f"kv/{number}", "seat/8=bob")[-1] for number in (1, 2, 3)] == ["committed"] * 3
+    assert len(run.values(lagging, "ballot")) > 1
+    assert run.fates(informed, "seat/8=bob")[0] == "pending"
+    assert [run.fates(name, "seat/8=bob")[-1] for name in (lagging, informed)] == ["committed"] * 2
 
 
 def test_zab_discards_a_proposal_that_no_follower_has() -> None:
     run = Run("zab")
     old = run.victims[0]
-    assert run.messages >= {"PROPOSAL", "ACK", "COMMIT", "LEADERINFO", "ACKEPOCH", "TRUNC"}
+    assert run.messages >= {"REQUEST", "PROPOSAL", "ACK", "COMMIT", "LEADERINFO", "ACKEPOCH", "TRUNC"}
     assert len(run.values(old, "epoch")) > 1
-    assert run.fates(old, "/lost") == ["pending", "discarded"]
-    assert [run.fates(f"zookeeper/{number}", "/orders")[-1] for number in (1, 2, 3)] == ["committed"] * 3
+    assert run.fates(old, "/orders/2") == ["pending", "discarded"]
+    assert [run.fates(f"zookeeper/{number}", "/orders/1")[-1] for number in (1, 2, 3)] == ["committed"] * 3
 
 
 @pytest.mark.soak
 def test_kafka_truncates_the_records_above_the_high_watermark() -> None:
     run = Run("kafka")
-    assert run.messages == {"Produce", "Fetch"}
-    assert run.values("orders", "high watermark") == ["100", "200", "300"]
+    assert run.messages == {"Produce", "ProduceResponse", "Fetch", "FetchResponse"}
     assert run.values(run.victims[0], "in the ISR")[:3] == ["yes", "no", "yes"]
-    assert run.fates(run.victims[0], "100-199 epoch 0")[:2] == ["pending", "discarded"]
+    assert run.fates(run.victims[0], "100-199")[:2] == ["pending", "discarded"]
 
 
 @pytest.mark.soak
 def test_sentinels_vote_and_the_old_master_loses_writes() -> None:
     run = Run("sentinel")
     old = run.victims[0]
-    assert run.messages >= {"WAIT", "+vote-for-leader", "+promoted-slave"}
+    assert run.messages >= {"WAIT", "+vote-for-leader", "SLAVEOF", "NOREPLICAS"}
     assert set(run.values("sentinel/", "master's state")) >= {"subjectively down", "objectively down"}
     assert run.values("sentinel/", "vote")[-1].startswith("sentinel/")
     assert len(run.values(old, "replication offset")) > 1
@@ -83,11 +82,12 @@ def test_sentinels_vote_and_the_old_master_loses_writes() -> None:
 @pytest.mark.soak
 def test_only_the_watcher_sees_sessions_expire() -> None:
     run = Run("registry")
-    assert run.messages == {"create", "getChildren"}
+    assert run.messages >= {"create", "getChildren"}
     assert run.values("web-1", "session")[1:] == ["expired"]
     assert any(map(int, run.values("zookeeper/", "watches")))
     assert run.values("caller", "view") == ["web-1, web-2"]
-    assert {run.values(client, "view")[-1] for client in ("watcher", "consul-api", "eureka-api")} == {"web-3, web-4"}
+    assert run.values("watcher", "view")[-1] == "web-3, web-4"
+    assert run.values("eureka/2", "instances of cart") == ["none", "cart-1"]
 
 
 @pytest.mark.soak
@@ -104,9 +104,9 @@ def test_a_participant_is_in_doubt_between_its_vote_and_the_decision() -> None:
     run = Run("2pc")
     assert run.messages >= {"PREPARE", "YES", "NO", "COMMIT", "ROLLBACK"}
     assert run.values("bank-b", "vote") == ["in favor", "against", "in favor"]
-    assert run.values("bank-b", "locks") == ["none", *["held", "none"] * 3]
-    assert run.values("bank-b", "in doubt") == ["no", *["yes", "no"] * 3]
-    assert run.fates("log", "COMMIT") == run.fates("log", "ABORT") == ["committed"]
+    assert run.values("bank-b", "locks") == ["none", *["held", "none"] * 2]
+    assert run.values("bank-b", "in doubt") == ["no", *["yes", "no"] * 2]
+    assert run.values("log", "decision of this transfer") == ["none", "COMMIT"] * 2
 
 
 @pytest.mark.soak
@@ -114,7 +114,7 @@ def test_an_event_moves_from_the_outbox_to_the_inbox_which_drops_its_duplicate()
     if reason := why_no_postgres():
         pytest.skip(reason)
     run = Run("outbox")
-    assert run.messages >= {"COMMIT", "Produce", "DELETE", "Fetch", "OffsetCommit"}
+    assert run.messages >= {"COMMIT", "Produce", "DELETE", "FetchResponse", "OffsetCommit"}
     assert run.values("postgres", "orders")[-1] == "1, 2, 4, 5"
     assert run.values("postgres", "inbox")[-1].split(", ") == run.values("postgres", "outbox")[1::2]
     assert run.values("relay", "published") == ["1", "2"]

@@ -18,12 +18,15 @@ pytestmark = pytest.mark.slow
 FOLDER = Path(demos.__file__).parent
 CHINESE = tomllib.loads((FOLDER / "zh.toml").read_text(encoding="utf-8"))
 TEXT_POSITIONS = (
-    dict.fromkeys(("part", "say", "Mechanism", "phrase"), 0)
+    dict.fromkeys(("part", "say", "Mechanism", "Rule", "phrase", "begin"), 0)
     | {"message": 2}
     | dict.fromkeys(("event", "fault", "anomaly", "state", "check", "wait_for", "translate"), 1)
 )
 """The argument of each function that is a template."""
-TREES = [ast.parse(path.read_text(encoding="utf-8")) for path in (*FOLDER.glob("*.py"), Path(command.__file__))]
+TEXT_KEYWORDS = ("title", "task", "hint", "insight", "guarantee", "first_move", "note")
+TREES = [
+    ast.parse(path.read_text(encoding="utf-8")) for path in (*sorted(FOLDER.rglob("*.py")), Path(command.__file__))
+]
 
 
 def strings(node: ast.AST) -> set[str]:
@@ -36,10 +39,14 @@ def test_every_template_has_a_translation_and_none_is_unused() -> None:
         if isinstance(node, ast.Call):
             position = TEXT_POSITIONS.get(ast.unparse(node.func).rpartition(".")[2], len(node.args))
             templates.update(*map(strings, node.args[position : position + 1]))
+        elif isinstance(node, ast.keyword) and node.arg in TEXT_KEYWORDS:
+            templates |= strings(node.value)
         elif isinstance(node, ast.Assign) and (name := ast.unparse(node.targets[0])):
             if name == "text" and isinstance(node.value, ast.Constant):
                 templates |= strings(node.value)
-            elif name.isupper() and isinstance(node.value, ast.Dict):
+            elif name.endswith(", text)") and isinstance(node.value, ast.Tuple):
+                templates |= strings(node.value.elts[-1])
+            elif name.isupper() and name != "DATA_CENTER" and isinstance(node.value, ast.Dict):
                 templates.update(*map(strings, node.value.values))
     assert templates - set(CHINESE) == set()
     assert set(CHINESE).difference(*map(strings, TREES)) == set()
@@ -57,10 +64,10 @@ def test_a_translation_has_the_fields_of_its_template() -> None:
     [
         ("two_phase_commit", "PREPARE COMMIT ROLLBACK"),
         ("optimistic_locking", "version"),
-        ("paxos", "Prepare Promise Accept AcceptSync Nack ballot entry chosen"),
-        ("zab", "zxid epoch LEADERINFO ACKEPOCH"),
-        ("kafka_replication", "acks ISR watermark"),
-        ("redis_sentinel", "WAIT epoch slave"),
+        ("paxos", "Prepare Accept ballot chosen"),
+        ("zab", "zxid epoch"),
+        ("kafka_replication", "acks Fetch ISR watermark min.insync.replicas"),
+        ("redis_sentinel", "WAIT epoch slave min-replicas-to-write strict"),
         ("service_registry", "znode ephemeral watcher"),
         ("outbox", "outbox inbox relay offset"),
     ],

@@ -2,6 +2,9 @@
 
 from collections.abc import Iterator
 
+import pytest
+
+from quorate.demos import MECHANISMS
 from quorate.demos.events import Clear, NodeState, Step
 from quorate.demos.page import recording
 
@@ -28,8 +31,13 @@ def leaders(nodes: Picture) -> int:
     return sum(bool(node.get("leads")) for node in nodes.values())
 
 
+@pytest.mark.parametrize("name", MECHANISMS)
+def test_a_lesson_has_at_most_40_steps(name: str) -> None:
+    assert len(list(pictures(name))) <= 40
+
+
 def test_paxos_has_one_leader_whenever_a_write_is_chosen() -> None:
-    assert [leaders(nodes) for step, nodes in pictures("paxos") if "and acknowledged" in step.text["en"]] == [1, 1]
+    assert [leaders(nodes) for step, nodes in pictures("paxos") if "so it is chosen" in step.text["en"]] == [1, 1]
 
 
 def test_the_counter_never_has_two_leaders() -> None:
@@ -42,6 +50,22 @@ def test_a_balance_changes_when_its_bank_commits() -> None:
     assert [nodes[bank]["Bob"] for bank, nodes in commits if bank == "bank-b"] == ["130", "160"]
 
 
-def test_the_old_paxos_leader_knows_nothing_of_the_ballot_that_chooses_bob() -> None:
-    (nodes,) = [nodes for step, nodes in pictures("paxos") if "seat/8 is chosen" in step.text["en"]]
-    assert len({nodes[f"kv/{number}"]["ballot"] for number in (1, 2, 3)}) == 2
+def test_the_new_paxos_leader_adopts_a_write_from_a_promise() -> None:
+    texts = [step.text["en"] for step, _ in pictures("paxos")]
+    (promise,) = [index for index, text in enumerate(texts) if "I have accepted seat/8=bob" in text]
+    assert "must adopt seat/8=bob" in texts[promise + 1]
+
+
+def test_a_fetch_goes_from_a_follower_to_its_leader() -> None:
+    fetches = [(step, nodes) for step, nodes in pictures("kafka") if step.text["en"].startswith("Fetch:")]
+    assert {(nodes[step.source]["leads"], nodes[step.target]["leads"]) for step, nodes in fetches} == {(False, True)}
+
+
+def test_the_log_shows_no_commit_beside_an_aborted_transfer() -> None:
+    (nodes,) = [nodes for step, nodes in pictures("2pc") if step.text["en"].startswith("has aborted")]
+    assert nodes["log"]["decision of this transfer"] == "none"
+
+
+def test_every_failover_has_the_sentinels_in_its_picture() -> None:
+    promotions = [nodes for step, nodes in pictures("sentinel") if step.text["en"].startswith("SLAVEOF NO ONE")]
+    assert [sum(name.startswith("sentinel/") for name in nodes) for nodes in promotions] == [3, 3, 3]

@@ -1,0 +1,138 @@
+"""The client and the guarantee of a replicated log, which Paxos and Zab share."""
+
+from abc import abstractmethod
+from typing import ClassVar, NamedTuple
+
+from quorate.demos.events import LogItem, NodeState, Text, phrase, term
+from quorate.demos.playground.world import CLIENT, Message, World
+from quorate.demos.replica_log import ReplicaLog
+
+
+class LogView(NamedTuple):
+    """What a member's core holds.
+
+    Attributes:
+        entries: The label of each entry, by its position.
+        committed: The position of the last entry that the member knows to be committed.
+        leads: The ballot or epoch in which it takes writes, or 0.
+    """
+
+    entries: dict[int, str]
+    committed: int
+    leads: int
+
+
+class _Write(NamedTuple):
+    node: int
+    leads: int
+
+
+class ReplicatedLog(World):
+    """Three members and a client.
+
+    Attributes:
+        acknowledged: The writes for which the client has got a response.
+        adopted: The writes that another member than their first leader has committed as the leader.
+        discarded: The labels of the entries that a member has removed from its log.
+        had_two_leaders: Whether two members have taken writes at the same time.
+        lost_a_write: Whether an acknowledged write was lost.
+    """
+
+    disks = (1, 2, 3)
+    position_format: ClassVar[str]
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.acknowledged: set[str] = set()
+        self.adopted: set[str] = set()
+        self.discarded: set[str] = set()
+        self.had_two_leaders = False
+        self.lost_a_write = False
+        self._origins: dict[str, _Write] = {}
+        self._unanswered: list[str] = []
+        self._committed: list[tuple[int, str]] = []
+        """The longest committed log that any member has had."""
+        self._shown = {node: ReplicaLog(self.position_format) for node in self.servers}
+
+    @abstractmethod
+    def _replica(self, node: int) -> LogView: ...
+
+    @abstractmethod
+    def _member_state(self, node: int) -> tuple[str, dict[str, object]]:
+        """Return a member's role and facts."""
+
+    @abstractmethod
+    def _follows(self, node: int, leader: int) -> bool: ...
+
+    def state(self, node: int) -> NodeState:
+        if node == CLIENT:
+            log = [LogItem(name, "committed" if name in self.acknowledged else "pending") for name in self.writes]
+            acknowledged = ", ".join(sorted(self.acknowledged)) or "none"
+            return NodeState(self.names[node], facts=[(term("acknowledged"), term(acknowledged))], log=log)
+        role, facts = self._member_state(node)
+        return NodeState(
+            self.names[node],
+            term(role),
+            self._takes_writes(node),
+            facts=[(term(label), term(value)) for label, value in facts.items()],
+            log=self._shown[node].ranges(),
+            marker=term("commit point"),
+        )
+
+    def _takes_writes(self, node: int) -> bool:
+        return node not in self.down and self._replica(node).leads > 0
+
+    def _expect_response(self, node: int, name: str) -> None:
+        self._origins[name] = _Write(node, self._replica(node).leads)
+        self._unanswered.append(name)
+
+    def _forget_log(self, node: int) -> None:
+        self._shown[node] = ReplicaLog(self.position_format)
+
+    def _is_idle(self) -> bool:
+        neighbours = {
+            node: [other for other in self.servers if other != node and self.reaches(node, other)]
+            for node in self.servers
+        }
+        leaders = [node for node in self.servers if self._takes_writes(node)]
+        if not leaders:
+            return not any(neighbours.values())
+        followers = neighbours[leaders[0]]
+        return len(leaders) == 1 and bool(followers) and all(self._follows(each, leaders[0]) for each in followers)
+
+    def _check(self) -> Text | None:
+        replicas = {node: self._replica(node) for node in self.servers}
+        leaders = {node: replica for node, replica in replicas.items() if replica.leads and node not in self.down}
+        self.had_two_leaders |= len(leaders) > 1
+        conflict = None
+        for node, replica in replicas.items():
+            shown = self._shown[node]
+            before = dict(shown.entries)
+            self.discarded.update(before[position] for position in shown.update(replica.entries))
+            shown.committed = replica.committed
+            committed = [entry for entry in replica.entries.items() if entry[0] <= replica.committed]
+            if any(ours != theirs for ours, theirs in zip(committed, self._committed, strict=False)):
+                conflict = phrase("Two members have committed different entries at the same place in the log.")
+            self._committed += committed[len(self._committed) :]
+            if node in leaders:
+                self._note_commits(node, replica.leads, [label for _, label in committed])
+        self._unanswered = [name for name in self._unanswered if self._origins[name].node in leaders]
+        return self._find_loss(replicas, leaders) or conflict
+
+    def _note_commits(self, node: int, leads: int, labels: list[str]) -> None:
+        for name in (label for label in labels if label in self._origins):
+            if self._origins[name].node != node:
+                self.adopted.add(name)
+            elif name in self._unanswered and self._origins[name].leads == leads:
+                self._unanswered.remove(name)
+                self._send(Message(node, CLIENT, phrase("OK: write {name} is committed", name=name), name))
+
+    def _find_loss(self, replicas: dict[int, LogView], leaders: dict[int, LogView]) -> Text | None:
+        for name in sorted(self.acknowledged):
+            holders = [node for node, replica in replicas.items() if name in replica.entries.values()]
+            # An older leader may lack the write, because it can commit nothing any more.
+            later = [node for node, replica in leaders.items() if replica.leads >= self._origins[name].leads]
+            if not holders or any(node not in holders for node in later):
+                self.lost_a_write = True
+                return phrase("Write {name} was acknowledged, and is lost.", name=name)
+        return None

@@ -1,0 +1,119 @@
+"""The playground: its challenges, its rules, and a player who moves at random."""
+
+import os
+import re
+from random import Random
+
+import pytest
+
+from quorate.demos.playground import paxos, session, two_phase_commit, zab
+from quorate.demos.playground.challenges import PLAYGROUNDS
+from quorate.demos.playground.moves import Move, Verb
+from quorate.demos.playground.world import Rule, World
+from quorate.errors import UsageError
+
+RULES = {
+    name: {rule for rule in vars(module).values() if isinstance(rule, Rule)}
+    for name, module in {"paxos": paxos, "zab": zab, "2pc": two_phase_commit}.items()
+}
+CHALLENGES = [(name, number) for name, each in PLAYGROUNDS.items() for number in range(len(each.challenges))]
+WEIGHTS = dict.fromkeys(Verb, 1) | {Verb.DELIVER: 40, Verb.WRITE: 4, Verb.REPAIR: 4, Verb.RESTART: 4, Verb.WAIT: 4}
+
+
+def play_at_random(name: str, seed: int) -> set[Rule | None]:
+    """Play a whole session, and return the rules that it has applied. Every other session may erase disks."""
+    random, applied = Random(seed), set()
+    world: World = PLAYGROUNDS[name].world()
+    weights = {verb: weight * random.uniform(0.2, 2) for verb, weight in WEIGHTS.items()}
+    weights[Verb.ERASE] *= seed % 2
+    played: list[Move] = []
+    for _ in range(session.MOVES_MAX):
+        moves = world.moves()
+        played += random.choices(moves, [weights[move.verb] for move in moves])
+        try:
+            world.play(played[-1])
+            assert not world.violation or any(move.verb is Verb.ERASE for move in played), world.violation
+        except Exception as error:
+            error.add_note(f"/ui/learn/playground?name={name}&moves={'.'.join(map(str, played))}")
+            raise
+        applied.add(world.rule)
+    if not any(move.verb is Verb.ERASE for move in played):
+        check_recovery(world)
+    return applied
+
+
+def check_recovery(world: World) -> None:
+    """Check that the nodes come to rest once all faults are repaired."""
+    for move in world.moves():
+        if move.verb in (Verb.REPAIR, Verb.RESTART):
+            world.play(move)
+    for _ in range(1000):
+        if (following := world.next_move()) is None:
+            break
+        world.play(following)
+    assert (world.next_move(), world.violation) == (None, None)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", PLAYGROUNDS)
+def test_100_000_random_moves_apply_every_rule_and_violate_nothing(name: str) -> None:
+    applied = set().union(*(play_at_random(name, seed) for seed in range(100_000 // session.MOVES_MAX)))
+    assert applied - {None} == RULES[name]
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("name", PLAYGROUNDS)
+def test_other_random_moves_violate_nothing(name: str) -> None:
+    for _ in range(1000):
+        play_at_random(name, int.from_bytes(os.urandom(4)))
+
+
+@pytest.mark.parametrize(("name", "number"), CHALLENGES)
+def test_a_solution_solves_its_challenge_and_only_an_erased_disk_does_harm(name: str, number: int) -> None:
+    challenge = PLAYGROUNDS[name].challenges[number]
+    world = PLAYGROUNDS[name].world()
+    session.expand(world, challenge.start)
+    assert not challenge.is_solved(world)
+    session.expand(world, challenge.solution)
+    assert challenge.is_solved(world)
+    assert bool(world.violation) == ("erase" in challenge.task)
+
+
+@pytest.mark.parametrize(
+    ("name", "script", "rule"),
+    [
+        ("paxos", "t1 deliver w1 d12 k1 t2 deliver t3 d32 d23 d32 d23", paxos.ADOPT),
+        ("paxos", "t1 deliver w1 d12 k1 t3 deliver t2 d23 d32 d23 d32", paxos.KEEP),
+        ("paxos", "t1 deliver w1 d12 c21 d21", paxos.CHOOSE),
+        ("paxos", "t1 deliver w1 d12 c21 d21 d21", paxos.NOTHING_NEW),
+        ("paxos", "t1 deliver w1 t2 d23 d32 t3 d32 d23 d32 d12", paxos.REJECT),
+        ("zab", "deliver w3 c31 d31 d31", zab.CLOSE),
+        ("2pc", "w1 w1 d12 d12", two_phase_commit.VOTE_NO),
+        ("2pc", "w1 d12 d21 x13 t1", two_phase_commit.APPLY_ABORT),
+    ],
+)
+def test_a_step_names_the_rule_that_it_has_applied(name: str, script: str, rule: Rule) -> None:
+    world = PLAYGROUNDS[name].world()
+    session.expand(world, script)
+    assert world.rule == rule
+
+
+@pytest.mark.parametrize("name", PLAYGROUNDS)
+def test_each_rule_has_its_source(name: str) -> None:
+    for rule in RULES[name]:
+        assert f"def {re.split('[.:]', rule.source)[-1]}(" in session.source_of(rule.source)["code"]
+
+
+@pytest.mark.parametrize(
+    ("moves", "problem"),
+    [
+        ("t1.d21", "move 2 is d21, which is not possible"),
+        ("t9", "move 1 is t9, which is not possible"),
+        ("t1..d12", "'' is not a move"),
+        ("run", "'run' is not a move"),
+        (".".join(["t1"] * 401), "401 moves, expected at most 400"),
+    ],
+)
+def test_a_bad_list_of_moves_is_refused(moves: str, problem: str) -> None:
+    with pytest.raises(UsageError, match=problem):
+        session.replay("paxos", moves)
