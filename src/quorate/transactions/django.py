@@ -24,7 +24,7 @@ from quorate.errors import UsageError
 from quorate.transactions.databases import Database, MariaDB, MySQL, Postgres
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import BranchOptions, Session
-from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
+from quorate.transactions.errors import AbortedError, ConfigurationError, ConnectionBrokenError
 from quorate.transactions.framework_api import BlockingTransactionApi
 
 with importing("django", "quorate.transactions.django"):
@@ -96,6 +96,7 @@ class AtomicBlock:
     def __init__(self, tx: BlockingTransactionApi, wrapper: Any, resource: Any, modes: BranchOptions) -> None:
         self.wrapper = wrapper
         self._savepoints = tx._txn.savepoints
+        self._gtid = tx.gtid
         self._session: Session | None = None
         self._atomic = transaction.atomic(wrapper.alias)
         try:
@@ -119,6 +120,8 @@ class AtomicBlock:
         self._savepoints.watch(self._name)
 
     def _execute(self, execute: Callable[..., Any], statement: Any, *arguments: Any) -> Any:
+        if self._session is not None and self.wrapper.connection is not self._session.connection:
+            raise AbortedError(self._gtid, f"{self.wrapper.alias}: the connection was closed inside the transaction")
         result = execute(statement, *arguments)
         self._savepoints.executed(self._name, str(statement))
         return result

@@ -98,9 +98,15 @@ _ENDED = "the transaction was ended on the connection itself"
 LOST = "the connection was lost or closed before the vote"
 _NOT_OURS = "quorate.ended"
 """A setting that does not exist. Reading it raises an error that nothing else raises."""
+_ONLY_IF_OURS = (
+    f"select current_setting(concat('{_NOT_OURS}: ', mark)) from current_setting('{_MARK}', true) mark "
+    "where mark is distinct from {name}; "
+)
+"""Fails unless the current transaction is the branch's. The error shows how the branch has ended."""
+_IN_FAILED_TRANSACTION = "25P02"
 _PERHAPS_COMMITTED = "ended on its own connection, perhaps committed"
 _ENDS = {"0": None, "1": "committed on its own connection", "2": _PERHAPS_COMMITTED}
-"""The outcomes, by the number of rows that the query of ``_how_ended`` returns.
+"""The outcomes, by the number of rows that the query of ``_undo`` returns.
 
 The outcome is encoded as a row count, because even asyncpg reports that count for the last of several statements.
 """
@@ -224,6 +230,8 @@ class PostgresBranch(ActiveBranch):
         self.stage = Stage.ACTIVE
         self.ended = False
         """True if the transaction was ended on its own connection, bypassing the coordinator."""
+        self.is_replaced = False
+        """True if the server has shown that the session is in another transaction than the branch's."""
         self.is_reported = False
         """True if the server has reported the transaction's value of ``_REPORTED``, and so will report its end."""
         self.forbids_writes = False
@@ -291,15 +299,13 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         """Begin the branch. Only at READ COMMITTED may a statement inside the transaction take a snapshot."""
         session, name = begun.session, gid(branch)
         settings = f"set local lock_timeout = '{max(1, int(seconds * 1000))}'; set local {_REPORTED} = on"
-        if begun.read_only:
-            yield from self._execute(session, f"begin{options}; {settings}", "begin")
-            return
         before = self._first_query(branch, session)
         # A driver that begins each transaction with READ WRITE would override the session's default.
         follows_default = "read write" not in options and cast(Any, session).reported(_REPORTED) == "off"
         begun.forbids_writes = self._setup.is_direct(session) and follows_default
         if begun.forbids_writes:
             before += f"; set {_REPORTED} = on"
+        if begun.forbids_writes and not begun.read_only:
             options += " read write"
             settings = f"set {_REPORTED} = off; {settings}"
         begin = f"begin{options}; {settings}; set {_MARK} = '{name} committed'; set local {_MARK} = '{name}'"
@@ -350,7 +356,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         self._still_open(begun)
         if begun.read_only:
             # A read-only branch keeps its locks, and is rolled back after the other branches have ended.
-            yield from self._confirm_locks(begun)
+            yield from self._confirm_locks(branch, begun)
             return Vote.READ_ONLY
         begun.stage = Stage.SENT
         prepare = f"{begun.allow_commit}prepare transaction '{gid(branch)}'"
@@ -369,12 +375,14 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         branch.token = f"{number}:{self._setup.system(begun.session)}"
         return Vote.GUARDS if wrote is None else Vote.YES
 
-    def _confirm_locks(self, begun: PostgresBranch) -> Flow[None]:
-        """Raise VotedNoError unless the session of a read-only branch, and so its locks, still exist on the server."""
+    def _confirm_locks(self, branch: Branch, begun: PostgresBranch) -> Flow[None]:
+        """Raise VotedNoError unless the transaction of a read-only branch, and so its locks, still exist."""
         try:
-            yield from self._execute(begun.session, "select", "confirm the locks")
+            yield from self._execute(begun.session, _format_query(_ONLY_IF_OURS, branch), "confirm the locks")
         except ParticipantError as error:
-            raise VotedNoError(f"{LOST}, so its locks may be gone: {error}", error.code) from error
+            begun.is_replaced = _NOT_OURS in str(error)
+            reason = _ENDED if begun.is_replaced else LOST
+            raise VotedNoError(f"{reason}, so its locks may be gone: {error}", error.code) from error
 
     def _run_prepare_by_name(self, begun: PostgresBranch, branch: Branch, prepare: str) -> Flow[StatementResult]:
         """Vote with the prepared query, and fall back to the plain one if it is gone.
@@ -395,7 +403,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         try:
             return (yield from self._execute(begun.session, statement, "prepare transaction"))
         except SqlError as error:
-            begun.ended = _NOT_OURS in str(error)
+            begun.ended = begun.is_replaced = _NOT_OURS in str(error)
             if error.code == _PREPARED_OFF:
                 self._setup.forget()
             reason = _describe(error)
@@ -421,7 +429,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         session = begun.session
         self._still_open(begun)
         if begun.read_only:
-            yield from self._confirm_locks(begun)
+            yield from self._confirm_locks(branch, begun)
             yield from self.rollback(branch)
             return
         begun.stage = Stage.VOTE_REQUESTED
@@ -431,7 +439,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
                 yield from self._execute(session, _format_query(_VOTE_QUERY, branch), "number")
             ).rows
         except SqlError as error:
-            begun.ended = _NOT_OURS in str(error)
+            begun.ended = begun.is_replaced = _NOT_OURS in str(error)
             raise VotedNoError(_describe(error), error.code) from error
         except (ConnectionBrokenError, StepTimeoutError) as error:
             raise VotedNoError(f"{error}, before it was committed", error.code) from error
@@ -463,7 +471,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         try:
             result = yield from self._execute(begun.session, statement, "commit with the decision")
         except SqlError as error:
-            begun.ended = _NOT_OURS in str(error)
+            begun.ended = begun.is_replaced = _NOT_OURS in str(error)
             overtaken = error.code in _REFUSED_ROW and "quorate_decisions" in str(error)
             raise VotedNoError(OVERTAKEN if overtaken else _describe(error), error.code) from error
         self._expect("COMMIT", result)
@@ -533,41 +541,37 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         If the application has already committed the branch, or may have, return a description of that. Otherwise return
         None.
         """
-        if begun.session.state() == sessions.OPEN and begun.has_reported_end:
-            # The query fails if only a statement has failed, which asyncpg does not reveal.
-            with suppress(SqlError):
-                how = yield from self._how_ended(branch, begun, "")
-                # This is another transaction, perhaps of the next user of a pool. A rollback would go unnoticed there.
-                begun.session.disconnect()
-                return None if begun.read_only else how or _PERHAPS_COMMITTED
-        is_idle = begun.session.state() == sessions.IDLE
-        undo = "" if is_idle else "rollback; "
-        if begun.read_only:
-            if undo:
-                yield from self._execute(begun.session, "rollback", "rollback")
-            return None
+        state, name = begun.session.state(), gid(branch)
+        undo = "" if state == sessions.IDLE else "rollback; "
         if begun.forbids_writes:
             undo += f"set {_REPORTED} = off; "
         # Release the lock only if it is still held, because a needless release writes a warning to the server's log.
         held = ""
         if begun.stage is not Stage.ACTIVE:
             held = f" from pg_locks where {_holds(branch)} and pid = pg_backend_pid()"
-        undo += f"select pg_advisory_unlock_shared({lock_key(branch)}){held}; "
-        how = yield from self._how_ended(branch, begun, undo)
-        if how is None and is_idle and begun.ended and not begun.forbids_writes:
-            # The branch was rolled back, but later statements may have committed by themselves.
-            return _PERHAPS_COMMITTED
-        return how
-
-    def _how_ended(self, branch: Branch, begun: PostgresBranch, before: str) -> Flow[str | None]:
-        """Run the statements ``before``, and return the value of ``_ENDS`` that the branch's setting shows."""
-        result = yield from self._execute(
-            begun.session,
-            f"{before}select from generate_series(1, case current_setting('{_MARK}', true) "
-            f"when '{gid(branch)} rolled back' then 0 when '{gid(branch)} committed' then 1 else 2 end)",
-            "rollback",
+        undo += (
+            f"select pg_advisory_unlock_shared({lock_key(branch)}){held}; "
+            f"select from generate_series(1, case current_setting('{_MARK}', true) "
+            f"when '{name} rolled back' then 0 when '{name} committed' then 1 else 2 end)"
         )
-        return _ENDS[result.tag.rpartition(" ")[2]]
+        check = _format_query(_ONLY_IF_OURS, branch) if state == sessions.OPEN else ""
+        try:
+            end = (yield from self._execute(begun.session, check + undo, "rollback")).tag.rpartition(" ")[2]
+        except SqlError as error:
+            if error.code == _IN_FAILED_TRANSACTION:  # asyncpg does not reveal that state.
+                end = (yield from self._execute(begun.session, undo, "rollback")).tag.rpartition(" ")[2]
+            elif _NOT_OURS in str(error):
+                begun.is_replaced = True
+                end = "0" if f"{name} rolled back" in str(error) else "1" if f"{name} committed" in str(error) else "2"
+            else:
+                raise
+        if begun.is_replaced:
+            # The other transaction may be that of a pool's next user, who would not notice a rollback.
+            begun.session.disconnect()
+        how = None if begun.read_only else _ENDS[end]
+        was_used_since = begun.is_replaced or (state == sessions.IDLE and begun.ended)
+        # Statements after the branch's end may have committed by themselves.
+        return how or (_PERHAPS_COMMITTED if was_used_since and not begun.forbids_writes else None)
 
     def _finish(self, branch: Branch, statement: str) -> Flow[None]:
         """End a prepared branch on its own session if that is still usable, and otherwise on a pooled one."""

@@ -32,6 +32,8 @@ from quorate.transactions.sqlalchemy.scope import KEY, Scope, enlistment_of
 
 _EXPECTED = "quorate.expected"
 """The key in ``Session.info`` of the function that ``expect`` was given."""
+_FLUSHES_MAX = 100
+"""As many as ``Session.commit`` makes."""
 _UNAVAILABLE = ("08", "53", "57P")
 """The prefixes of the SQLSTATEs with which PostgreSQL temporarily refuses a connection."""
 
@@ -171,6 +173,7 @@ class EnlistedResources:
         scope.transaction._txn.check_open()
         try:
             scope.check()
+            self._flush()
             scope.ending = True
             self._commit_session(0)
             for connection, _ in self._connections:
@@ -184,6 +187,17 @@ class EnlistedResources:
         self._part()
         if self._deferred_error is not None:
             raise self._deferred_error
+
+    def _flush(self) -> None:
+        """Flush until no Session has changes, because the listeners of one may add objects to another."""
+        for _ in range(_FLUSHES_MAX):
+            if not (unflushed := self._unflushed()):
+                return
+            for session in unflushed:
+                session.flush()
+
+    def _unflushed(self) -> list[Session]:
+        return [session for session, _ in self._sessions if session.new or session.dirty or session.deleted]
 
     def _commit_connection(self, connection: Connection) -> None:
         """Let SQLAlchemy see the commit. If the connection was lost in the meantime, only end its transaction."""
@@ -215,13 +229,11 @@ class EnlistedResources:
             # keeps its new objects, and runs its ``after_commit`` listeners.
             root.close()
             session.commit()
-        if scope.next is not None:
-            # This Session used no connection, so the nested commit did not run.
-            scope.next = None
-            self._commit_session(number + 1)
 
     def _decide(self) -> None:
         scope = self._scope
+        if self._unflushed():
+            scope.doom("a listener has changed an enlisted Session after its last flush")
         scope.check()
         try:
             scope.wait(scope.transaction.end_by_commit())
@@ -246,7 +258,7 @@ class EnlistedResources:
             for session, _ in self._sessions:
                 # An error here must not replace the exception that caused the rollback.
                 with suppress(Exception):
-                    session.rollback()
+                    _roll_back(session)
             for connection, _ in self._connections:
                 with suppress(Exception):
                     connection.rollback()
@@ -263,6 +275,14 @@ class EnlistedResources:
                 give_back()
         self._sessions, self._connections = [], []
         self._scope.transaction._txn.savepoints.sessions.clear()
+
+
+def _roll_back(session: Session) -> None:
+    try:
+        session.rollback()
+    except exc.InvalidRequestError:
+        # A Session that had no connection to commit already counts as committed.
+        session.close()
 
 
 def _is(what: Any, *names: str) -> bool:

@@ -44,6 +44,9 @@ def _after_commit(session: Session) -> None:
     nested = session.get_nested_transaction()
     if nested is not None:
         _savepoints.pop(nested, None)
+    elif (scope := _scope_of(session)) is not None:
+        # This Session may have committed no connection. Its other listeners must still wait for the decision.
+        scope.proceed()
 
 
 @event.listens_for(Session, "after_transaction_end")

@@ -102,6 +102,10 @@ class Scope:
                 "an enlisted object is committed with the coordinator's transaction, at the end of its block, and not "
                 "by itself"
             )
+        self.proceed()
+
+    def proceed(self) -> None:
+        """Commit the remaining Sessions and the transaction, unless that has begun."""
         following, self.next = self.next, None
         if following is not None:
             following()

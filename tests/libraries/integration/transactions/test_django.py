@@ -313,6 +313,11 @@ def test_transaction_that_django_would_not_commit_is_aborted(
     def closed(tx: Any) -> None:
         connections["stock"].close()
 
+    def reconnected(tx: Any) -> None:
+        connections["stock"].close()
+        connections["stock"].connect()
+        item.objects.using("stock").update(left=2)
+
     def ended(tx: Any) -> None:
         bank.pg_run(f"select pg_terminate_backend({connections['default'].connection.info.backend_pid})")
 
@@ -331,6 +336,7 @@ def test_transaction_that_django_would_not_commit_is_aborted(
         (fails, AbortedError, "default: Django marked the transaction for rollback (duplicate key"),
         (set_rollback, AbortedError, "stock: Django marked the transaction for rollback"),
         (closed, AbortedError, "stock: Django marked the transaction for rollback"),
+        (reconnected, AbortedError, "stock: the connection was closed inside the transaction"),
         (ended, AbortedError, "default: "),
         (too_early, UsageError, "an atomic block of the database 'default' is open"),
     ):

@@ -735,3 +735,34 @@ def test_only_connections_can_be_prepared_separately(shop: Shop) -> None:
         with pytest.raises(UsageError, match="cannot be prepared separately"):
             tx.prepare()
     shop.bank.check(moved=7)
+
+
+@pytest.mark.parametrize("moment", ["after_flush", "before_commit"])
+def test_a_change_that_a_listener_makes_in_an_earlier_session_is_not_lost(shop: Shop, moment: str) -> None:
+    def work(tx: Transaction) -> None:
+        audit, business = tx.enlist(sessionmaker(shop.stock)), tx.enlist(sessionmaker(shop.orders))
+        account = audit.get(In, 1)
+        event.listen(business, moment, lambda *_: setattr(account, "balance", START + 7))
+        business.get(Out, 1).balance -= 7
+
+    if moment == "after_flush":
+        with shop.coordinator.transaction() as tx:
+            work(tx)
+    else:
+        shop.fails(AbortedError, "after its last flush", work)
+    shop.bank.check(moved=7 if moment == "after_flush" else 0)
+
+
+def test_after_commit_of_a_session_without_a_connection_waits_for_the_decision(shop: Shop) -> None:
+    called: list[Session] = []
+
+    def work(tx: Transaction) -> None:
+        tx.enlist(session)
+        with suppress(psycopg.Error):
+            tx.enlist("orders").execute(DIVISION)
+
+    with shop.session() as session:
+        event.listen(session, "after_commit", called.append)
+        shop.fails(AbortedError, "orders", work)
+        assert not called
+        assert session.get(Out, 1) is not None

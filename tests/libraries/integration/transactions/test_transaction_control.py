@@ -300,3 +300,37 @@ def test_the_timeout_ends_a_wait_for_a_table_of_mysql(bank: Bank, decisions: Mem
     ):
         cursor.execute("select @@lock_wait_timeout")
         assert cursor.fetchone()[0] <= TRANSACTION_TIMEOUT
+
+
+@pytest.mark.parametrize("end", ["commit()", "rollback()"])
+def test_a_read_only_branch_cannot_write_after_its_end(bank: Bank, decisions: MemoryLog, end: str) -> None:
+    with (
+        Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
+        bank.pg() as own,
+    ):
+        tx = coordinator.transaction()
+        tx.enlist(own, read_only=True)
+        with contextlib.suppress(psycopg.Error):
+            ENDINGS[end](own)
+        with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
+            own.execute(PG_OUT)
+        tx.rollback()
+        assert own.execute("show default_transaction_read_only").fetchone() == ("off",)
+
+
+@pytest.mark.parametrize("read_only", [False, True])
+def test_a_connection_in_another_transaction_votes_no_and_is_closed(
+    bank: Bank, decisions: MemoryLog, read_only: bool
+) -> None:
+    with (
+        Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
+        contextlib.closing(bank.pg()) as own,
+    ):
+        tx = coordinator.transaction()
+        tx.enlist(own, read_only=read_only).execute("rollback; begin")
+        tx.enlist("stock").cursor().execute(MY_IN)
+        with pytest.raises(AbortedError, match="ended on the connection itself"):
+            tx.commit()
+        with pytest.raises(psycopg.OperationalError):
+            own.execute("commit")
+    bank.check(moved=0)
