@@ -1,6 +1,6 @@
 """Multi-Paxos: a value that a majority has accepted is chosen, and every later leader keeps it."""
 
-import time
+from pathlib import Path
 
 from quorate.clients.kv import ConflictError
 from quorate.clients.kv.sync import Client
@@ -86,20 +86,22 @@ def run(demo: Demo) -> None:
         demo.fault(old, "the leader is killed with SIGKILL")
         old.kill()
         demo.node(old, status="down", leads=False)
-        demo.fault(informed, "is killed too, and restarts with what is on its disk")
+        demo.fault(informed, "restarts with a long election timeout, so that the other member tries to lead first")
         informed.kill()
-        # Either member may win, but the one that lacks the write shows the rule. It tries every one to two election
-        # timeouts. So restart the other one just before that period, which leaves its own first attempt until after it.
+        # Either member could win, but only the one that lacks the write shows the rule.
+        config = next(Path(informed.log).parent.glob("*.toml"))
+        patient = f"election_timeout_ms = {TIMEOUT // MILLISECOND}"
+        config.write_text(
+            config.read_text().replace(f"election_timeout_ms = {ELECTION_TIMEOUT // MILLISECOND}", patient)
+        )
         trace.take()
-        trace.take(lambda events: named(events, "Probe"))
-        time.sleep(0.9 * ELECTION_TIMEOUT / SECOND)
         informed.start()
         new = store.leader
         events = trace.take(lambda events: named(events, "Accepted"))
-        if adopted := state.show_election(events, new.name):
-            demo.event(new, "leads. It must adopt {listed}, which may have been chosen", listed=", ".join(adopted))
-        else:
-            demo.event(new, "leads. It keeps its own log, which is the newest of the majority")
+        adopted = state.show_election(events, new.name)
+        demo.event(
+            new, "leads. It must adopt {listed}, because a majority may have accepted that", listed=", ".join(adopted)
+        )
         demo.node(new, role="leader", leads=True)
         sync, accepted = (named(events, name)[-1] for name in ("AcceptSync", "Accepted"))
         state.show_sender(sync)
@@ -113,4 +115,6 @@ def run(demo: Demo) -> None:
             except ConflictError:
                 demo.message(new, "client", "Conflict: the seat is taken")
         kept = all_have(store, {"seat/7": b"alice", "seat/8": b"bob"})
-        demo.check(kept, "The new leader has kept both bookings, and no seat has two owners")
+        demo.check(
+            kept and adopted == ["seat/8=bob"], "The new leader has kept both bookings, and no seat has two owners"
+        )

@@ -79,14 +79,15 @@ def partition(demo: Demo, ensemble: Service, registry: Service) -> None:
 
     def listed(number: int) -> list[str]:
         found = get(registry[number], "/eureka/apps/CART")
-        names = [each["instanceId"] for each in found["application"]["instance"]] if found else []
-        demo.node(f"eureka/{number}", facts={"instances of cart": ", ".join(names) or "none"})
-        return names
+        return [each["instanceId"] for each in found["application"]["instance"]] if found else []
+
+    def show(number: int) -> None:
+        demo.node(f"eureka/{number}", facts={"instances of cart": ", ".join(listed(number)) or "none"})
 
     demo.clear()
     demo.part("A partition: ZooKeeper and Consul stay consistent, and Eureka stays available")
     for number in (1, 2):
-        listed(number)
+        show(number)
     demo.fault(
         "eureka/1",
         "the first server of each registry is cut off from the other two. That is the choice in CAP: refuse, or "
@@ -107,6 +108,7 @@ def partition(demo: Demo, ensemble: Service, registry: Service) -> None:
     accepted = send(consul, "POST", "/eureka/apps/CART", {"instance": lease | {"dataCenterInfo": DATA_CENTER}})
     demo.message("eureka/1", "cart-1", "{status}: Eureka accepts the registration by itself", status=accepted)
     demo.wait_for(lambda: listed(1), "the registry")
+    show(1)
     disagree = (refused, accepted) == (HTTPStatus.INTERNAL_SERVER_ERROR, HTTPStatus.NO_CONTENT) and not listed(2)
     demo.state(disagree, "Eureka's servers disagree: only eureka/1 lists cart-1")
     demo.event("eureka/1", "The network is repaired, and Eureka copies the registration to its peers")
@@ -114,6 +116,7 @@ def partition(demo: Demo, ensemble: Service, registry: Service) -> None:
     for name in zookeeper, consul, "eureka/1":
         demo.node(name, status="up")
     demo.check(demo.wait_for(lambda: listed(2), "the registry") == listed(1), "Eureka's servers have converged")
+    show(2)
 
 
 def run(demo: Demo) -> None:

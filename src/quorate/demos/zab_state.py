@@ -47,8 +47,9 @@ class ZabState:
         path = self.paths.get(zxid, "")
         self._demo.message(sender, receiver, MESSAGES[name], lost=lost, at=message.at, path=path, **fields)
         match name:
-            case "Proposals" | "Acks":
-                self._logs[sender].entries[zxid] = path
+            case "Proposals":
+                for member in [sender] if lost else [sender, receiver]:
+                    self._logs[member].entries[zxid] = path
             case "Commits":
                 self._logs[sender].committed = self._logs[receiver].committed = zxid
             case "Trunc" | "Snap":

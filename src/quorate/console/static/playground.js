@@ -37,6 +37,8 @@
     e: ["Erase disk", "清空磁盘"],
   };
   const RUN_MS = 700;
+  // Run pauses after this many moves, because two proposers can outbid each other for ever.
+  const RUN_MAX = 100;
   const SOLUTION_MS = 1400;
 
   const player = document.getElementById("player");
@@ -52,6 +54,8 @@
   let state;
   // While the page plays by itself, this returns its next move, or nothing.
   let automatic = null;
+  let paused = null;
+  let runsUntil = 0;
   let timer;
   let work = Promise.resolve();
 
@@ -92,11 +96,13 @@
 
   function play(move) {
     if (automatic !== byItself) automatic = null;
+    paused = null;
+    runsUntil = moves.length + RUN_MAX;
     update(() => state.moves.includes(move) && [...moves, move]);
   }
 
   function jump(list) {
-    automatic = null;
+    automatic = paused = null;
     update(list);
   }
 
@@ -104,13 +110,14 @@
 
   function schedule() {
     clearTimeout(timer);
-    if (automatic && automatic !== byItself && !automatic()) automatic = null;
+    if (automatic === byItself ? moves.length >= runsUntil : !automatic?.()) automatic = null;
     find("#run").textContent = word(automatic ? "pause" : "run");
     if (automatic?.()) timer = setTimeout(update, automatic === byItself ? RUN_MS : SOLUTION_MS, () => automatic?.() && [...moves, automatic()]);
   }
 
   function toggle() {
-    automatic = automatic ? null : byItself;
+    [automatic, paused] = automatic ? [null, automatic] : [paused ?? byItself, null];
+    runsUntil = moves.length + RUN_MAX;
     schedule();
   }
 
@@ -193,7 +200,7 @@
     find("#undo").disabled = !moves.length;
     find("#count").textContent = `${moves.length} / ${playground.movesMax}`;
     find("#share").textContent = word("share");
-    stage.draw(steps.at(-1), steps.at(-2));
+    stage.draw(steps.at(-1), steps.at(-2) ?? steps[0]);
     if (notices() > noticesBefore) find(".task").scrollIntoView({ block: "nearest" });
     else stage.reveal();
     if (focused) (find(`[data-move="${focused}"]`) ?? find("#messages button"))?.focus({ preventScroll: true });

@@ -223,14 +223,17 @@ function createStage(root, language, ownWords) {
     find(".sequence").scrollTop = find(".sequence").scrollHeight;
   }
 
-  // Scrolls the nodes of the step into the part of the screen that the narration leaves free.
-  // If both do not fit, the receiver is shown.
+  // Scrolls the nodes into the part of the screen that the narration leaves free. If they do not all fit, those of the
+  // step are shown, or at least its receiver.
   function reveal() {
-    const isOneColumn = find(".channel")?.offsetHeight === 0;
-    for (const name of isOneColumn ? [shown.source, shown.target].filter(Boolean) : []) {
-      const box = find(`.node[data-name="${CSS.escape(name)}"]`).getBoundingClientRect();
-      const free = innerHeight - find(".narration").offsetHeight;
-      scrollBy(0, Math.min(box.top - 4, Math.max(box.bottom + 4 - free, 0)));
+    // A reader who has scrolled on to the sequence diagram or the source stays there.
+    if (!shown || find(".narration").getBoundingClientRect().bottom < innerHeight / 2) return;
+    const free = innerHeight - find(".narration").offsetHeight;
+    const acting = [shown.source, shown.target].filter(Boolean).map((name) => find(`.node[data-name="${CSS.escape(name)}"]`));
+    const whole = find(".backdrop");
+    for (const part of whole.offsetHeight + 8 <= free ? [whole] : acting) {
+      const { top, bottom } = part.getBoundingClientRect();
+      scrollBy(0, Math.min(top - 4, Math.max(bottom + 4 - free, 0)));
     }
   }
 

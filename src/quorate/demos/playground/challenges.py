@@ -81,7 +81,8 @@ _PAXOS: Final = Playground(
         Challenge(
             title="Two leaders",
             task="Get two members to believe that they lead. Then watch the old leader discard a write.",
-            hint="Cut both links of the leader, and send it a write. Let the others elect a leader. Repair the links.",
+            hint="Cut both links of the leader, and send it a write. Fire the timeouts of both followers, and press "
+            "Run. Then repair the links.",
             insight="The old leader could not reach a majority, so its write was never chosen or acknowledged. Two "
             "members may believe that they lead, but a majority follows only the higher ballot.",
             is_solved=lambda world: world.had_two_leaders and world.discarded.intersection(world.writes),
@@ -91,7 +92,8 @@ _PAXOS: Final = Playground(
         Challenge(
             title="Lose a write",
             task="Lose a write that was acknowledged. You will have to erase a disk.",
-            hint="Let only one follower accept the write. Crash it and the leader, erase its disk, and restart it.",
+            hint="Cut one follower off from the leader, and deliver messages until the client has its OK. Crash the "
+            "leader and the other follower. Erase that follower's disk, restart it, and press Run.",
             insight="Any two majorities share a member, which carries each chosen write to the next leader. If that "
             "member forgets what it has accepted, the proof of Paxos no longer holds.",
             is_solved=lambda world: world.lost_a_write,
@@ -112,7 +114,7 @@ _ZAB: Final = Playground(
             task="Get a write acknowledged while one follower is down.",
             hint="Crash a follower. Send the leader a write, and deliver PROPOSAL, ACK and the response.",
             insight="The leader and one follower are a majority. The other follower catches up when it returns.",
-            is_solved=lambda world: world.acknowledged and world.down,
+            is_solved=lambda world: world.acknowledged & world.committed_without_all,
             start="deliver",
             solution="k1 w3 deliver",
         ),
@@ -129,7 +131,8 @@ _ZAB: Final = Playground(
         Challenge(
             title="Two leaders",
             task="Get two members to believe that they lead. Then watch the old leader discard a write.",
-            hint="Cut both links of the leader, and send it a write. Let the others elect a leader. Repair the links.",
+            hint="Cut both links of the leader, and send it a write. Fire the timeouts of both followers, and press "
+            "Run. Then repair the links.",
             insight="The old leader could not reach a majority, so its write was never committed or acknowledged. The "
             "new leader's history replaces it.",
             is_solved=lambda world: world.had_two_leaders and world.discarded.intersection(world.writes),
@@ -139,7 +142,8 @@ _ZAB: Final = Playground(
         Challenge(
             title="Lose a write",
             task="Lose a write that was acknowledged. You will have to erase a disk.",
-            hint="Let only one follower accept the write. Crash it and the leader, erase its disk, and restart it.",
+            hint="Cut one follower off from the leader, and deliver messages until the client has its OK. Crash the "
+            "leader and the other follower. Erase that follower's disk, restart it, and press Run.",
             insight="A majority elected a leader, but none of its members remembered the write. So never start a "
             "member on an empty disk while another one is down.",
             is_solved=lambda world: world.lost_a_write,
@@ -188,11 +192,11 @@ _TWO_PHASE_COMMIT: Final = Playground(
         Challenge(
             title="Commit half a transfer",
             task="Commit a transfer at one bank, and roll it back at the other. You will have to erase a disk.",
-            hint="Deliver only one COMMIT. Crash the coordinator and the log, erase the log's disk, and restart the "
-            "log.",
+            hint="Deliver COMMIT to only one bank. Crash the coordinator and the log. Erase the log's disk, restart "
+            "it, and press Run.",
             insight="Recovery presumes that a transaction without a decision is aborted. So the log must be as durable "
             "as the data, which is why it is replicated.",
-            is_solved=lambda world: world.violation,
+            is_solved=lambda world: world.is_split,
             start="",
             solution="w1 d12 d13 d21 d31 d14 d41 d12 k1 k4 e4 r4 run",
         ),

@@ -125,11 +125,6 @@ class Paxos(ReplicatedLog):
     def _crash(self, node: int) -> None:
         self._reconnect(node)
 
-    def _reconnect(self, node: int) -> None:
-        for link in self.links():
-            if node in link and link not in self.cuts:
-                self._repair(*link)
-
     def _repair(self, one: int, other: int) -> Rule | None:
         """Replace the connection between two members. If one is down, the other only learns that it has ended."""
         self._discard(lambda message: message.uses(one, other))

@@ -32,6 +32,7 @@ class ReplicatedLog(World):
 
     Attributes:
         acknowledged: The writes for which the client has got a response.
+        committed_without_all: The writes that were committed while a member was down.
         adopted: The writes that another member than their first leader has committed as the leader.
         discarded: The labels of the entries that a member has removed from its log.
         had_two_leaders: Whether two members have taken writes at the same time.
@@ -44,6 +45,7 @@ class ReplicatedLog(World):
     def __init__(self) -> None:
         super().__init__()
         self.acknowledged: set[str] = set()
+        self.committed_without_all: set[str] = set()
         self.adopted: set[str] = set()
         self.discarded: set[str] = set()
         self.had_two_leaders = False
@@ -89,6 +91,12 @@ class ReplicatedLog(World):
     def _forget_log(self, node: int) -> None:
         self._shown[node] = ReplicaLog(self.position_format)
 
+    def _reconnect(self, node: int) -> None:
+        """Let the other members notice that this one has crashed or restarted, unless their link is cut."""
+        for link in self.links():
+            if node in link and link not in self.cuts:
+                self._repair(*link)
+
     def _is_idle(self) -> bool:
         neighbours = {
             node: [other for other in self.servers if other != node and self.reaches(node, other)]
@@ -125,6 +133,8 @@ class ReplicatedLog(World):
                 self.adopted.add(name)
             elif name in self._unanswered and self._origins[name].leads == leads:
                 self._unanswered.remove(name)
+                if self.down:
+                    self.committed_without_all.add(name)
                 self._send(Message(node, CLIENT, phrase("OK: write {name} is committed", name=name), name))
 
     def _find_loss(self, replicas: dict[int, LogView], leaders: dict[int, LogView]) -> Text | None:

@@ -76,7 +76,8 @@ SEARCH = Rule("Recovery compares the prepared transactions of each participant w
 VERIFY = Rule("Only the participant can tell how a transaction has ended there.", f"{_COMMIT}confirmed_outcome")
 RESPOND = Rule("The coordinator tells the client what it knows of the outcome.", f"{_COMMIT}commit")
 WAIT = Rule("The process waits for another response, or for a timeout.", f"{_COMMIT}commit")
-SWEPT = Rule("Recovery has done what it can, and repeats its search every 10 seconds.", f"{_RECOVERY}sweep")
+IGNORE = Rule("Nobody waits for this response any more. It is late, or a repetition.", f"{_COMMIT}decide")
+SWEPT = Rule("This search has ended, or has timed out. Recovery searches again after 10 seconds.", f"{_RECOVERY}sweep")
 REMEMBER = Rule("A prepared transaction and its locks survive a restart.", f"{_PARTICIPANT}prepare")
 FORGET = Rule("A coordinator has no disk. Recovery finishes the transactions that it has left.", f"{_RECOVERY}sweep")
 
@@ -203,7 +204,14 @@ class TwoPhaseCommit(World):
         self._log = Decisions()
         self._processes = {COORDINATOR: _Process(0), RECOVERY: _Process(0)}
         self._transactions: dict[Gtid, str] = {}
+        self._awaited: set[LaterResult] = set()
         self._sweep_at = SWEEP_INTERVAL
+
+    @property
+    def is_split(self) -> bool:
+        """Whether one bank has committed a transfer that the other one has rolled back."""
+        ends = [{bank.branches.get(gtid) for bank in self.banks.values()} for gtid in self._transactions]
+        return {Outcome.COMMITTED, Outcome.ABORTED} in ends
 
     def links(self) -> list[tuple[int, ...]]:
         return [tuple(sorted((process, server))) for process in self._processes for server in self.disks]
@@ -211,12 +219,18 @@ class TwoPhaseCommit(World):
     # ---- Requests
 
     def _call(self, process: int, server: int, method: str, *arguments: object) -> Flow[Any]:
+        request = _Request(method, arguments, LaterResult())
+
         def send() -> LaterResult:
-            request = _Request(method, arguments, LaterResult())
             self._send(Message(process, server, self._describe_request(request), request))
+            self._awaited.add(request.result)
             return request.result
 
-        return with_timeout(QUERY_TIMEOUT / SECOND, call(method, send)) if server == LOG else call(method, send)
+        sending = call(method, send)
+        try:
+            return (yield from with_timeout(QUERY_TIMEOUT / SECOND, sending) if server == LOG else sending)
+        finally:
+            self._awaited.discard(request.result)
 
     def _participants(self, process: int) -> dict[str, Participant]:
         return {bank.name: _RemoteBank(bank.name, partial(self._call, process, at)) for at, bank in self.banks.items()}
@@ -260,6 +274,8 @@ class TwoPhaseCommit(World):
         if isinstance(body, _Response):
             process = self._processes[node]
             process.run(self.clocks[node])
+            if body.request.result not in self._awaited:
+                return IGNORE
             body.request.result.resolve(body.value)
             process.run(self.clocks[node])
             return self._reaction(node) or WAIT

@@ -54,6 +54,8 @@ NEW_EPOCH = Rule(
     "The leader's epoch is higher than any that a majority has accepted. It offers that epoch to each follower.",
     f"{_LEADER}_consider_epoch",
 )
+JOIN = Rule("The leader already has an epoch, and offers it to a follower that joins later.", f"{_LEADER}_receive_info")
+RELEASE = Rule("This follower now has the history too, so the leader lets it serve clients.", f"{_LEADER}_receive_acks")
 ACCEPT_EPOCH = Rule(
     "The follower stores the epoch, which is a promise to follow no leader of an older one. It reports its last zxid.",
     f"{_LEARNER}_receive_leader_info",
@@ -91,7 +93,7 @@ NOTHING_NEW = Rule(
 PROPOSE = Rule("The leader gives the write the next zxid, logs it, and sends it to its followers.", f"{_LEADER}propose")
 PING = Rule("The leader and its followers exchange pings. Each side gives up a silent partner.", f"{_LEADER}tick")
 RESIGN = Rule(
-    "A leader without a majority in sync, or a follower without a working leader, starts a new election.",
+    "A member starts a new election when it leads without the support of a majority, or has lost its leader.",
     f"{_PEER}_settle",
 )
 CLOSE = Rule(
@@ -164,11 +166,6 @@ class Zab(ReplicatedLog):
         for connection in self._connections.values():
             connection.open_at.discard(node)
         self._reconnect(node)
-
-    def _reconnect(self, node: int) -> None:
-        for link in self.links():
-            if node in link and link not in self.cuts:
-                self._repair(*link)
 
     def _repair(self, one: int, other: int) -> Rule | None:
         """End the connections between two members, and open their election link again if both run."""
@@ -269,6 +266,7 @@ class Zab(ReplicatedLog):
             return None
         peer, body = self._peers[node], cast(Notification | Packet, message.body)
         role, vote, before = peer.leader or peer.learner, peer.election.vote, self._replica(node)
+        had_epoch = peer.leader is not None and peer.leader.epoch >= 0
         peer.tick(now)
         if message.connection and node not in (open_at := self._connections[message.connection].open_at):
             open_at.add(node)
@@ -289,11 +287,13 @@ class Zab(ReplicatedLog):
             case Notification():
                 return SETTLED if role else KEEP_VOTE if peer.election.vote == vote else CHANGE_VOTE
             case messages.FollowerInfo():
-                return NEW_EPOCH
+                return JOIN if had_epoch else NEW_EPOCH
             case messages.AckEpoch():
                 return SYNCHRONIZE if self.sent else AWAIT_EPOCH
             case messages.Acks() if after.leads != before.leads:
                 return ESTABLISH
+            case messages.Acks() if any(isinstance(each.body, messages.UpToDate) for each in self.sent):
+                return RELEASE
             case messages.Acks():
                 return COMMIT if after.committed > before.committed else NOTHING_NEW
         return _FOLLOWER_RULES.get(type(body), PING)

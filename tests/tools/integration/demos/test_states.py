@@ -41,7 +41,7 @@ class Run:
         return [fate for fate, _ in groupby(entry.state for entry in entries if entry.label.endswith(text))]
 
 
-def test_paxos_keeps_a_write_that_one_survivor_lacks() -> None:
+def test_the_new_paxos_leader_adopts_a_write_that_it_lacks() -> None:
     run = Run("paxos")
     lagging, _, informed = run.victims
     assert run.messages >= {"Prepare", "Promise", "Accept", "Accepted", "AcceptSync"}

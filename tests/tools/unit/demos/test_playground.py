@@ -80,6 +80,24 @@ def test_a_solution_solves_its_challenge_and_only_an_erased_disk_does_harm(name:
 
 
 @pytest.mark.parametrize(
+    ("name", "number", "script", "is_solved"),
+    [
+        ("paxos", 2, "p12 p13 w1 t2 t3 run h12 h13 run", True),
+        ("paxos", 3, "p13 w1 deliver k1 k2 e2 r2 run", True),
+        ("zab", 0, "w3 run k3", False),
+        ("2pc", 3, "w1 run k2 e2", False),
+    ],
+)
+def test_a_hint_solves_its_challenge_but_a_short_cut_does_not(
+    name: str, number: int, script: str, is_solved: bool
+) -> None:
+    challenge = PLAYGROUNDS[name].challenges[number]
+    world = PLAYGROUNDS[name].world()
+    session.expand(world, f"{challenge.start} {script}")
+    assert bool(challenge.is_solved(world)) == is_solved
+
+
+@pytest.mark.parametrize(
     ("name", "script", "rule"),
     [
         ("paxos", "t1 deliver w1 d12 k1 t2 deliver t3 d32 d23 d32 d23", paxos.ADOPT),
@@ -88,6 +106,8 @@ def test_a_solution_solves_its_challenge_and_only_an_erased_disk_does_harm(name:
         ("paxos", "t1 deliver w1 d12 c21 d21 d21", paxos.NOTHING_NEW),
         ("paxos", "t1 deliver w1 t2 d23 d32 t3 d32 d23 d32 d12", paxos.REJECT),
         ("zab", "deliver w3 c31 d31 d31", zab.CLOSE),
+        ("zab", "deliver k1 r1 d12 d13 d21 d31 d13", zab.JOIN),
+        ("2pc", "w1 d12 d13 d21 d31 d14 t1 d41", two_phase_commit.IGNORE),
         ("2pc", "w1 w1 d12 d12", two_phase_commit.VOTE_NO),
         ("2pc", "w1 d12 d21 x13 t1", two_phase_commit.APPLY_ABORT),
     ],
