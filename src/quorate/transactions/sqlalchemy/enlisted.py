@@ -32,8 +32,6 @@ from quorate.transactions.sqlalchemy.scope import KEY, Scope, enlistment_of
 
 _EXPECTED = "quorate.expected"
 """The key in ``Session.info`` of the function that ``expect`` was given."""
-_FLUSHES_MAX = 100
-"""As many as ``Session.commit`` makes."""
 _UNAVAILABLE = ("08", "53", "57P")
 """The prefixes of the SQLSTATEs with which PostgreSQL temporarily refuses a connection."""
 
@@ -173,7 +171,6 @@ class EnlistedResources:
         scope.transaction._txn.check_open()
         try:
             scope.check()
-            self._flush()
             scope.ending = True
             self._commit_session(0)
             for connection, _ in self._connections:
@@ -187,17 +184,6 @@ class EnlistedResources:
         self._part()
         if self._deferred_error is not None:
             raise self._deferred_error
-
-    def _flush(self) -> None:
-        """Flush until no Session has changes, because the listeners of one may add objects to another."""
-        for _ in range(_FLUSHES_MAX):
-            if not (unflushed := self._unflushed()):
-                return
-            for session in unflushed:
-                session.flush()
-
-    def _unflushed(self) -> list[Session]:
-        return [session for session, _ in self._sessions if session.new or session.dirty or session.deleted]
 
     def _commit_connection(self, connection: Connection) -> None:
         """Let SQLAlchemy see the commit. If the connection was lost in the meantime, only end its transaction."""
@@ -232,8 +218,8 @@ class EnlistedResources:
 
     def _decide(self) -> None:
         scope = self._scope
-        if self._unflushed():
-            scope.doom("a listener has changed an enlisted Session after its last flush")
+        if any(session.new or session.dirty or session.deleted for session, _ in self._sessions):
+            scope.doom("a listener has changed a Session after its last flush; enlist that Session after the others")
         scope.check()
         try:
             scope.wait(scope.transaction.end_by_commit())

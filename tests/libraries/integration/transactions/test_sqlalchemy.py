@@ -745,12 +745,8 @@ def test_a_change_that_a_listener_makes_in_an_earlier_session_is_not_lost(shop: 
         event.listen(business, moment, lambda *_: setattr(account, "balance", START + 7))
         business.get(Out, 1).balance -= 7
 
-    if moment == "after_flush":
-        with shop.coordinator.transaction() as tx:
-            work(tx)
-    else:
-        shop.fails(AbortedError, "after its last flush", work)
-    shop.bank.check(moved=7 if moment == "after_flush" else 0)
+    shop.fails(AbortedError, "after its last flush", work)
+    shop.bank.check(moved=0)
 
 
 def test_after_commit_of_a_session_without_a_connection_waits_for_the_decision(shop: Shop) -> None:
