@@ -21,9 +21,9 @@ class Challenge(Generic[_World]):
 
     Attributes:
         title: The name of the challenge.
-        task: What to bring about.
+        task: The goal, as the page states it.
         hint: A first idea.
-        insight: What the result shows.
+        insight: The explanation that appears when the challenge is solved.
         is_solved: Whether the goal is reached.
         start: The moves that are made for the reader.
         solution: The moves that follow them.
@@ -54,7 +54,7 @@ _LOG_GUARANTEE: Final = "No acknowledged write is lost, and all members commit t
 _PAXOS: Final = Playground(
     Paxos,
     guarantee=_LOG_GUARANTEE,
-    first_move="Nobody leads yet. Fire a member's timeout, and deliver the messages.",
+    first_move="There is no leader yet. Fire a member's timeout, and deliver the messages.",
     note="Here the members trust their disks, as in Lamport's paper. Quorate's servers also notice an erased disk, and "
     "take its vote away until the member has caught up.",
     challenges=(
@@ -155,10 +155,10 @@ _ZAB: Final = Playground(
 
 _TWO_PHASE_COMMIT: Final = Playground(
     TwoPhaseCommit,
-    guarantee="A transfer takes effect at both banks or at neither, and the client is never told the opposite.",
+    guarantee="A transfer takes effect at both banks or at neither, and the client never receives a wrong outcome.",
     first_move="Send the coordinator a write, and deliver the messages.",
-    note="Here recovery trusts the disk of the log, as in the textbooks. Quorate's library also notices an erased log, "
-    "and then leaves the transaction to an operator.",
+    note="The banks and the log are models. Here recovery trusts the disk of the log, as in the textbooks. Quorate's "
+    "library also notices an erased log, and then leaves the transaction to an operator.",
     challenges=(
         Challenge(
             title="In doubt",

@@ -8,7 +8,7 @@ from quorate.errors import UsageError
 
 
 class Verb(StrEnum):
-    """What a move does. The value is its letter in a URL."""
+    """The kind of a move. The value is its letter in a URL."""
 
     DELIVER = "d"
     DROP = "x"

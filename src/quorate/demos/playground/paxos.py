@@ -66,7 +66,7 @@ CHOOSE = Rule(
 )
 NOTHING_NEW = Rule("Each member counts once for each entry, and this response chooses no more.", f"{_LEADER}accepted")
 PROPOSE = Rule("In phase 2, the leader adds the write to its own log, and sends it in an Accept.", f"{_LEADER}flush")
-HEARTBEAT = Rule("The leader sends heartbeats, so that nobody starts an election.", f"{_LEADER}heartbeat")
+HEARTBEAT = Rule("The leader sends heartbeats, so that no follower starts an election.", f"{_LEADER}heartbeat")
 FOLLOW = Rule("A heartbeat of the promised ballot postpones the member's election timeout.", f"{_PEER}_heartbeat")
 CONFIRM = Rule("A leader stays in office for as long as a majority answers its heartbeats.", f"{_LEADER}_confirm")
 STEP_DOWN = Rule("A proposer gives up its ballot when no majority has answered for a while.", f"{_PEER}tick")

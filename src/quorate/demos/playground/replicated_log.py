@@ -9,7 +9,7 @@ from quorate.demos.replica_log import ReplicaLog
 
 
 class LogView(NamedTuple):
-    """What a member's core holds.
+    """The state of a member's log.
 
     Attributes:
         entries: The label of each entry, by its position.

@@ -76,7 +76,7 @@ SEARCH = Rule("Recovery compares the prepared transactions of each participant w
 VERIFY = Rule("Only the participant can tell how a transaction has ended there.", f"{_COMMIT}confirmed_outcome")
 RESPOND = Rule("The coordinator tells the client what it knows of the outcome.", f"{_COMMIT}commit")
 WAIT = Rule("The process waits for another response, or for a timeout.", f"{_COMMIT}commit")
-IGNORE = Rule("Nobody waits for this response any more. It is late, or a repetition.", f"{_COMMIT}decide")
+IGNORE = Rule("The process ignores this response, because it is late or a duplicate.", f"{_COMMIT}decide")
 SWEPT = Rule("This search has ended, or has timed out. Recovery searches again after 10 seconds.", f"{_RECOVERY}sweep")
 REMEMBER = Rule("A prepared transaction and its locks survive a restart.", f"{_PARTICIPANT}prepare")
 FORGET = Rule("A coordinator has no disk. Recovery finishes the transactions that it has left.", f"{_RECOVERY}sweep")
@@ -187,7 +187,7 @@ class TwoPhaseCommit(World):
     """A coordinator, two banks, a decision log, and a process that recovers transactions.
 
     Attributes:
-        outcomes: What the client was told about each write.
+        outcomes: The outcome that the client has received for each write.
         recovered: The writes that recovery has committed at a bank.
         overruled: The writes whose COMMIT has reached the log after an ABORT.
     """

@@ -159,7 +159,7 @@ class World(ABC):
         return moves
 
     def next_move(self) -> Move | None:
-        """Return what happens next if nobody interferes, or None if the nodes are idle."""
+        """Return the next move of a run without faults, or None if the nodes are idle."""
         if self.flight:
             return Move(Verb.DELIVER, (self.flight[0].sender, self.flight[0].receiver))
         return Move(Verb.WAIT) if not self._is_idle() and Move(Verb.WAIT) in self.moves() else None
@@ -209,7 +209,7 @@ class World(ABC):
     def _on_cut(self, one: int, other: int) -> None:
         self.cuts.add((one, other))
         self._discard(lambda message: message.uses(one, other))
-        text = "The link between {one} and {other} is cut. It loses all messages, and neither side is told."
+        text = "The link between {one} and {other} is cut. It drops all messages, and neither node gets an error."
         self._step("fault", phrase(text, one=self.names[one], other=self.names[other]))
 
     def _on_repair(self, one: int, other: int) -> Rule | None:

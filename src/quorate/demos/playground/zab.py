@@ -189,11 +189,11 @@ class Zab(ReplicatedLog):
         self._discard(lambda message: message.connection == number)
         if tuple(sorted((connection.follower, connection.leader))) not in self.cuts:
             ends = connection.follower, connection.leader
-        told = sorted(connection.open_at.intersection(ends))
-        connection.open_at.difference_update(told)
+        notified = sorted(connection.open_at.intersection(ends))
+        connection.open_at.difference_update(notified)
         if not connection.open_at:
             del self._connections[number]
-        for node in told:
+        for node in notified:
             self._peers[node].disconnected(self.clocks[node], number)
             self._drain(node)
 
