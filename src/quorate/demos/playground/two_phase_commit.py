@@ -13,6 +13,7 @@ from quorate.common.time_units import SECOND
 from quorate.demos.events import EntryState, LogItem, NodeState, Text, phrase, term
 from quorate.demos.playground.banks import BankServer, Decisions
 from quorate.demos.playground.world import CLIENT, Message, Rule, World
+from quorate.errors import QuorateError
 from quorate.transactions import gtid as gtids
 from quorate.transactions.errors import AbortedError, NotYetAppliedError, ParticipantError
 from quorate.transactions.executors.virtual import LaterResult, VirtualExecutor
@@ -154,7 +155,7 @@ class _Process:
     """The flows and the timers of the coordinator or of recovery. ``running`` counts the flows."""
 
     def __init__(self, now: int) -> None:
-        self.now = self.started_at = now
+        self.now = now
         self.running = 0
         self._timers: list[tuple[int, int, Callable[[], None]]] = []
         self._order = count()
@@ -166,6 +167,8 @@ class _Process:
 
     def start(self, flow: Flow[Any], ended: Callable[[Done[Any] | Failed], None]) -> None:
         def end(result: Done[Any] | Failed) -> None:
+            if isinstance(result, Failed) and not isinstance(result.error, QuorateError):
+                raise result.error
             self.running -= 1
             ended(result)
 

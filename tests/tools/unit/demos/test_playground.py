@@ -118,6 +118,12 @@ def test_a_step_names_the_rule_that_it_has_applied(name: str, script: str, rule:
     assert world.rule == rule
 
 
+def test_a_bug_in_a_flow_is_not_shown_as_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(two_phase_commit._RemoteLog, "records")
+    with pytest.raises(AttributeError, match="records"):
+        session.expand(PLAYGROUNDS["2pc"].world(), "t5")
+
+
 @pytest.mark.parametrize("name", PLAYGROUNDS)
 def test_each_rule_has_its_source(name: str) -> None:
     for rule in RULES[name]:
