@@ -12,6 +12,7 @@ from typing import Any
 
 import asyncpg
 import psycopg
+import pymysql
 import pytest
 from tests.libraries.support.bank import START, TRANSACTION_TIMEOUT, Bank
 from tests.libraries.unit.transactions.memory import MemoryLog
@@ -295,11 +296,15 @@ def test_the_next_user_of_a_pool_is_not_rolled_back_silently(bank: Bank, decisio
 def test_the_timeout_ends_a_wait_for_a_table_of_mysql(bank: Bank, decisions: MemoryLog) -> None:
     with (
         Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
-        coordinator.transaction() as tx,
-        tx.enlist("stock").cursor() as cursor,
+        bank.my() as holder,
     ):
-        cursor.execute("select @@lock_wait_timeout")
-        assert cursor.fetchone()[0] <= TRANSACTION_TIMEOUT
+        with coordinator.transaction() as tx:
+            tx.enlist("stock")  # This connects, so that the short timeout below covers only the wait.
+        holder.cursor().execute("lock tables accounts write")
+        tx = coordinator.transaction(timeout=2)
+        with pytest.raises(pymysql.OperationalError, match="Lock wait timeout"):
+            tx.enlist("stock").cursor().execute(MY_IN)
+        tx.rollback()
 
 
 @pytest.mark.parametrize("end", ["commit()", "rollback()"])
