@@ -99,11 +99,10 @@ def run(demo: Demo) -> None:
         new = store.leader
         events = trace.take(lambda events: named(events, "Accepted"))
         adopted = state.show_election(events, new.name)
-        demo.event(
-            new, "leads. It must adopt {listed}, because a majority may have accepted that", listed=", ".join(adopted)
-        )
-        demo.node(new, role="leader", leads=True)
         sync, accepted = (named(events, name)[-1] for name in ("AcceptSync", "Accepted"))
+        text = "leads. It must adopt {listed}, because a majority may have accepted that"
+        demo.event(new, text, at=sync.at, listed=", ".join(adopted))
+        demo.node(new, role="leader", leads=True)
         state.show_sender(sync)
         demo.message(new, sync.receiver, "AcceptSync: accept my log, now in my ballot", at=sync.at)
         state.show_message(accepted)

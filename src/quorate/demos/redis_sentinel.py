@@ -13,7 +13,8 @@ from redis.client import Pipeline
 
 from quorate.clients.sentinel import OutcomeUnknownError, execute_confirmed
 from quorate.common.time_units import SECOND
-from quorate.demos.narration import TIMEOUT, Demo
+from quorate.demos.events import phrase
+from quorate.demos.narration import TIMEOUT, CheckFailedError, Demo
 from quorate.demos.sentinel_state import RedisState, SentinelState
 from quorate.testing import Cluster, Member, SentinelService
 
@@ -76,7 +77,7 @@ def fail_over(demo: Demo, sentinels: SentinelService, watchers: SentinelState, s
 
 
 def without_sentinels(demo: Demo) -> None:
-    demo.part("Without it: nobody replaces a dead master")
+    demo.part("Without it: a dead master is not replaced")
     with Cluster(redis=3) as cluster:
         master, (replica, _) = cluster.redis.leader, cluster.redis.followers
         RedisState(demo, cluster.redis).show()
@@ -149,6 +150,8 @@ def prevention(demo: Demo) -> None:
             client.sadd("orders", BATCH)
         except ResponseError as error:
             demo.message(sentinels.master, "client", "{code}: the write is refused", code=str(error).split()[0])
+        else:
+            raise CheckFailedError(phrase("the master has accepted a write without a replica"))
         fail_over(demo, sentinels, watchers, servers)
         demo.event("client", "repeats the {count} writes that were not confirmed", count=BATCH)
         confirmed += BATCH * confirm(demo, sentinels.master, orders(client, confirmed), 1, TIMEOUT / SECOND)

@@ -82,9 +82,10 @@ class SentinelState:
                 self._demo.wait_for(subscription.get_message, "the protocol's events")  # the confirmation
 
             def has_ended() -> bool:
+                now = time.time()
                 for name, subscription in subscriptions.items():
                     while message := subscription.get_message():
-                        self._events.append(Published(time.time(), name, message["channel"], message["data"].split()))
+                        self._events.append(Published(now, name, message["channel"], message["data"].split()))
                 return any(event.channel == "+failover-end" for event in self._events)
 
             yield
@@ -97,9 +98,9 @@ class SentinelState:
         """Show the recorded events of the sentinel that has won, and the votes for it."""
         demo, elected = self._demo, self._last("+elected-leader")
         leader, epoch = elected.sentinel, self._last("+new-epoch", elected.sentinel).words[0]
-        demo.event(
-            leader, "+sdown: the master does not answer me (subjectively down)", at=self._last("+sdown", leader).at
-        )
+        # The first +sdown is the master's. Another one follows the failover, which makes that server a replica.
+        suspected = next(each for each in self._events if (each.channel, each.sentinel) == ("+sdown", leader))
+        demo.event(leader, "+sdown: the master does not answer me (subjectively down)", at=suspected.at)
         demo.node(leader, facts={"master's state": "subjectively down"})
         down = self._last("+odown", leader)
         agreeing, quorum = down.words[-1].split("/")
@@ -112,7 +113,7 @@ class SentinelState:
             if vote.channel == "+vote-for-leader" and (self._names[vote.words[0]], vote.words[1]) == (leader, epoch):
                 if vote.sentinel != leader:
                     text = "+vote-for-leader: you have my vote in epoch {epoch}"
-                    demo.message(vote.sentinel, leader, text, at=min(vote.at, elected.at), epoch=epoch)
+                    demo.message(vote.sentinel, leader, text, at=vote.at, epoch=epoch)
                 demo.node(vote.sentinel, facts={"vote": leader})
         demo.event(leader, "+elected-leader: has a majority, and runs the failover", at=elected.at)
         demo.node(leader, leads=True)

@@ -29,5 +29,7 @@ def lines(step: Step, language: str) -> str:
         return f"   {styled(f'{mark} {text}', style)}\n"
     service = step.source.rpartition("/")[0]
     nodes = f"{step.source} → {step.target.removeprefix(f'{service}/')}" if step.target else step.source
-    text = styled(text, RED) if step.kind == "fault" else text
+    if step.kind == "lost":
+        text = translate(language, "{message} (does not arrive)", message=text)
+    text = styled(text, RED) if step.kind in ("fault", "lost") else text
     return f"   {styled(f'{step.at:6.3f} s', DIM)}  {styled(f'{nodes:22}', CYAN)} {text}\n"

@@ -80,9 +80,22 @@ def interrupt(process: "subprocess.Popen[str]", after: str, number: signal.Signa
     assert (process.returncode, errors) == (128 + number, "")
 
 
-def check_steps(output: str) -> None:
-    assert re.findall(r"^(\d)\. ", output, re.MULTILINE)[:3] == ["1", "2", "3"]
-    assert re.fullmatch("✗[✗✓]*✓", "".join(re.findall("^   ([✗✓])", output, re.MULTILINE)))
+OUTLINES = {
+    "2pc": "1✗2✓3✓4✓",
+    "optimistic": "1✗2✓✓✓3✓",
+    "paxos": "1✗2✓3✓",
+    "zab": "1✗23✓",
+    "kafka": "1✗2✓3✓4✓",
+    "sentinel": "1✗2✓3✗4✓",
+    "registry": "1✗23✓✓✓4✓",
+    "outbox": "1✗✗2✓✓3✓",
+}
+"""The numbers of each demo's parts, with their anomalies and their checks."""
+
+
+def check_steps(name: str, output: str) -> None:
+    marks = re.findall(r"^(\d)\. |^   ([✗✓])", output, re.MULTILINE)
+    assert "".join(part or verdict for part, verdict in marks) == OUTLINES[name]
     files = re.findall(r"/\S+\.py", output.splitlines()[-1])
     assert [Path(file).is_file() for file in files] == [True, True]
 
@@ -91,7 +104,7 @@ def check_steps(output: str) -> None:
 @pytest.mark.parametrize("name", WITHOUT_DATABASE)
 def test_a_demo_shows_its_point(name: str) -> None:
     """In CI, the next test runs these demos, and the test with PostgreSQL checks the steps of one."""
-    check_steps(passed(name))
+    check_steps(name, passed(name))
 
 
 @pytest.mark.slow
@@ -178,6 +191,6 @@ def test_postgres_takes_part_and_keeps_nothing(tmp_path: Path) -> None:
             connection.execute(statement.encode())
         with connection.transaction():
             own = outbox.add(connection, "order", 1, "created", None)
-        check_steps(passed("outbox", "--postgres", server.conninfo))
+        check_steps("outbox", passed("outbox", "--postgres", server.conninfo))
         assert connection.execute("select id from quorate_outbox").fetchall() == [(own,)]
         assert connection.execute("select nspname from pg_namespace where nspname ~ 'demo'").fetchall() == []

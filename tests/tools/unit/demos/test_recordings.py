@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from quorate.demos import MECHANISMS
+from quorate.demos import MECHANISMS, terminal
 from quorate.demos.events import Clear, NodeState, Step
 from quorate.demos.page import recording
 
@@ -69,3 +69,14 @@ def test_the_log_shows_no_commit_beside_an_aborted_transfer() -> None:
 def test_every_failover_has_the_sentinels_in_its_picture() -> None:
     promotions = [nodes for step, nodes in pictures("sentinel") if step.text["en"].startswith("SLAVEOF NO ONE")]
     assert [sum(name.startswith("sentinel/") for name in nodes) for nodes in promotions] == [3, 3, 3]
+
+
+def test_a_sentinel_suspects_the_master_before_the_others_agree() -> None:
+    times = {step.text["en"].partition(":")[0]: step.at for step, _ in pictures("sentinel")}
+    assert times["+sdown"] <= times["+odown"]
+
+
+def test_the_terminal_marks_the_messages_that_are_lost() -> None:
+    steps = [step for step, _ in pictures("paxos") if step.target]
+    marked = [step.kind for step in steps if "does not arrive" in terminal.lines(step, "en")]
+    assert marked == ["lost"]
