@@ -29,6 +29,15 @@ def get():
 async def get_later():
     await redis.asyncio.from_url(URL).get("a")
 """
+SLOW_TO_WAIT = """import http.client, sys, time
+sys.setswitchinterval(0.0001)
+connection = http.client.HTTPConnection("127.0.0.1", sys.argv[1])
+connection.request("GET", "/")
+sent_at = time.thread_time()
+while time.thread_time() < sent_at + 0.01:
+    pass
+connection.getresponse()
+"""
 JAVA = {
     "shop/Shop.java": """package shop;
 public class Shop {
@@ -48,7 +57,9 @@ public class Client {
 
 
 @contextmanager
-def blocked(project: Path, command: list[str], connections: int = 1) -> Iterator[CallSite | None]:
+def blocked(
+    project: Path, command: list[str], connections: int = 1, service: str = "redis"
+) -> Iterator[CallSite | None]:
     """Start a program, wait for its first requests, and yield the call site of one of them."""
     sockets = Path("/tmp", f"quorate-stacks-{os.getpid()}")  # The path of a Unix socket must be short.
     sockets.mkdir()
@@ -59,7 +70,7 @@ def blocked(project: Path, command: list[str], connections: int = 1) -> Iterator
         try:
             assert all(client.recv(1) for client in clients)
             locator = Locator(lambda: process_tree(process.pid), sockets, SourceFiles(project))
-            yield locator.locate(Operation(Point("web", "redis", "GET", "a"), Request("GET", {})))
+            yield locator.locate(Operation(Point("web", service, "GET", "a"), Request("GET", {})))
         finally:
             for pid in reversed(process_tree(process.pid)):
                 os.kill(pid, 9)
@@ -78,8 +89,9 @@ def blocked(project: Path, command: list[str], connections: int = 1) -> Iterator
         ("asyncio.run(get_later())", [6]),
         ("os.wait() if os.fork() else get()", [4, 7]),
         ("import agent; get()", [4, 7]),
+        ("threading.Thread(target=get).start(); sum(0 for _ in iter(int, 1))", [4]),
     ],
-    ids=["main thread", "other thread", "asyncio", "fork", "another sitecustomize"],
+    ids=["main thread", "other thread", "asyncio", "fork", "another sitecustomize", "never idle"],
 )
 def test_python(tmp_path: Path, main: str, lines: list[int]) -> None:
     (tmp_path / "path").mkdir()
@@ -96,6 +108,14 @@ def test_the_code_that_starts_an_event_loop_is_not_the_caller_of_its_tasks(tmp_p
     with blocked(tmp_path, [sys.executable, "app.py"]) as site:
         assert site is not None
         assert [frame.line for frame in site.frames] == [4, 7]
+
+
+def test_a_sender_that_is_still_running_gets_the_line_at_which_it_waits(tmp_path: Path) -> None:
+    """On a loaded machine, a request can arrive while its sender is between two calls of the driver."""
+    (tmp_path / "app.py").write_text(SLOW_TO_WAIT)
+    with blocked(tmp_path, [sys.executable, "app.py"], service="http") as site:
+        assert site is not None
+        assert [frame.code for frame in site.frames] == ["connection.getresponse()"]
 
 
 def test_two_possible_senders_give_no_line(tmp_path: Path) -> None:

@@ -30,6 +30,8 @@ _SLOWDOWN_MAX: Final = 5.0
 _PROCESSORS: Final = cpu_count()
 _THREAD_COUNT: Final = 17
 """The index of ``num_threads`` in the result of ``_read_status``."""
+_CPU_TIMES: Final = slice(11, 13)
+"""The indexes of ``utime`` and ``stime`` in the result of ``process_status``."""
 _POLLING_RATE: Final = 0.1
 """The speed of the idle clock while the application is busy with polls that find nothing.
 
@@ -129,6 +131,12 @@ class _ProcessTable:
 _TABLE: Final = _ProcessTable()
 process_tree: Final = _TABLE.tree
 is_idle: Final = _TABLE.is_idle
+
+
+def cpu_time(pids: Iterable[int]) -> float:
+    """Return the seconds for which some processes have run. The kernel counts them in steps of about 10 ms."""
+    ticks = sum(int(field) for pid in pids for field in process_status(str(pid))[_CPU_TIMES])
+    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 def slowdown() -> float:

@@ -5,10 +5,12 @@ arrived. If that is true of several threads, or of none, the statement gets no l
 """
 
 import re
+import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
+from quorate.explore.application.idle import cpu_time, is_idle
 from quorate.explore.services import SQL_SERVICES
 from quorate.explore.stacks.frames import CallSite, Stack
 from quorate.explore.stacks.processes import stacks_of
@@ -35,6 +37,10 @@ _CALLS_INTO_C: Final = {
     "kafka": re.compile(r"\.(?:flush|commit|commit_transaction)\("),
 }
 """Drivers such as psycopg2 and confluent-kafka have no Python frames, so only the calling line shows their use."""
+_CPU_TIME_MAX: Final = 0.03
+"""The CPU seconds after which an app that is still running counts as busy with other work, such as a JIT compiler's."""
+_WAIT_MAX: Final = 1.0
+_WAIT_INTERVAL: Final = 0.0005
 
 
 class Locator:
@@ -59,6 +65,7 @@ class Locator:
 
     def locate(self, operation: Operation) -> CallSite | None:
         """Return the origin of a statement that has just arrived, and that no server has seen yet."""
+        self._wait_for_sender()
         service, stacks = operation.point.service, self._stacks()
         candidates = [stack for stack in stacks if self._is_in_driver(stack, service) and self._has_moved(stack)]
         self._previous = stacks
@@ -67,6 +74,13 @@ class Locator:
         if service not in SQL_SERVICES:  # These drivers also have threads of their own.
             sites = {site for site in sites if site.frames}
         return sites.pop() if len(sites) == 1 else None
+
+    def _wait_for_sender(self) -> None:
+        """Let the sender reach the line at which it waits. It may have lost its processor just after it has sent."""
+        pids = list(self._pids())
+        busy_at, deadline = cpu_time(pids) + _CPU_TIME_MAX, time.monotonic() + _WAIT_MAX
+        while not all(map(is_idle, pids)) and cpu_time(pids) < busy_at and time.monotonic() < deadline:
+            time.sleep(_WAIT_INTERVAL)
 
     def _stacks(self) -> set[Stack]:
         try:

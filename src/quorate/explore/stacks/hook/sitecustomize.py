@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from types import FrameType
 
-_ATTEMPTS = 3
 _RUNNERS = (("asyncio.base_events", "run_forever"), ("asyncio.runners", "run"))
 _start_thread = _thread.start_new_thread
 
@@ -61,14 +60,7 @@ def _described(frames: list[FrameType]) -> Iterator[str]:
 
 
 def _dump() -> str:
-    """Describe all stacks. The sender may not have begun to wait yet, so repeat that until nothing moves."""
-    previous = None
-    for _ in range(_ATTEMPTS):
-        stacks = sorted("\n".join([str(thread), *_described(frames)]) for thread, frames in _stacks())
-        if stacks == previous:
-            break
-        previous = stacks
-    return "\n\n".join(stacks)
+    return "\n\n".join("\n".join([str(thread), *_described(frames)]) for thread, frames in _stacks())
 
 
 def _serve(path: str) -> None:
