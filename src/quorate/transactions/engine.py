@@ -21,7 +21,7 @@ from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.sql import current
 from quorate.transactions import gtid as gtids
-from quorate.transactions.admin.survey import why_foreign_name
+from quorate.transactions.admin.survey import why_foreign
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.database_log.losses import LossCheck
 from quorate.transactions.drivers import is_asynchronous, session_for
@@ -35,6 +35,7 @@ from quorate.transactions.errors import (
     NotYetAppliedError,
     StepTimeoutError,
     TransactionError,
+    describe,
 )
 from quorate.transactions.instrumentation import observed
 from quorate.transactions.metrics import Metrics
@@ -213,7 +214,7 @@ class Engine:
                 if isinstance(result, Done):
                     self._identities[one.name] = result.value
                 else:
-                    unreachable[one.name] = str(result.error) or type(result.error).__name__
+                    unreachable[one.name] = describe(result.error)
             fitting = [
                 one for one in candidates if one.name not in unreachable and self._identities[one.name] == identity
             ]
@@ -308,7 +309,7 @@ class Engine:
         report.foreign = [
             (participant, name)
             for participant, name in report.foreign
-            if why_foreign_name(name, self.participants, self.space) is not None
+            if why_foreign(name, self.participants, self.space) is not None
         ]
         self.metrics.swept(report, self.participants, (yield from self._measure(report)))
         lost = _log_rechecked(report)

@@ -1,6 +1,6 @@
 """The errors of transactions and participants. Invalid calls raise ``quorate.errors.UsageError``."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 from quorate.errors import QuorateError, UsageError
 
@@ -115,6 +115,6 @@ class StepTimeoutError(ParticipantError):
     """The response did not arrive in time. The request may still be applied."""
 
 
-def describe(errors: Sequence[BaseException]) -> str:
-    """Join the messages of several errors. An error without a message is shown as its class name."""
-    return "; ".join(str(error) or type(error).__name__ for error in errors)
+def describe(error: BaseException) -> str:
+    """Return an error's message, or the name of its class if it has none."""
+    return str(error) or type(error).__name__

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
+from quorate.transactions.errors import describe
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.protocol.commit import EnlistedBranch, decide, finish_once
@@ -145,7 +146,7 @@ class Operator:
                 if result.value is not None:
                     status.branches.append(result.value)
                 continue
-            why = str(result.error) or type(result.error).__name__
+            why = describe(result.error)
             if name in kept:
                 found = BranchStatus(name, kept[name])
                 found.error = why
@@ -304,7 +305,7 @@ class Operator:
         results = yield from gather([self._end(name, record) for name in names], SWEEP_TIMEOUT / SECOND)
         for name, result in zip(names, results, strict=True):
             if isinstance(result, Failed):
-                report.waiting[name] = str(result.error) or type(result.error).__name__
+                report.waiting[name] = describe(result.error)
             elif result.value is not None:
                 report.ended[name] = result.value
         against = report.against()

@@ -4,10 +4,11 @@ The participants are queried first and the decision log afterwards. So if the lo
 branch was also undecided when its participant listed it.
 """
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError
+from quorate.transactions.errors import describe
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog, all_records
 from quorate.transactions.protocol.enrollments import knows
@@ -104,7 +105,7 @@ def survey(
         found.log_error = str(error)
     for name, listed in zip(participants, lists, strict=True):
         if isinstance(listed, Failed):
-            found.unreachable[name] = str(listed.error) or type(listed.error).__name__
+            found.unreachable[name] = describe(listed.error)
             continue
         _take(found, statuses, name, listed.value, participants, space)
     try:
@@ -134,19 +135,15 @@ def _take(
         if branch is not None and branch.gtid.space == space:
             status = statuses.setdefault(branch.gtid, TransactionStatus(branch.gtid, None))
             status.prepared[name] = prepared
-        elif (why := why_foreign(prepared, participants, space)) is not None:
+        elif (why := why_foreign(prepared.name, participants, space)) is not None:
             found.foreign.append(ForeignBranch(name, prepared, why))
 
 
-def why_foreign(prepared: Prepared, participants: Mapping[str, Participant], space: str) -> str | None:
-    """Return the reason why a branch is *foreign*, which means that recovery leaves it alone.
+def why_foreign(name: str, participants: Container[str], space: str) -> str | None:
+    """Return the reason why the branch with this name is *foreign*, which means that recovery leaves it alone.
 
     Return None if it belongs to another participant on the same server, which lists it too.
     """
-    return why_foreign_name(prepared.name, participants, space)
-
-
-def why_foreign_name(name: str, participants: Mapping[str, object], space: str) -> str | None:
     text, _, participant = name.rpartition("/")
     gtid = parse(text)
     if gtid is None:

@@ -165,7 +165,7 @@ class LossCheck:
             SWEEP_TIMEOUT / SECOND,
         )
         named = dict(zip(others, results, strict=True))
-        if failed := {name: describe([one.error]) for name, one in named.items() if isinstance(one, Failed)}:
+        if failed := {name: describe(one.error) for name, one in named.items() if isinstance(one, Failed)}:
             return failed
         evidence = {name: one.value for name, one in named.items() if isinstance(one, Done)}
         yield from self._restore_witnessed(evidence, server.created, by)

@@ -251,7 +251,7 @@ def _one_phase(gtid: Gtid, part: EnlistedBranch, log: DecisionLog, by: str) -> F
         )
     except Exception as error:
         # The error may have come after the commit. If a rollback succeeds, the branch was not committed.
-        message = f"{part.name}: {str(error) or type(error).__name__}"
+        message = f"{part.name}: {describe(error)}"
         outcome = Outcome.UNKNOWN
         until = max(gtid.deadline, (yield from now())) + DECISION_TIMEOUT / SECOND
         if not isinstance(error, ConnectionBrokenError):
@@ -315,7 +315,7 @@ def prepare(
         try:
             part.participant.check_active(part.branch)
         except VotedNoError as error:
-            message = f"{part.name}: {describe([error])}"
+            message = f"{part.name}: {describe(error)}"
             yield from abort_transaction(gtid, parts, log, by, message, parts)
             raise AbortedError(gtid.text, message) from error
     failure = None
@@ -345,7 +345,7 @@ def prepare(
             against.append((part, VotedNoError("voted no")))
     if against:
         # A branch may have prepared, whatever its error says.
-        message = "; ".join(f"{part.name}: {describe([error])}" for part, error in against)
+        message = "; ".join(f"{part.name}: {describe(error)}" for part, error in against)
         for part, _ in against:
             # Its token may not have reached the disk. PostgreSQL reuses such an xid after a crash, and the token would
             # then give another transaction's outcome.
@@ -365,7 +365,7 @@ def _extend_enrollment(gtid: Gtid, enrollments: Enrollments) -> Flow[str | None]
             return str(error)
         except Exception as error:
             if (yield from now()) + pause > gtid.deadline:
-                return f"the decision log does not respond ({describe([error])})"
+                return f"the decision log does not respond ({describe(error)})"
         else:
             return None
         yield from sleep(pause)
@@ -418,7 +418,7 @@ def decide(log: DecisionLog, record: DecisionRecord, attached_writes: Any, until
             maybe_sent = True
             if (yield from now()) + pause > until:
                 raise InDoubtError(
-                    record.gtid.text, f"the decision log does not respond ({str(error) or type(error).__name__})"
+                    record.gtid.text, f"the decision log does not respond ({describe(error)})"
                 ) from error
         else:
             if maybe_sent and stored.reason == TOO_LATE:
@@ -510,7 +510,7 @@ def apply(record: DecisionRecord, parts: Sequence[EnlistedBranch], log: Decision
     others: dict[str, str] = {}
     for part, result in zip(parts, found, strict=True):
         if isinstance(result, Failed):
-            waiting[part.name] = str(result.error) or type(result.error).__name__
+            waiting[part.name] = describe(result.error)
         elif result.value is not Outcome.COMMITTED:
             others[part.name] = result.value.value
     if others:

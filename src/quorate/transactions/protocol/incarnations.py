@@ -17,6 +17,7 @@ from dataclasses import asdict, dataclass
 
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import RemoteProtocolError
+from quorate.transactions.errors import describe
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.decision_log import PAGE, DecisionLog, Register
 from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now, with_timeout
@@ -87,10 +88,6 @@ def _incarnation(participant: ReplicatedParticipant) -> Flow[str]:
     return str((yield from invoke(f"sweep {participant.name}: incarnation", participant, participant.incarnation)))
 
 
-def _reason(error: Exception) -> str:
-    return str(error) or type(error).__name__
-
-
 def recheck(participants: Iterable[Participant], log: DecisionLog, unreachable: dict[str, str]) -> Flow[Findings]:
     """Check the retained decisions at each participant whose incarnation has changed, and record the lost branches.
 
@@ -106,7 +103,7 @@ def recheck(participants: Iterable[Participant], log: DecisionLog, unreachable: 
     results = yield from gather([_incarnation(one) for one in queried], SWEEP_TIMEOUT / SECOND)
     for participant, result in zip(queried, results, strict=True):
         if isinstance(result, Failed):
-            unreachable[participant.name] = _reason(result.error)
+            unreachable[participant.name] = describe(result.error)
             continue
         server = servers.setdefault(participant.name, Server())
         if server.incarnation != result.value:
@@ -115,7 +112,7 @@ def recheck(participants: Iterable[Participant], log: DecisionLog, unreachable: 
             changed = True
             (checked,) = yield from gather([_check_pages(participant, server, log, findings)])
             if isinstance(checked, Failed):
-                unreachable[participant.name] = _reason(checked.error)
+                unreachable[participant.name] = describe(checked.error)
     if changed:
         yield from _write(log, version, servers)
     return findings
@@ -183,7 +180,7 @@ def deletable(
     results = yield from gather([_confirmed(one) for one in queried], SWEEP_TIMEOUT / SECOND)
     for participant, result in zip(queried, results, strict=True):
         if isinstance(result, Failed):
-            unreachable[participant.name] = f"its commits are not confirmed by its replica: {_reason(result.error)}"
+            unreachable[participant.name] = f"its commits are not confirmed by its replica: {describe(result.error)}"
             return []
         prepared, incarnation = result.value
         if incarnation != servers[participant.name].incarnation:

@@ -23,6 +23,7 @@ from typing import NamedTuple
 
 from quorate.common.time_units import SECOND
 from quorate.errors import RemoteProtocolError
+from quorate.transactions.errors import describe
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol import incarnations
 from quorate.transactions.protocol.commit import EnlistedBranch, against, decide, finish_once
@@ -131,7 +132,7 @@ def sweep(
     listed: dict[str, set[Gtid]] = {}
     for name, result in zip(participants, results, strict=True):
         if isinstance(result, Failed):
-            report.unreachable[name] = str(result.error) or type(result.error).__name__
+            report.unreachable[name] = describe(result.error)
         else:
             listed[name] = result.value
     report.rechecked = yield from incarnations.recheck(participants.values(), log, report.unreachable)
@@ -228,7 +229,7 @@ def _end(part: EnlistedBranch, prepared: Prepared, time: float, context: _Contex
     try:
         outcome = yield from (_end_forgotten(part, context) if forgotten else _end_decided(part, record, context))
     except Exception as error:
-        context.report.unreachable[part.name] = str(error) or type(error).__name__
+        context.report.unreachable[part.name] = describe(error)
         return False
     if outcome is Outcome.PREPARED:
         return False
@@ -487,7 +488,7 @@ def _forget(
             SWEEP_TIMEOUT / SECOND,
         )
         if isinstance(tidied, Failed):
-            why = str(tidied.error) or type(tidied.error).__name__
+            why = describe(tidied.error)
             report.unreachable.setdefault(
                 participant.name, f"its outcomes of old transactions cannot be deleted: {why}"
             )

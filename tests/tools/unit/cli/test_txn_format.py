@@ -5,7 +5,7 @@ import pytest
 from quorate.cli import txn_format
 from quorate.common.time_units import SECOND
 from quorate.transactions.admin.operator import NOT_CONFIGURED, BranchStatus, CompletionReport, TransactionReport
-from quorate.transactions.admin.survey import ForeignBranch, Survey, TransactionStatus, why_foreign_name
+from quorate.transactions.admin.survey import ForeignBranch, Survey, TransactionStatus, why_foreign
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Waiter
 from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution, unpack
@@ -179,10 +179,10 @@ def test_sweep_report() -> None:
 
 def test_foreign_branch_reasons() -> None:
     participants = {"orders": None, "stock": None}
-    assert why_foreign_name("theirs", participants, "shop") == "not ours"
-    assert why_foreign_name(f"{TEXT}/orders", participants, "shop") is None
-    assert why_foreign_name(f"{TEXT}/orders", participants, "else") == "of the space shop"
-    assert why_foreign_name(f"{TEXT}/gone", participants, "shop") == "of this space, and there is no participant 'gone'"
+    assert why_foreign("theirs", participants, "shop") == "not ours"
+    assert why_foreign(f"{TEXT}/orders", participants, "shop") is None
+    assert why_foreign(f"{TEXT}/orders", participants, "else") == "of the space shop"
+    assert why_foreign(f"{TEXT}/gone", participants, "shop") == "of this space, and there is no participant 'gone'"
 
 
 def test_an_acknowledgement_is_kept_in_the_record() -> None:

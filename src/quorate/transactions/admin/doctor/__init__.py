@@ -37,7 +37,7 @@ def diagnose(participants: Mapping[str, Participant], log: DecisionLog, timeout:
     results = yield from gather([*flows, _examine_log(checkups[-1], log)], DOCTOR_TIMEOUT / SECOND)
     for checkup, result in zip(checkups, results, strict=True):
         if isinstance(result, Failed):
-            checkup.add("setup", ERROR, describe([result.error]).removeprefix(f"{checkup.name}: "))
+            checkup.add("setup", ERROR, describe(result.error).removeprefix(f"{checkup.name}: "))
         elif checkup is checkups[-1] and holder is not None:
             for one in checkups[list(participants).index(holder)].guarantees:
                 checkup.promise(one.fault, one.holds, f"the decisions are as safe as the other rows of {holder}")

@@ -599,7 +599,7 @@ class KafkaParticipant(LogBackedParticipant):
                 branch = Branch(entry.gtid, self.name, _token(entry, None))
                 listed.append(Prepared(_producer(entry).transactional_id, branch))
         if failure is not None:
-            raise IncompleteListError(describe([failure]), listed) if listed else failure
+            raise IncompleteListError(describe(failure), listed) if listed else failure
         return listed
 
     def _has_committed(self, entry: IdEntry) -> Flow[bool]:
