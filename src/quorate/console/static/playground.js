@@ -67,10 +67,10 @@
     if (!response.ok) throw new Error(await response.text());
     [state, moves] = [await response.json(), list];
     const here = new URL(location);
-    for (const [name, value] of [["challenge", challenges.indexOf(challenge) + 1], ["moves", list.join(".")]]) {
-      if (value) here.searchParams.set(name, value);
-      else here.searchParams.delete(name);
-    }
+    if (challenge) here.searchParams.set("challenge", challenges.indexOf(challenge) + 1);
+    else here.searchParams.delete("challenge");
+    // Even an empty list is stated, because a challenge's URL without one means its start.
+    here.searchParams.set("moves", list.join("."));
     history.replaceState(null, "", here);
     draw();
   }
@@ -87,7 +87,7 @@
         find("#failure").hidden = true;
       } catch ({ message }) {
         automatic = null;
-        set(find("#failure"), { hidden: false }).replaceChildren(element("strong", word("failed")), message);
+        set(find("#failure"), { hidden: false }).replaceChildren(element("strong", word("failed")), language === "en" ? message : "");
       }
       player.ariaBusy = "false";
       schedule();
@@ -245,5 +245,5 @@
   );
   // The first request leaves a page that works, even if the URL has a move that is not possible.
   update(() => challenge?.start ?? []);
-  update(() => parameters.get("moves")?.split("."));
+  update(() => parameters.get("moves")?.split(".").filter(Boolean));
 }

@@ -74,7 +74,7 @@ _PAXOS: Final = Playground(
             hint="Deliver the Accept to one follower, and crash the leader. Then fire the timeouts of both followers.",
             insight="The new leader cannot know whether a majority had accepted the write, so it must keep it. A write "
             "that got no response may therefore still take effect.",
-            is_solved=lambda world: world.adopted - world.acknowledged,
+            is_solved=lambda world: world.adopted_without_response,
             start="t1 deliver",
             solution="w1 d12 k1 t2 deliver t3 deliver",
         ),
@@ -85,7 +85,7 @@ _PAXOS: Final = Playground(
             "Run. Then repair the links.",
             insight="The old leader could not reach a majority, so its write was never chosen or acknowledged. Two "
             "members may believe that they lead, but a majority follows only the higher ballot.",
-            is_solved=lambda world: world.had_two_leaders and world.discarded.intersection(world.writes),
+            is_solved=lambda world: world.discarded_after_rivalry,
             start="t1 deliver",
             solution="p12 p13 w1 t2 deliver t3 deliver w3 deliver h12 h13 deliver",
         ),
@@ -124,7 +124,7 @@ _ZAB: Final = Playground(
             hint="Deliver the PROPOSAL to one follower, and crash the leader. Watch who wins the election.",
             insight="The member with the highest zxid wins, and commits its whole history. A write that got no "
             "response may therefore still take effect.",
-            is_solved=lambda world: world.adopted - world.acknowledged,
+            is_solved=lambda world: world.adopted_without_response,
             start="deliver",
             solution="w3 d31 k3 run",
         ),
@@ -135,7 +135,7 @@ _ZAB: Final = Playground(
             "Run. Then repair the links.",
             insight="The old leader could not reach a majority, so its write was never committed or acknowledged. The "
             "new leader's history replaces it.",
-            is_solved=lambda world: world.had_two_leaders and world.discarded.intersection(world.writes),
+            is_solved=lambda world: world.discarded_after_rivalry,
             start="deliver",
             solution="p13 p23 w3 t1 t2 run h13 h23 run",
         ),
@@ -191,7 +191,7 @@ _TWO_PHASE_COMMIT: Final = Playground(
         ),
         Challenge(
             title="Commit half a transfer",
-            task="Commit a transfer at one bank, and roll it back at the other. You will have to erase a disk.",
+            task="Commit a transfer at one bank, and roll it back at the other. You will have to erase the log's disk.",
             hint="Deliver COMMIT to only one bank. Crash the coordinator and the log. Erase the log's disk, restart "
             "it, and press Run.",
             insight="Recovery presumes that a transaction without a decision is aborted. So the log must be as durable "

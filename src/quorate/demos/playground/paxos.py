@@ -53,7 +53,7 @@ KEEP = Rule(
     f"{_LEADER}check_promises",
 )
 SYNCHRONIZE = Rule("A member that promises after the election gets the leader's log too.", f"{_LEADER}_synchronise")
-STALE = Rule("The message is a repetition, or belongs to an earlier ballot, so it is ignored.", f"{_PEER}receive")
+STALE = Rule("The message is a repetition, or its ballot is outdated or given up, so it is ignored.", f"{_PEER}receive")
 REPLACE = Rule(
     "The first Accept of a ballot replaces the end of the member's log with the leader's. The member stores that.",
     f"{_ACCEPTOR}accept_sync",

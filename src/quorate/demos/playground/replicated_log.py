@@ -33,9 +33,8 @@ class ReplicatedLog(World):
     Attributes:
         acknowledged: The writes for which the client has got a response.
         committed_without_all: The writes that were committed while a member was down.
-        adopted: The writes that another member than their first leader has committed as the leader.
-        discarded: The labels of the entries that a member has removed from its log.
-        had_two_leaders: Whether two members have taken writes at the same time.
+        discarded_after_rivalry: The writes that a leader held while another member led too, and that a member has
+            removed from its log since.
         lost_a_write: Whether an acknowledged write was lost.
     """
 
@@ -46,15 +45,21 @@ class ReplicatedLog(World):
         super().__init__()
         self.acknowledged: set[str] = set()
         self.committed_without_all: set[str] = set()
-        self.adopted: set[str] = set()
-        self.discarded: set[str] = set()
-        self.had_two_leaders = False
+        self.discarded_after_rivalry: set[str] = set()
         self.lost_a_write = False
+        self._adopted: set[str] = set()
+        self._held_by_rivals: set[str] = set()
         self._origins: dict[str, _Write] = {}
         self._unanswered: list[str] = []
         self._committed: list[tuple[int, str]] = []
         """The longest committed log that any member has had."""
         self._shown = {node: ReplicaLog(self.position_format) for node in self.servers}
+
+    @property
+    def adopted_without_response(self) -> set[str]:
+        """The writes that a later leader has committed, and for which the client has no response and will get none."""
+        on_their_way = {str(message.body) for message in self.flight if message.receiver == CLIENT}
+        return self._adopted.difference(self.acknowledged, on_their_way, self._unanswered)
 
     @abstractmethod
     def _replica(self, node: int) -> LogView: ...
@@ -111,12 +116,14 @@ class ReplicatedLog(World):
     def _check(self) -> Text | None:
         replicas = {node: self._replica(node) for node in self.servers}
         leaders = {node: replica for node, replica in replicas.items() if replica.leads and node not in self.down}
-        self.had_two_leaders |= len(leaders) > 1
+        if len(leaders) > 1:
+            self._held_by_rivals.update(*(set(self.writes) & set(one.entries.values()) for one in leaders.values()))
         conflict = None
         for node, replica in replicas.items():
             shown = self._shown[node]
             before = dict(shown.entries)
-            self.discarded.update(before[position] for position in shown.update(replica.entries))
+            discarded = {before[position] for position in shown.update(replica.entries)}
+            self.discarded_after_rivalry |= discarded & self._held_by_rivals
             shown.committed = replica.committed
             committed = [entry for entry in replica.entries.items() if entry[0] <= replica.committed]
             if any(ours != theirs for ours, theirs in zip(committed, self._committed, strict=False)):
@@ -125,12 +132,14 @@ class ReplicatedLog(World):
             if node in leaders:
                 self._note_commits(node, replica.leads, [label for _, label in committed])
         self._unanswered = [name for name in self._unanswered if self._origins[name].node in leaders]
-        return self._find_loss(replicas, leaders) or conflict
+        loss = self._find_loss(replicas, leaders)
+        self.lost_a_write |= loss is not None
+        return loss or conflict
 
     def _note_commits(self, node: int, leads: int, labels: list[str]) -> None:
         for name in (label for label in labels if label in self._origins):
             if self._origins[name].node != node:
-                self.adopted.add(name)
+                self._adopted.add(name)
             elif name in self._unanswered and self._origins[name].leads == leads:
                 self._unanswered.remove(name)
                 if self.down:
@@ -138,11 +147,16 @@ class ReplicatedLog(World):
                 self._send(Message(node, CLIENT, phrase("OK: write {name} is committed", name=name), name))
 
     def _find_loss(self, replicas: dict[int, LogView], leaders: dict[int, LogView]) -> Text | None:
+        # A leader without followers may lack a write, because it can commit nothing. Its ballot or epoch does not show
+        # whether it is outdated, because erased members count these anew.
+        followed = [node for node in leaders if self._has_follower(node)]
         for name in sorted(self.acknowledged):
             holders = [node for node, replica in replicas.items() if name in replica.entries.values()]
-            # An older leader may lack the write, because it can commit nothing any more.
-            later = [node for node, replica in leaders.items() if replica.leads >= self._origins[name].leads]
-            if not holders or any(node not in holders for node in later):
-                self.lost_a_write = True
+            if not holders:
                 return phrase("Write {name} was acknowledged, and is lost.", name=name)
+            if any(node not in holders for node in followed):
+                return phrase("A majority has followed a leader that lacked the acknowledged write {name}.", name=name)
         return None
+
+    def _has_follower(self, leader: int) -> bool:
+        return any(self._follows(node, leader) for node in self.servers if node != leader and node not in self.down)

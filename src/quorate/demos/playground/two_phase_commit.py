@@ -47,7 +47,8 @@ VOTE_YES = Rule(
     f"{_PARTICIPANT}prepare",
 )
 VOTE_NO = Rule(
-    "A participant votes no if it has lost the change, or if another transaction has locked the account.",
+    "A participant votes no if it has lost the change, has ended the transaction, or has locked the account for "
+    "another one.",
     f"{_PARTICIPANT}prepare",
 )
 PROPOSE_COMMIT = Rule(
@@ -71,10 +72,15 @@ APPLY_ABORT = Rule(
     f"{_COMMIT}finish_once",
 )
 OBEY = Rule("A participant follows the decision, and releases its locks.", f"{_PARTICIPANT}commit")
+UNDO = Rule("A participant discards the change, and any locks of this transaction.", f"{_PARTICIPANT}rollback")
 REPORT = Rule("A server reports what is on its disk. That changes nothing.", f"{_RECOVERY}sweep")
 NOT_PREPARED = Rule("The participant has no such prepared transaction, so it changes nothing.", f"{_PARTICIPANT}commit")
 SEARCH = Rule("Recovery compares the prepared transactions of each participant with the log.", f"{_RECOVERY}_sweep_one")
 VERIFY = Rule("Only the participant can tell how a transaction has ended there.", f"{_COMMIT}confirmed_outcome")
+RECHECK = Rule(
+    "A participant's outcome contradicts the decision. The log shows whether it has only forgotten an old commit.",
+    f"{_COMMIT}against",
+)
 RESPOND = Rule("The coordinator tells the client what it knows of the outcome.", f"{_COMMIT}commit")
 WAIT = Rule("The process waits for another response, or for a timeout.", f"{_COMMIT}commit")
 IGNORE = Rule("The process ignores this response, because it is late or a duplicate.", f"{_COMMIT}decide")
@@ -304,7 +310,7 @@ class TwoPhaseCommit(World):
                 return FIRST_WINS
             case "commit", _ if process == RECOVERY:
                 self.recovered.add(self._transactions[request.arguments[0]])
-        return OBEY if request.method in ("commit", "rollback") else REPORT
+        return {"commit": OBEY, "rollback": UNDO}.get(request.method, REPORT)
 
     def _reaction(self, node: int) -> Rule | None:
         """Return the rule by which a process has just sent its last message, or ended its sweep."""
@@ -314,7 +320,8 @@ class TwoPhaseCommit(World):
         if not isinstance(request, _Request):
             return RESPOND
         if request.method != "decide":
-            return {"commit": APPLY_COMMIT, "rollback": APPLY_ABORT, "outcome": VERIFY}.get(request.method, SEARCH)
+            rules = {"commit": APPLY_COMMIT, "rollback": APPLY_ABORT, "outcome": VERIFY}
+            return rules.get(request.method, SEARCH if node == RECOVERY else RECHECK)
         if request.arguments[0].decision is Decision.COMMIT:
             return PROPOSE_COMMIT
         return PRESUME_ABORT if node == RECOVERY else PROPOSE_ABORT
@@ -352,7 +359,9 @@ class TwoPhaseCommit(World):
     def _start(self, node: int) -> Rule | None:
         if node == RECOVERY:
             self._sweep_at = self.clocks[node] + SWEEP_INTERVAL
-        return REMEMBER if node in self.banks else FORGET if node == COORDINATOR else None
+        if node in self.banks and self.banks[node].in_doubt:
+            return REMEMBER
+        return FORGET if node == COORDINATOR else None
 
     def _erase(self, node: int) -> None:
         (self.banks[node].branches if node in self.banks else self._log.stored).clear()

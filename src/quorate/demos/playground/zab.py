@@ -100,6 +100,10 @@ CLOSE = Rule(
     "Zab needs its packets exactly once and in order. Otherwise the connection ends, and the follower starts again.",
     f"{_PEER}disconnected",
 )
+KEEP_COMMITTED = Rule(
+    "A running member never discards an entry that it knows to be committed, so it refuses this leader each time.",
+    "servers.consensus.zab.history:History.truncate",
+)
 _FOLLOWER_RULES: Final[dict[type, Rule]] = {
     messages.LeaderInfo: ACCEPT_EPOCH,
     messages.Diff: OPEN,
@@ -278,7 +282,7 @@ class Zab(ReplicatedLog):
             peer.receive(message.connection or message.sender, body)
         except RemoteProtocolError:
             self._close(message.connection)
-            return CLOSE
+            return KEEP_COMMITTED if isinstance(body, messages.Trunc) and body.zxid < before.committed else CLOSE
         self._drain(node)
         if changed := _change_of_role(peer, role):
             return changed

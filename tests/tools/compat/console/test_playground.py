@@ -96,6 +96,16 @@ def test_the_url_replays_the_moves_and_undo_takes_one_back(page: Page, ui: Ui) -
     assert text_of(page, ".stage") == picture
 
 
+def test_the_url_of_a_challenge_can_hold_no_move(page: Page, ui: Ui) -> None:
+    page.open(ui.url + url("learn/playground", name="paxos", challenge="2") + "&moves=")
+    await_moves(page, 0)
+    click(page, "[data-move=t2]")
+    await_moves(page, 1)
+    click(page, "#undo")
+    await_moves(page, 0)
+    assert page.run("location.search").endswith("&moves=")
+
+
 def test_the_solution_plays_by_itself(page: Page, ui: Ui) -> None:
     visit(page, ui, "2pc")
     click(page, "#challenge-1")

@@ -58,7 +58,7 @@ def check_recovery(world: World) -> None:
 @pytest.mark.parametrize("name", PLAYGROUNDS)
 def test_100_000_random_moves_apply_every_rule_and_violate_nothing(name: str) -> None:
     applied = set().union(*(play_at_random(name, seed) for seed in range(100_000 // session.MOVES_MAX)))
-    assert applied - {None} == RULES[name]
+    assert applied - {None} >= RULES[name] - {zab.KEEP_COMMITTED}  # That one is rare, and has its own test.
 
 
 @pytest.mark.soak
@@ -84,6 +84,8 @@ def test_a_solution_solves_its_challenge_and_only_an_erased_disk_does_harm(name:
     [
         ("paxos", 2, "p12 p13 w1 t2 t3 run h12 h13 run", True),
         ("paxos", 3, "p13 w1 deliver k1 k2 e2 r2 run", True),
+        ("paxos", 1, "w1 d12 d21 t2 t3 d32 d23 d32 d23 d32 d23 d32 d23 d32 d23", False),
+        ("paxos", 2, "p12 p13 t2 t3 deliver h12 h13 run w3 k3 run r3 run", False),
         ("zab", 0, "w3 run k3", False),
         ("2pc", 3, "w1 run k2 e2", False),
     ],
@@ -110,12 +112,41 @@ def test_a_hint_solves_its_challenge_but_a_short_cut_does_not(
         ("2pc", "w1 d12 d13 d21 d31 d14 t1 d41", two_phase_commit.IGNORE),
         ("2pc", "w1 w1 d12 d12", two_phase_commit.VOTE_NO),
         ("2pc", "w1 d12 d21 x13 t1", two_phase_commit.APPLY_ABORT),
+        ("2pc", "w1 d12 d21 x13 t1 d12", two_phase_commit.UNDO),
+        ("2pc", "w1 d12 d13 d21 d31 d14 d41 d12 k3 r3", two_phase_commit.REMEMBER),
+        ("2pc", "w1 d12 d13 d21 d31 d14 d41 d12 k3 e3 r3", None),
+        ("2pc", "w1 d12 d13 d21 d31 d14 d41 d12 k3 e3 r3 d21 n d13 d31 d13 d31", two_phase_commit.RECHECK),
     ],
 )
-def test_a_step_names_the_rule_that_it_has_applied(name: str, script: str, rule: Rule) -> None:
+def test_a_step_names_the_rule_that_it_has_applied(name: str, script: str, rule: Rule | None) -> None:
     world = PLAYGROUNDS[name].world()
     session.expand(world, script)
     assert world.rule == rule
+
+
+@pytest.mark.parametrize(
+    ("name", "script"),
+    [
+        ("paxos", "t3 deliver w3 deliver k3 k1 k2 e1 e2 r1 r2 run"),
+        ("paxos", "t1 deliver w1 deliver k1 k2 k3 e2 e3 r2 r3 run"),
+        ("zab", "deliver k3 run r3 run w2 deliver k2 k1 k3 e1 e3 r1 r3 run"),
+    ],
+)
+def test_a_loss_is_seen_although_erased_members_count_their_ballots_anew(name: str, script: str) -> None:
+    world = PLAYGROUNDS[name].world()
+    session.expand(world, script)
+    assert world.violation
+    assert "a leader that lacked the acknowledged write A" in world.violation["en"]
+
+
+def test_a_zab_member_says_why_it_refuses_to_discard_committed_entries() -> None:
+    world = PLAYGROUNDS["zab"].world()
+    session.expand(world, "deliver w3 deliver p13 p23 k1 k2 e1 e2 r1 r2 run h13 h23")
+    rules = []
+    while len(rules) < 100 and (move := world.next_move()):
+        world.play(move)
+        rules.append(world.rule)
+    assert zab.KEEP_COMMITTED in rules
 
 
 def test_a_bug_in_a_flow_is_not_shown_as_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
