@@ -322,14 +322,7 @@ class Transaction(BaseTransaction):
             if self._enlisted is None:
                 self._enlisted = EnlistedResources(self)
             return await in_greenlet(self._enlisted.enlist, what, resource)
-        txn = self._txn
-        participant, session, part = txn.find(what, resource)
-        if participant is None and session is not None:
-            participant, session, part = await self.coordinator.executor.run(txn.identify(session))
-        if part is not None:
-            return part.handle
-        connection = None if session is None else what
-        handle = (await self.coordinator.executor.run(txn.begin(participant, session, connection, modes))).handle
+        handle = (await self.coordinator.executor.run(self._txn.enlist(what, resource, modes))).handle
         if isinstance(handle, AsyncKv):
             handle._calls = self._calls
         return handle

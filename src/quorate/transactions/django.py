@@ -24,8 +24,10 @@ from quorate.errors import UsageError
 from quorate.transactions.databases import Database, MariaDB, MySQL, Postgres
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import BranchOptions, Session
+from quorate.transactions.engine import database_of
 from quorate.transactions.errors import AbortedError, ConfigurationError, ConnectionBrokenError
-from quorate.transactions.framework_api import BlockingTransactionApi
+from quorate.transactions.framework_api import TransactionApi
+from quorate.transactions.protocol.commit import EnlistedBranch
 
 with importing("django", "quorate.transactions.django"):
     from django.db import Error, InterfaceError, OperationalError, connections, transaction
@@ -93,7 +95,7 @@ class AtomicBlock:
         modes: The options of the branch.
     """
 
-    def __init__(self, tx: BlockingTransactionApi, wrapper: Any, resource: Any, modes: BranchOptions) -> None:
+    def __init__(self, tx: TransactionApi, wrapper: Any, resource: Any, modes: BranchOptions) -> None:
         self.wrapper = wrapper
         self._savepoints = tx._txn.savepoints
         self._gtid = tx.gtid
@@ -107,7 +109,9 @@ class AtomicBlock:
         # Django removes the application's own wrappers from the end of this list.
         wrapper.execute_wrappers.insert(0, self._execute)
         try:
-            self._session = tx.take(wrapper.connection, resource, modes)
+            self.enlisted: EnlistedBranch = tx.coordinator.executor.run(
+                tx._txn.enlist(wrapper.connection, resource, modes)
+            )
         except BaseException as error:
             if isinstance(error, ConfigurationError) or not isinstance(error, UsageError):
                 # Close the connection, which may be broken or lead to a replica. Django has not seen the error, so it
@@ -116,14 +120,13 @@ class AtomicBlock:
                     wrapper.close()
             self.leave(False)
             raise
-        self._name = tx._txn.branches[-1].name
-        self._savepoints.watch(self._name)
+        self._session = database_of(self.enlisted).session_of(self.enlisted.branch)
 
     def _execute(self, execute: Callable[..., Any], statement: Any, *arguments: Any) -> Any:
         if self._session is not None and self.wrapper.connection is not self._session.connection:
             raise AbortedError(self._gtid, f"{self.wrapper.alias}: the connection was closed inside the transaction")
         result = execute(statement, *arguments)
-        self._savepoints.executed(self._name, str(statement))
+        self._savepoints.executed(self.enlisted.name, str(statement))
         return result
 
     def why_not(self) -> tuple[str, BaseException | None] | None:
@@ -155,9 +158,7 @@ class AtomicBlock:
         return hooks
 
 
-def enlist(
-    tx: BlockingTransactionApi, blocks: list[AtomicBlock], what: Any, resource: Any, modes: BranchOptions
-) -> Any:
+def enlist(tx: TransactionApi, blocks: list[AtomicBlock], what: Any, resource: Any, modes: BranchOptions) -> Any:
     """Enlist a Django connection and return it. Applications call ``Transaction.enlist`` instead.
 
     Args:
@@ -175,8 +176,10 @@ def enlist(
     wrapper = connections[what.alias]
     if isinstance(what, BaseDatabaseWrapper) and what is not wrapper:
         raise UsageError(f"this connection is not the one that Django uses for {wrapper.alias!r} in this thread")
-    if any(block.wrapper is wrapper for block in blocks):
-        return what
+    for block in blocks:
+        if block.wrapper is wrapper:
+            tx._txn.branch_of(block.enlisted.participant, None, modes)
+            return what
     if wrapper.in_atomic_block:
         raise UsageError(
             f"the database {wrapper.alias!r} is in an atomic block already, which Django would commit by itself: "

@@ -515,34 +515,39 @@ class TransactionState:
         if self.state not in states:
             raise UsageError(f"transaction {self.gtid.text} is {self.state}: it accepts no further operations")
 
-    def find(self, what: Any, resource: Any) -> tuple[Any, Session | None, EnlistedBranch | None]:
-        """Return the participant, the session, and the branch if it is already enlisted. See ``Engine.find``."""
+    def enlist(self, what: Any, resource: Any, modes: BranchOptions) -> Flow[EnlistedBranch]:
+        """Return the branch of a participant or a driver's connection, and begin it if necessary."""
         self.check_active()
         participant, session = self.engine.find(what, resource)
-        return (None, session, None) if participant is None else self._taking_part(participant, session)
+        if participant is None:
+            assert session is not None
+            participant = yield from self.identify(session)
+        known = self.branch_of(participant, session, modes)
+        return known or (yield from self.begin(participant, session, None if session is None else what, modes))
 
-    def identify(self, session: Session) -> Flow[tuple[Any, Session | None, EnlistedBranch | None]]:
-        """Return the same as ``find``, for a session whose server must be queried."""
+    def identify(self, session: Session) -> Flow[Participant]:
+        """Run ``Engine.identify`` within the transaction's time limit."""
         try:
-            found = yield from with_timeout(self.left(), self.engine.identify(session))
+            return (yield from with_timeout(self.left(), self.engine.identify(session)))
         except StepTimeoutError as error:
             # Close the connection, or its next statement would get the pending response.
             session.disconnect()
             raise AbortedError(self.gtid.text, f"the connection to {session.kind}: {error}") from error
-        return self._taking_part(found, session)
 
-    def _taking_part(
-        self, participant: Participant, session: Session | None
-    ) -> tuple[Any, Session | None, EnlistedBranch | None]:
-        for enlisted in self.branches:
-            if enlisted.participant is participant:
-                known = (
-                    participant.session_of(enlisted.branch) if isinstance(participant, DatabaseParticipant) else None
-                )
-                if session is None or (known is not None and known.connection is session.connection):
-                    return participant, known, enlisted
+    def branch_of(
+        self, participant: Participant, session: Session | None, modes: BranchOptions = DEFAULT_OPTIONS
+    ) -> EnlistedBranch | None:
+        """Return the participant's branch, if it has one. Raises UsageError if that has another session or options."""
+        enlisted = next((one for one in self.branches if one.participant is participant), None)
+        if enlisted is None:
+            return None
+        if session is not None:
+            known = participant.session_of(enlisted.branch) if isinstance(participant, DatabaseParticipant) else None
+            if known is None or known.connection is not session.connection:
                 raise UsageError(f"{participant.name} is already enlisted with another connection")
-        return participant, session, None
+        if modes.isolation not in ("", enlisted.isolation) or (modes.read_only and not enlisted.reads):
+            raise UsageError(f"{participant.name} is already enlisted without {modes}; pass that to the first enlist")
+        return enlisted
 
     def begin(
         self,
@@ -563,6 +568,7 @@ class TransactionState:
             found = yield from with_timeout(self.left(), self._begin(enlisted, session, modes))
         except StepTimeoutError as error:
             raise AbortedError(self.gtid.text, f"{participant.name}: {error}") from error
+        enlisted.isolation = modes.isolation
         enlisted.handle = found if connection is None else connection
         with self._ending:
             late = self.state != ACTIVE
@@ -731,7 +737,7 @@ class TransactionState:
 
     def _check_savepoints(self) -> Flow[None]:
         """Roll back and raise AbortedError if a rollback to a savepoint has undone only a part of its block."""
-        if reason := self.savepoints.why_not_atomic():
+        if reason := self.savepoints.why_not_atomic:
             decisions, by = self.engine.log, self.engine.by
             yield from self._observed(abort_transaction(self.gtid, self.branches, decisions, by, reason, self.branches))
             raise AbortedError(self.gtid.text, reason)

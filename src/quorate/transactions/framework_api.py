@@ -2,7 +2,6 @@
 
 from typing import Any, Protocol
 
-from quorate.transactions.drivers.session import BranchOptions, Session
 from quorate.transactions.engine import Engine, TransactionState
 
 
@@ -20,12 +19,6 @@ class TransactionApi(Protocol):
     def end_by_commit(self) -> Any: ...
 
     def end_by_rollback(self) -> Any: ...
-
-
-class BlockingTransactionApi(TransactionApi, Protocol):
-    """A transaction of the blocking coordinator."""
-
-    def take(self, connection: Any, resource: Any, modes: BranchOptions) -> Session: ...
 
 
 class CoordinatorApi(Protocol):

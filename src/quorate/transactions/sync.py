@@ -31,13 +31,12 @@ from quorate.transactions.admin.doctor.report import Diagnosis
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.coordinator import BATCH_DELAY, BaseCoordinator, BaseTransaction
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
-from quorate.transactions.drivers.session import DEFAULT_OPTIONS, BranchOptions, Session
-from quorate.transactions.engine import COMMITTED, ENDED, database_of
+from quorate.transactions.drivers.session import DEFAULT_OPTIONS, BranchOptions
+from quorate.transactions.engine import COMMITTED, ENDED
 from quorate.transactions.errors import AbortedError
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.participants.kv import SyncKv
-from quorate.transactions.protocol.commit import EnlistedBranch
 from quorate.transactions.protocol.records import DecisionRecord, amended
 from quorate.transactions.protocol.recovery import SweepReport
 
@@ -311,30 +310,7 @@ class Transaction(BaseTransaction):
 
                 self._enlisted = EnlistedResources(self)
             return self._enlisted.enlist(what, resource)
-        return self._take(what, resource, modes).handle
-
-    def take(self, connection: Any, resource: Any, modes: BranchOptions) -> Session:
-        """Enlist a driver's connection, and return its session. The errors are those of ``enlist``.
-
-        Args:
-            connection: The connection.
-            resource: Its participant or that participant's name, or None.
-            modes: The options of the branch.
-        """
-        part = self._take(connection, resource, modes)
-        session = database_of(part).session_of(part.branch)
-        assert session is not None
-        return session
-
-    def _take(self, what: Any, resource: Any, modes: BranchOptions) -> EnlistedBranch:
-        txn = self._txn
-        participant, session, part = txn.find(what, resource)
-        if participant is None and session is not None:
-            participant, session, part = self.coordinator.executor.run(txn.identify(session))
-        if part is not None:
-            return part
-        connection = None if session is None else what
-        return self.coordinator.executor.run(txn.begin(participant, session, connection, modes))
+        return self.coordinator.executor.run(self._txn.enlist(what, resource, modes)).handle
 
     @property
     def kv(self) -> "SyncKv":

@@ -64,6 +64,7 @@ class EnlistedBranch:
 
     Attributes:
         handle: The object that ``enlist`` returns for it.
+        isolation: The isolation level that ``enlist`` was given, or "".
         guards: True if it wrote nothing, but its locks may guard what the other branches wrote.
         reads: True if it was declared read-only. It is rolled back after the other branches have ended.
         ended_before: True if it had already ended when the decision reached it.
@@ -72,6 +73,7 @@ class EnlistedBranch:
 
     def __init__(self, branch: Branch, participant: Participant) -> None:
         self.handle: Any = None
+        self.isolation = ""
         self.guards = False
         self.reads = False
         self.ended_before = False

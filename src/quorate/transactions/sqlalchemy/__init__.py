@@ -27,6 +27,5 @@ from quorate.common.extras import importing
 
 with importing("sqlalchemy", "quorate.transactions.sqlalchemy"):
     from quorate.transactions.sqlalchemy import listeners
-    from quorate.transactions.sqlalchemy.reads import track_reads
 
-__all__ = ["listeners", "track_reads"]
+__all__ = ["listeners"]

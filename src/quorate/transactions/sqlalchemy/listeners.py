@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 
 from quorate.transactions.engine import ACTIVE
 from quorate.transactions.savepoints import Savepoint
-from quorate.transactions.sqlalchemy.scope import KEY, Scope
+from quorate.transactions.sqlalchemy.scope import KEY, Scope, enlistment_of
 
 _savepoints: "weakref.WeakKeyDictionary[SessionTransaction, Savepoint]" = weakref.WeakKeyDictionary()
 """The savepoint of each nested transaction that has not committed."""
@@ -30,7 +30,7 @@ def _scope_of(session: Session) -> Scope | None:
 def _after_begin(session: Session, transaction: SessionTransaction, connection: Connection) -> None:
     if KEY in session.info:
         scope, resource = session.info[KEY]
-        scope.join(connection, resource)
+        scope.join(connection, resource, session)
 
 
 @event.listens_for(Session, "after_transaction_create", insert=True)
@@ -55,8 +55,9 @@ def _after_transaction_end(session: Session, transaction: SessionTransaction) ->
     if scope is None:
         return
     savepoint = _savepoints.pop(transaction, None)
-    if savepoint is not None and scope.state == ACTIVE:
-        scope.transaction._txn.savepoints.roll_back(savepoint, session.hash_key)
+    if savepoint is not None and scope.state == ACTIVE and (root := session.get_transaction()) is not None:
+        covered = [one.enlisted.name for one in map(enlistment_of, root.connections) if one is not None]
+        scope.transaction._txn.savepoints.roll_back(savepoint, covered, session)
     if transaction.parent is None and not scope.ending:
         # Even without a connection, the Session may have dropped objects that were not flushed yet.
         scope.doom("an enlisted Session was ended separately")

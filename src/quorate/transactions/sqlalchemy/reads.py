@@ -4,20 +4,13 @@ A branch cannot take over a transaction that is open on the server. So if that t
 locks, it is committed without telling SQLAlchemy. The branch then begins on the same connection. The Session keeps its
 objects and their pending changes.
 
-PostgreSQL can be asked whether a transaction has writes or locks. MariaDB and MySQL cannot, so ``track_reads`` inspects
-each statement of their engines.
+Only PostgreSQL can be asked whether a transaction has writes or locks, so a Session of MariaDB or MySQL is refused.
 """
 
-import re
-import weakref
-from typing import Any
-
-from sqlalchemy import event
 from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session, SessionTransactionOrigin
 
 from quorate.errors import UsageError
-from quorate.transactions.drivers.statements import is_plain
 from quorate.transactions.sqlalchemy.scope import enlistment_of
 
 _HOLDS_NOTHING = (
@@ -27,37 +20,6 @@ _HOLDS_NOTHING = (
 )
 _SETTINGS = "select current_user::text, array(select name || setting from pg_settings where source = 'session')::text"
 """Selects the role and the changed settings, except for custom ones, which PostgreSQL does not list."""
-_SELECT = re.compile(r"\s*select\b(?!.*\b(?:for\s+update|for\s+share|share\s+mode)\b)", re.IGNORECASE | re.DOTALL)
-_holding: "weakref.WeakSet[Any]" = weakref.WeakSet()
-"""The transactions of tracked engines that may have written or locked something."""
-_tracked: "weakref.WeakSet[Any]" = weakref.WeakSet()
-"""The dialects of the tracked engines. An engine shares its dialect with those from ``execution_options``."""
-
-
-def track_reads(engine: Any) -> None:
-    """Let the Sessions of a MariaDB or MySQL engine be enlisted after they have run read-only queries.
-
-    Call it before the engine is used. PostgreSQL does not need it.
-
-    Args:
-        engine: An ``Engine`` or ``AsyncEngine``.
-
-    Examples:
-        >>> from sqlalchemy import create_engine
-        >>> from quorate.transactions.sqlalchemy import track_reads
-        >>> engine = create_engine("mysql+pymysql://app@db2/shop")
-        >>> track_reads(engine)
-    """
-    if engine.dialect not in _tracked:
-        event.listen(getattr(engine, "sync_engine", engine), "before_cursor_execute", _note)
-        _tracked.add(engine.dialect)
-
-
-def _note(connection: Connection, cursor: Any, statement: str, *_: Any) -> None:
-    """Remember the transaction if this statement may write or lock."""
-    transaction = connection.get_transaction()
-    if transaction is not None and not (_SELECT.match(statement) and is_plain(statement)):
-        _holding.add(transaction)
 
 
 def end_reads(session: Session) -> list[Connection]:
@@ -78,7 +40,8 @@ def end_reads(session: Session) -> list[Connection]:
             raise _error("that belongs to a Connection")
         if len(session.dispatch.after_begin) > 1:  # The first listener is Quorate's own.
             raise _error("whose after_begin listeners would not run for the branch")
-        _check_holds_nothing(connection)
+        if connection.dialect.name != "postgresql" or not connection.exec_driver_sql(_HOLDS_NOTHING).scalar():
+            raise _error("that may hold writes, locks or a snapshot")
     if not all(_end(connection) for connection in connections):
         session.rollback()
         raise _error("whose SET LOCAL would not apply to the branch")
@@ -87,25 +50,11 @@ def end_reads(session: Session) -> list[Connection]:
 
 def _end(connection: Connection) -> bool:
     """End the transaction on the server. Return False if that has changed the role or a setting."""
-    if connection.dialect.name != "postgresql":
-        connection.connection.commit()
-        return True
     settings = []
     for _ in range(2):
         settings.append(connection.exec_driver_sql(_SETTINGS).one())
         connection.connection.commit()
     return settings[0] == settings[1]
-
-
-def _check_holds_nothing(connection: Connection) -> None:
-    if connection.dialect.name == "postgresql":
-        holds = not connection.exec_driver_sql(_HOLDS_NOTHING).scalar()
-    elif connection.dialect not in _tracked:
-        raise _error("whose statements are unknown without quorate.transactions.sqlalchemy.track_reads(engine)")
-    else:
-        holds = connection.get_transaction() in _holding or connection.get_isolation_level() == "SERIALIZABLE"
-    if holds:
-        raise _error("that may hold writes, locks or a snapshot")
 
 
 def _error(which: str) -> UsageError:

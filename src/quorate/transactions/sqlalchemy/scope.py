@@ -67,10 +67,11 @@ class Scope:
         if self.doomed:
             raise AbortedError(self.transaction.gtid, self.doomed)
 
-    def join(self, connection: Connection, resource: Any) -> None:
+    def join(self, connection: Connection, resource: Any, owner: object = None) -> None:
         """Begin a branch on the connection, unless it has one. The errors are those of ``Transaction.enlist``.
 
-        After any failure the scope cannot commit, because it would lack this connection's work.
+        ``owner`` is the connection's Session, if it has one. After any failure the scope cannot commit, because it
+        would lack this connection's work.
         """
         known = enlistment_of(connection)
         if known is not None and known.scope is self:
@@ -80,7 +81,7 @@ class Scope:
                 raise UsageError("the connection takes part in another transaction")
             self.transaction.coordinator.engine.check_kind("engine", connection.dialect.is_async)
             self.check()
-            Enlistment(self, connection, resource)
+            Enlistment(self, connection, resource, owner)
         except BaseException as error:
             self.doom(f"a connection could not take part: {error}")
             if known is None:
@@ -131,19 +132,20 @@ class Scope:
 class Enlistment:
     """One connection's part in a scope. Creating it begins the branch."""
 
-    def __init__(self, scope: Scope, connection: Connection, resource: Any) -> None:
+    def __init__(self, scope: Scope, connection: Connection, resource: Any, owner: object) -> None:
         self.scope = scope
+        self.owner = owner
         self._asyncpg_adapter: Any = None
         """SQLAlchemy's adapter for asyncpg, while it must not begin transactions."""
         txn = scope.transaction._txn
-        participant, session, enlisted = txn.find(connection.connection.driver_connection, resource)
+        txn.check_active()
+        participant, session = txn.engine.find(connection.connection.driver_connection, resource)
         assert session is not None
         self._session = session
         try:
-            if participant is None:
-                participant, _, enlisted = scope.run(txn.identify(session))
-            if enlisted is not None:
-                raise UsageError(f"the connection is enlisted in {enlisted.name} already, outside SQLAlchemy")
+            participant = participant or scope.run(txn.identify(session))
+            if txn.branch_of(participant, session) is not None:
+                raise UsageError(f"the connection is enlisted in {participant.name} already, outside SQLAlchemy")
             if connection.dialect.driver == "asyncpg":
                 self._begin_instead_of(connection.connection.dbapi_connection)
             self.enlisted = scope.run(txn.begin(participant, session))
@@ -151,7 +153,6 @@ class Enlistment:
             self._restore_adapter()
             _discard(connection, session, error)
             raise
-        txn.savepoints.watch(self.enlisted.name)
         _by_connection[connection] = self
         connection.info[KEY] = self
         for name, listener in (("commit", _commit), ("rollback", _rollback), ("after_cursor_execute", _executed)):
@@ -240,9 +241,12 @@ def _check_barred(connection: Connection, *_: Any) -> None:
         scope.check()
 
 
-def _executed(connection: Connection, cursor: Any, statement: str, *_: Any) -> None:
-    if (enlistment := enlistment_of(connection)) is not None:
-        enlistment.scope.transaction._txn.savepoints.executed(enlistment.enlisted.name, statement)
+def _executed(connection: Connection, cursor: Any, statement: str, parameters: Any, context: Any, many: bool) -> None:
+    if (enlistment := enlistment_of(connection)) is not None and context is not None:
+        # The context has the statement as it was before the application's listeners could add a comment.
+        enlistment.scope.transaction._txn.savepoints.executed(
+            enlistment.enlisted.name, context.statement, enlistment.owner
+        )
 
 
 def _closed(dbapi_connection: Any, record: Any) -> None:

@@ -223,18 +223,18 @@ def test_orm_works_as_in_an_atomic_block(shop: tuple[Any, Any], coordinator: Coo
     with pytest.raises(TransactionManagementError, match="outside of a transaction"):
         list(item.objects.using("stock").select_for_update())
     with coordinator.transaction() as tx:
+        tx.enlist(connections["stock"])
+        items = item.objects.using("stock")
+        with pytest.raises(IntegrityError), transaction.atomic(using="stock"):
+            items.create(id=items.get().id)
+        with contextlib.suppress(KeyError), transaction.atomic(using="stock"):
+            items.all().delete()
+            raise KeyError
         enlist(tx)
         assert tx.enlist(connections["stock"]) is connections["stock"]
         assert tx.enlist(connection) is connection
         assert order.objects.get_or_create(item="apples", defaults={"amount": 1})[1]
         assert not order.objects.get_or_create(item="apples", defaults={"amount": 2})[1]
-        for alias, model in (("default", order), ("stock", item)):
-            manager = model.objects.using(alias)
-            with pytest.raises(IntegrityError), transaction.atomic(using=alias):
-                manager.create(id=manager.get().id)
-            with contextlib.suppress(KeyError), transaction.atomic(using=alias):
-                manager.all().delete()
-                raise KeyError
         order.objects.bulk_create([order(item=str(number), amount=number) for number in range(5)])
         # This uses a server-side cursor, which must not outlive the transaction.
         assert len(list(order.objects.iterator(chunk_size=2))) == 6
@@ -270,13 +270,14 @@ def test_hooks_run_after_commit_and_are_dropped_on_abort(
         return called_then
 
     with coordinator.transaction() as tx:
-        enlist(tx)
+        tx.enlist(connections["default"])
         transaction.on_commit(hook("first"))
         transaction.on_commit(lambda: called.remove("nothing"))
-        transaction.on_commit(hook("second"), using="stock")
         with contextlib.suppress(KeyError), transaction.atomic():
             transaction.on_commit(hook("undone"))
             raise KeyError
+        tx.enlist(connections["stock"])
+        transaction.on_commit(hook("second"), using="stock")
         order.objects.create(item="apples", amount=1)
         assert called == []
     assert called == ["first", "second"]
@@ -467,22 +468,35 @@ def test_connection_that_the_server_has_closed_is_replaced(
         work()
 
 
-@pytest.mark.parametrize("covered", [("default",), ("default", "stock"), ("stock", "default")])
-def test_inner_block_covers_every_database_that_it_writes_to(
+@pytest.mark.parametrize("covered", [("default",), ("default", "stock")])
+def test_rolled_back_inner_block_aborts_a_transaction_with_two_writable_databases(
     shop: tuple[Any, Any], coordinator: Coordinator, covered: tuple[str, ...]
 ) -> None:
     order, item = shop
-    outcome = contextlib.nullcontext() if len(covered) == 2 else pytest.raises(AbortedError, match="written to stock")
-    with outcome, coordinator.transaction() as tx:
-        enlist(tx)
+    tx = coordinator.transaction()
+    enlist(tx)
+    with contextlib.suppress(LookupError), contextlib.ExitStack() as blocks:
+        for alias in covered:
+            blocks.enter_context(transaction.atomic(alias))
+        order.objects.create(item="apples", amount=1)
+        item.objects.using("stock").update(left=9)
+        raise LookupError("no address")
+    with pytest.raises(AbortedError, match="inner block was rolled back"):
+        tx.commit()
+    assert sold(shop) == ({}, 10)
+
+
+def test_inner_block_may_be_rolled_back_beside_a_read_only_database(
+    shop: tuple[Any, Any], coordinator: Coordinator
+) -> None:
+    order, item = shop
+    with coordinator.transaction() as tx:
+        tx.enlist(connections["default"])
+        tx.enlist(connections["stock"], read_only=True)
+        with pytest.raises(UsageError, match="already enlisted"):
+            tx.enlist(connections["default"], read_only=True)
         order.objects.create(item="pears", amount=1)
         with contextlib.suppress(LookupError), transaction.atomic():
             order.objects.create(item="plums", amount=item.objects.using("stock").get().left)
-            raise LookupError("this block only reads the other database")
-        with contextlib.suppress(LookupError), contextlib.ExitStack() as blocks:
-            for alias in covered:
-                blocks.enter_context(transaction.atomic(alias))
-            order.objects.create(item="apples", amount=1)
-            item.objects.using("stock").update(left=9)
             raise LookupError("no address")
-    assert sold(shop) == ({"pears": 1} if len(covered) == 2 else {}, 10)
+    assert sold(shop) == ({"pears": 1}, 10)

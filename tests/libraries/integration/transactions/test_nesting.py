@@ -1,13 +1,14 @@
 """Transactions and savepoints inside one another never commit a part of the work."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import suppress
 from functools import partial
+from typing import Any
 
 import pytest
-from sqlalchemy import Engine, create_engine, text
+from sqlalchemy import Engine, create_engine, event, text
 from sqlalchemy.orm import Session
 from tests.libraries.integration.transactions.test_sqlalchemy_usage import Account, url_of
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
@@ -89,26 +90,56 @@ def test_retry_does_not_repeat_a_committed_transaction(bank: Bank, coordinator: 
     bank.check(moved=7)
 
 
-@pytest.mark.parametrize("write", ["statement", "unflushed"])
-@pytest.mark.parametrize("covered", [1, 2])
-def test_nested_block_covers_every_session_that_it_writes_to(
-    bank: Bank, coordinator: Coordinator, engines: list[Engine], covered: int, write: str
+@pytest.mark.parametrize("write", ["statement", "unflushed", "enlisted again", "behind the session"])
+def test_nested_block_cannot_cover_another_session(
+    bank: Bank, coordinator: Coordinator, engines: list[Engine], write: str
 ) -> None:
-    with nullcontext() if covered == 2 else pytest.raises(AbortedError, match="inner block"), ExitStack() as stack:
-        sessions = [stack.enter_context(Session(engine)) for engine in engines]
-        tx = stack.enter_context(coordinator.transaction())
-        orders, stock = map(tx.enlist, sessions)
-        account = stock.get_one(Account, 1)
-        with suppress(LookupError), ExitStack() as blocks:
-            for session in sessions[:covered]:
-                blocks.enter_context(session.begin_nested())
+    with Session(engines[0]) as orders, Session(engines[1]) as stock:
+        tx = coordinator.transaction()
+        tx.enlist(orders)
+        tx.enlist(stock)
+        writes: dict[str, Callable[[], object]] = {
+            "statement": lambda: stock.execute(text(IN)),
+            "unflushed": lambda: stock.add(Account(id=100, balance=7)),
+            "enlisted again": lambda: (stock.connection(), tx.enlist("stock").cursor().execute(IN)),
+            "behind the session": lambda: stock.connection().connection.cursor().execute(IN),
+        }
+        with suppress(LookupError), orders.begin_nested():
             orders.execute(text(OUT))
-            if write == "statement":
-                stock.execute(text(IN))
-            else:
-                account.balance += 7
+            writes[write]()
+            raise LookupError("no address")
+        with pytest.raises(AbortedError, match="inner block"):
+            tx.commit()
+    bank.check(moved=0)
+
+
+def test_nested_block_may_be_rolled_back_while_it_covers_all_work(
+    bank: Bank, coordinator: Coordinator, engines: list[Engine]
+) -> None:
+    with Session(engines[0]) as orders, Session(engines[1]) as stock, coordinator.transaction() as tx:
+        tx.enlist(orders)
+        tx.enlist(stock)
+        with suppress(LookupError), orders.begin_nested():
+            orders.execute(text(OUT))
+            orders.add(Account(id=100, balance=7))
             tx.on_commit(partial(bank.pg_run, OUT))
             raise LookupError("no address")
+        with orders.begin_nested():
+            orders.execute(text(OUT))
+            stock.execute(text(IN))
+    bank.check(moved=7)
+
+
+def test_nested_block_is_seen_although_a_listener_rewrites_its_statements(
+    bank: Bank, coordinator: Coordinator, engines: list[Engine]
+) -> None:
+    @event.listens_for(engines[0], "before_cursor_execute", retval=True)
+    def comment(connection: object, cursor: object, statement: str, parameters: object, *_: object) -> object:
+        return f"/* shop */ {statement}", parameters
+
+    with coordinator.transaction() as tx, suppress(LookupError), tx.enlist(engines[0]).begin_nested():
+        tx.on_commit(partial(bank.pg_run, OUT))
+        raise LookupError("no address")
     bank.check(moved=0)
 
 
@@ -126,6 +157,16 @@ def test_nested_block_cannot_cover_a_connection_of_a_driver(
     bank.check(moved=0)
 
 
+@pytest.mark.parametrize("options", [{"isolation": "serializable"}, {"read_only": True}])
+def test_enlisting_again_does_not_ignore_other_options(coordinator: Coordinator, options: dict[str, Any]) -> None:
+    with coordinator.transaction() as tx:
+        stock = tx.enlist("stock", **options)
+        assert tx.enlist("stock") is tx.enlist("stock", **options) is stock
+        tx.enlist("orders")
+        with pytest.raises(UsageError, match="orders is already enlisted"):
+            tx.enlist("orders", **options)
+
+
 def test_nested_block_covers_the_keys() -> None:
     savepoints = Savepoints([])
     keys = savepoints.write_set = WriteSet()
@@ -133,9 +174,9 @@ def test_nested_block_covers_the_keys() -> None:
     savepoint = savepoints.begin()
     keys.saw("read", None)
     keys.put("dropped", b"", 3)
-    savepoints.roll_back(savepoint, "orders")
-    assert (len(keys.writes()), len(keys.conditions()), savepoints.why_not_atomic()) == (1, 1, "")
-    savepoints.roll_back(Savepoint(), "orders")
+    savepoints.roll_back(savepoint, ["orders"])
+    assert (len(keys.writes()), len(keys.conditions()), savepoints.why_not_atomic) == (1, 1, "")
+    savepoints.roll_back(Savepoint(), ["orders"])
     assert keys.writes() == []
 
 
@@ -144,5 +185,5 @@ def test_nested_block_does_not_silently_discard_the_hook_of_another_thread() -> 
     savepoint = savepoints.begin()
     with ThreadPoolExecutor(1) as thread:
         thread.submit(savepoints.hooks.add, list).result()
-    savepoints.roll_back(savepoint, "orders")
-    assert "another task or thread" in savepoints.why_not_atomic()
+    savepoints.roll_back(savepoint, ["orders"])
+    assert "another task or thread" in savepoints.why_not_atomic

@@ -19,7 +19,6 @@ from tests.support.processes import free_ports
 from quorate import transactions
 from quorate.errors import UsageError
 from quorate.transactions import AbortedError, ConnectionBrokenError, MariaDB, MySQL, Postgres
-from quorate.transactions.sqlalchemy import track_reads
 from quorate.transactions.sync import Coordinator
 
 pytestmark = pytest.mark.slow
@@ -63,8 +62,6 @@ def coordinator(bank: Bank, decisions: MemoryLog) -> Iterator[Coordinator]:
 @pytest.fixture(params=["psycopg", "pymysql"])
 def engine(request: pytest.FixtureRequest, bank: Bank) -> Iterator[Engine]:
     made = create_engine(url_of(bank, request.param))
-    if request.param == "pymysql":
-        track_reads(made)
     yield made
     made.dispose()
 
@@ -171,18 +168,18 @@ def test_closing_a_session_with_unflushed_objects_aborts(coordinator: Coordinato
         tx.commit()
 
 
+@pytest.mark.parametrize("engine", ["psycopg"], indirect=True)
 @pytest.mark.parametrize("commits", [False, True])
 def test_session_that_has_read_is_enlisted(bank: Bank, coordinator: Coordinator, engine: Engine, commits: bool) -> None:
-    is_postgres = engine.name == "postgresql"
     with Session(engine) as session:
         account = session.get_one(Account, 1)
-        account.balance += -7 if is_postgres else 7
+        account.balance -= 7
         with suppress(ZeroDivisionError), coordinator.transaction() as tx:
             tx.enlist(session)
             assert "balance" in vars(account)
             session.flush()
-            with tx.enlist("stock" if is_postgres else "orders").cursor() as cursor:
-                cursor.execute(f"update accounts set balance = {START + (7 if is_postgres else -7)} where id = 1")
+            with tx.enlist("stock").cursor() as cursor:
+                cursor.execute(f"update accounts set balance = {START + 7} where id = 1")
             if not commits:
                 raise ZeroDivisionError
     bank.check(moved=7 if commits else 0)
@@ -219,13 +216,14 @@ def test_local_settings_are_not_dropped(bank: Bank, coordinator: Coordinator, en
             tx.enlist(session)
 
 
-def test_reads_of_an_untracked_mysql_engine_are_unknown(bank: Bank, coordinator: Coordinator) -> None:
-    engine = create_engine(bank.mariadb.url)
+@pytest.mark.parametrize("engine", ["pymysql"], indirect=True)
+def test_mysql_session_that_is_in_use_is_refused(bank: Bank, coordinator: Coordinator, engine: Engine) -> None:
+    """Nothing would show this write, which enlisting the session would have to commit."""
     with Session(engine) as session:
-        session.get(Account, 1)
-        with pytest.raises(UsageError, match="track_reads"):
+        session.connection().connection.cursor().execute("update accounts set balance = 0")
+        with pytest.raises(UsageError, match="may hold writes"):
             coordinator.transaction().enlist(session)
-    engine.dispose()
+    bank.check(moved=0)
 
 
 # ---- URLs
