@@ -570,8 +570,10 @@ class SimPostgres(SimDatabase):
 
 
 _XID = re.compile(r"X'([0-9a-f]*)',X'([0-9a-f]*)',(\d+)")
-_WRAPPING = re.compile(r"^BEGIN NOT ATOMIC |IF (CONCAT\(@@read_only|@@rpl_semi_sync).*?(END IF; )+(END$)?|; END$")
-"""The start and end of a compound statement, and its checks for a read-only server and for replication."""
+_WRAPPING = re.compile(
+    r"^BEGIN NOT ATOMIC |IF (CONCAT\(@@read_only|@@rpl_semi_sync|@quorate_wait).*?(END IF; )+(END$)?|; END$"
+)
+"""The start and end of a compound statement, and its checks for a read-only server, replication and a reconnect."""
 _ROW = re.compile(r"VALUES \((\d+), X'([0-9a-f]*)', X'([0-9a-f]*)', \D*(\d)\)")
 _LOCK = re.compile(r"'(quorate [0-9a-f]+)'")
 _TIDIED = re.compile(r"until < (-?\d+) AND kind <> 2 OR kind = 2 AND until < \(UNIX_TIMESTAMP\(\) - (\d+)\) \* 1000")

@@ -36,6 +36,10 @@ class NotingConnection:
         self.is_changed = True
         return super().select_db(db)  # type: ignore[misc]  # see query
 
+    def ping(self, reconnect: bool = False) -> Any:
+        """Never reconnect, because later statements would then commit by themselves."""
+        return super().ping(False)  # type: ignore[misc]  # see query
+
 
 class OwnConnection(NotingConnection, pymysql.Connection):
     """A PyMySQL connection that Quorate has opened."""
@@ -142,7 +146,7 @@ class PyMySQLSession(BaseMySQLSession):
 
     def close(self) -> None:
         self._disconnected = True
-        if self.connection.open:
+        if self._is_open():
             self.connection.close()
 
 
@@ -153,7 +157,7 @@ class MysqlclientSession(PyMySQLSession):
 
     @property
     def backend(self) -> int:
-        if self.connection.open:  # A closed connection raises an error instead.
+        if self._is_open():  # A closed connection raises an error instead.
             self._backend = super().backend
         return self._backend
 
@@ -162,8 +166,15 @@ class MysqlclientSession(PyMySQLSession):
 
         return self.connection.cursor(Cursor)
 
+    def _is_open(self) -> bool:
+        # The attribute ``open`` stays true when a connection is closed after ``ping(True)``.
+        return self.fileno() >= 0
+
     def fileno(self) -> int:
-        return int(self.connection.fileno()) if self.connection.open else -1
+        try:
+            return int(self.connection.fileno())
+        except self.connection.Error:
+            return -1
 
 
 def _descriptor_of(connection: Any) -> int:

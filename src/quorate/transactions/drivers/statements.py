@@ -19,7 +19,7 @@ _MYSQL_ROWS = re.compile(
     rb"(?:[\s(]|/\*[^!*]*\*/)*(?:select|insert|update|delete|replace|with|show|savepoint|release|rollback)\b",
     re.IGNORECASE,
 )
-_MYSQL_STATE = re.compile(rb":=|into(?:\s|/\*[^*]*\*/)*@|;\s*(?:set|use|create|prepare|call|handler)\b", re.IGNORECASE)
+_MYSQL_STATE = re.compile(rb":=|;\s*(?:set|use|create|prepare|call|handler)\b", re.IGNORECASE)
 
 
 def is_plain(text: str) -> bool:
@@ -32,7 +32,7 @@ def is_plain(text: str) -> bool:
 
 @lru_cache(512)
 def _is_plain(text: str) -> bool:
-    if _ROWS.match(text) is None or ";" in text:
+    if _ROWS.match(text) is None or ";" in text or _may_select_into(text.encode(errors="replace")):
         return False
     return all(call.lower() in _HARMLESS for call in _CALLS.findall(text) if call)
 
@@ -43,4 +43,9 @@ def changes_mysql_session(statement: str | bytes) -> bool:
     The text includes the values, so a value can cause a false alarm. A trigger or a stored function is not noticed.
     """
     text = statement.encode(errors="replace") if isinstance(statement, str) else statement
-    return _MYSQL_ROWS.match(text) is None or _MYSQL_STATE.search(text) is not None
+    return _MYSQL_ROWS.match(text) is None or _MYSQL_STATE.search(text) is not None or _may_select_into(text)
+
+
+def _may_select_into(text: bytes) -> bool:
+    """Return True if the statement may store its result in a variable or a temporary table."""
+    return b"into" in text.lower().partition(b"select")[2]

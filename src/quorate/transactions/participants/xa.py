@@ -83,6 +83,7 @@ NO_WAIT = "SET SESSION innodb_lock_wait_timeout = 0"
 MySQL raises the timeout to one second, unless the SQL mode is strict.
 """
 _SEVERAL = "of this branch and of others whose connection is gone: InnoDB does not tell them apart"
+_LOST = "lost in a reconnect, and later statements perhaps committed"
 _READ_ONLY = "the server is read only, expected the writable source"
 
 
@@ -105,6 +106,11 @@ def lock_name(branch: Branch) -> str:
     """Return the quoted name of the branch's user lock. The limit for such a name is 64 characters."""
     digest = hashlib.blake2b(f"{branch.gtid.text}/{branch.participant}".encode(), digest_size=24).hexdigest()
     return f"'quorate {digest}'"
+
+
+def _exists(branch: Branch, error: SqlError) -> bool:
+    """Return True if the branch's witness or decision exists. An error can also be the application's unread one."""
+    return error.code == _DUPLICATE and f"q.{branch.gtid.space}." in str(error)
 
 
 class XaBranch(ActiveBranch):
@@ -272,7 +278,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         try:
             result = yield from self._execute(begun.session, vote, "prepare")
         except SqlError as error:
-            raise self._voted_no(error) from error
+            raise self._voted_no(branch, error) from error
         begun.voted = True
         if result.rows:
             yield from self._on_source("replicate", *self._empty_commit(branch.gtid.text, branch.participant))
@@ -282,15 +288,10 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
                 raise ConnectionBrokenError("the server was replaced before its replica had the branch")
         return Vote.READ_ONLY if begun.read_only else Vote.YES
 
-    def _voted_no(self, error: SqlError) -> VotedNoError:
+    def _voted_no(self, branch: Branch, error: SqlError) -> VotedNoError:
         if error.code in _ROLLED_BACK:
             return VotedNoError(f"{self._setup.product} rolled the branch back: {error}", error.code)
-        # The witness is the only row that a vote inserts, so a null or duplicate-key error refers to that row.
-        if error.code == _NULL_VALUE:
-            return VotedNoError("the connection was reset or reconnected, which rolled the branch back", error.code)
-        return VotedNoError(
-            "recovery has fenced the branch off" if error.code == _DUPLICATE else str(error), error.code
-        )
+        return VotedNoError("recovery has fenced the branch off" if _exists(branch, error) else str(error), error.code)
 
     def check_active(self, branch: Branch) -> None:
         if self.holds(branch) and self._begun[branch.gtid.text].has_reconnected:
@@ -306,7 +307,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         try:
             yield from self._execute(session, statement, "commit one phase")
         except SqlError as error:
-            raise self._voted_no(error) from error
+            raise self._voted_no(branch, error) from error
         self._release(branch)
 
     def commit_with(self, branch: Branch, insert: str) -> Flow[None]:
@@ -317,10 +318,10 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         try:
             yield from self._execute(session, statement, "commit with the decision")
         except SqlError as error:
-            if error.code in (_DUPLICATE, _NULL_VALUE):
-                raise VotedNoError(f"{OVERTAKEN}, or the connection was reset", error.code) from error
-            if error.code in (*_ROLLED_BACK, *_NOT_INSERTED) or _READ_ONLY in str(error):
-                raise self._voted_no(error) from error
+            if _exists(branch, error) or (error.code == _NULL_VALUE and "'record'" in str(error)):
+                raise VotedNoError(OVERTAKEN, error.code) from error
+            if error.code in (_DUPLICATE, _NULL_VALUE, *_ROLLED_BACK, *_NOT_INSERTED) or _READ_ONLY in str(error):
+                raise self._voted_no(branch, error) from error
             raise
         self._release(branch)
 
@@ -334,14 +335,16 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         begun = self._begun.get(branch.gtid.text)
         if begun is not None and begun.has_reconnected:
             self._drop(branch)
-            raise BranchEndedError("lost in a reconnect, and later statements perhaps committed")
+            raise BranchEndedError(_LOST)
         if begun is not None and begun.session.state() == sessions.OPEN:
             try:
                 yield from self._roll_back_own(branch)
-            except (ConnectionBrokenError, SqlError):
+            except (ConnectionBrokenError, SqlError) as error:
                 # Closing the connection rolls back an unprepared branch. A prepared one is ended from another
                 # connection.
                 self._drop(branch)
+                if _LOST in str(error):
+                    raise BranchEndedError(_LOST) from error
             else:
                 self._release(branch)
                 return
@@ -362,7 +365,10 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             with suppress(SqlError):
                 yield from self._execute(begun.session, self._script(f"XA END {xid(branch)}", *ending), "rollback")
                 return
-        guard = self._guard if begun.voted and not begun.read_only else ()
+            # A new server session may have the old id, but it lacks the variable that ``begin_on`` has set.
+            guard: Sequence[str] = (self._fail_if("@quorate_wait IS NULL", _LOST),)
+        else:
+            guard = () if begun.read_only else self._guard
         yield from self._execute(begun.session, self._script(*guard, *ending), "rollback")
 
     def _finish(self, branch: Branch, verb: str) -> Flow[None]:

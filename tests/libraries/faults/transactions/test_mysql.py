@@ -18,6 +18,7 @@ import asyncmy
 import pymysql
 import pytest
 import uvloop
+from pymysql.constants import CLIENT
 from tests.libraries.support.bank import INNODB_SECONDS, TRANSACTION_TIMEOUT, until
 from tests.libraries.support.database_harnesses import RESTARTS, PostgresHarness, XaHarness
 from tests.libraries.support.dropping_proxy import DroppingProxy
@@ -52,6 +53,7 @@ if reason := why_no_mysql() or why_no_mariadb() or why_not_installed(POSTGRES_NE
     pytestmark = pytest.mark.skip(reason)
 
 ADD = "update counters set n = n + 1 where id = 1"
+RESET_CONNECTION = 0x1F
 GTIDS = {"gtid-mode": "ON", "enforce-gtid-consistency": "ON"}
 _numbers = iter(range(1 << RANDOM_BITS))
 
@@ -361,6 +363,50 @@ def test_branch_that_a_reconnect_lost_is_reported(either: XaServer, decisions: M
 
     with pytest.raises(transactions.HeuristicOutcomeError, match="lost in a reconnect"):
         add()
+    assert counter(either) == 0
+
+
+@pytest.mark.parametrize("ending", ["one phase", "prepare", "with the decision", "rollback"])
+def test_new_session_with_the_same_id_is_reported(either: XaServer, decisions: MemoryLog, ending: str) -> None:
+    """After a restart of the server, a reconnect can get the old id. A reset has the same effect."""
+    stock, other = (either.participant(name, ssl_disabled=True) for name in ("stock", "other"))
+    with coordinator_of(stock if ending == "with the decision" else decisions, stock, other) as coordinator:
+        tx = coordinator.transaction()
+        connection = tx.enlist(stock)
+        if ending != "one phase":
+            tx.enlist(other)
+        connection._execute_command(RESET_CONNECTION, b"")
+        connection._read_ok_packet()
+        execute(connection, ADD)
+        with pytest.raises(transactions.HeuristicOutcomeError, match="later statements perhaps committed"):
+            tx.rollback() if ending == "rollback" else tx.commit()
+    assert counter(either) == 1
+
+
+def test_ping_does_not_reconnect_a_pooled_connection(mariadb: XaServer, decisions: MemoryLog) -> None:
+    async def add() -> None:
+        async with transactions.Coordinator(decisions, [mariadb.participant("stock")], sweep_every=None) as coordinator:
+            tx = coordinator.transaction(TRANSACTION_TIMEOUT)
+            connection = await tx.enlist("stock")
+            connection.close()
+            with pytest.raises(pymysql.Error):
+                await connection.ping()
+            await tx.rollback()
+
+    asyncio.run(add())
+
+
+@pytest.mark.parametrize("holds_log", [False, True])
+def test_unread_error_of_the_application_is_not_taken_for_ours(
+    either: XaServer, decisions: MemoryLog, holds_log: bool
+) -> None:
+    stock, other = (either.participant(name, client_flag=CLIENT.MULTI_STATEMENTS) for name in ("stock", "other"))
+    with coordinator_of(stock if holds_log else decisions, stock, other) as coordinator:
+        tx = coordinator.transaction()
+        tx.enlist(other)
+        tx.enlist(stock).query(f"{ADD}; insert into counters select * from counters")
+        with pytest.raises(transactions.AbortedError, match="Duplicate entry '1'"):
+            tx.commit()
     assert counter(either) == 0
 
 

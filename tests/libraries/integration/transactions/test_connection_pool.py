@@ -230,7 +230,16 @@ def test_mysql_connection_is_kept_unless_its_session_has_changed(bank: Bank, dec
     with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         first = session_after("update accounts set balance = balance where 'a@b.c' <> ''")
         assert session_after("select 1 into @kept") == first
-        assert session_after("select 1") != first
+        second = session_after("select 1 into -- a comment\n@kept")
+        assert len({first, second, session_after("select 1")}) == 3
+
+
+def test_temporary_table_of_a_select_does_not_reach_the_next_transaction(bank: Bank, decisions: MemoryLog) -> None:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        with coordinator.transaction() as tx:
+            tx.enlist("orders").execute("select * into temp accounts from accounts")
+        transfer(coordinator, 1)
+    bank.check(moved=1)
 
 
 def test_application_may_deallocate_all_statements(bank: Bank, decisions: MemoryLog) -> None:
