@@ -288,7 +288,9 @@ class SimSession:
     """A connection to a simulated database, with the interface of a driver session."""
 
     blocks = False
-    several = True
+    is_own = False
+    returns_all_rows = True
+    begin_options = ""
     backend = 0
 
     def __init__(self, server: SimDatabase, id_: int) -> None:

@@ -9,6 +9,7 @@ attributes that are used here are listed in docs/internals/dependencies.md.
 
 import socket
 from collections.abc import Iterable
+from functools import lru_cache
 from importlib import import_module
 from inspect import iscoroutinefunction
 from typing import Any, Final
@@ -77,9 +78,12 @@ def framework_of(what: Any) -> str:
 
     The frameworks need not be installed. A connection from SQLAlchemy's pool counts as a wrapped driver connection.
     """
-    if hasattr(type(what), "driver_connection"):
-        return ""
-    packages = {name.partition(".")[0] for name in class_names(what)}
+    return "" if hasattr(type(what), "driver_connection") else _framework_among(class_names(what))
+
+
+@lru_cache
+def _framework_among(names: frozenset[str]) -> str:
+    packages = {name.partition(".")[0] for name in names}
     return SQLALCHEMY if SQLALCHEMY in packages else DJANGO if DJANGO in packages else ""
 
 

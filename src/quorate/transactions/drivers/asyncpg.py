@@ -13,7 +13,7 @@ _WAITS_FOR_STANDBY = ("commit", "rollback prepared", "prepare transaction")
 
 
 class AsyncpgSession:
-    """The ``Session`` of an asyncpg connection.
+    """The ``PostgresSession`` of an asyncpg connection.
 
     asyncpg allows cursors and savepoints only inside one of its own ``transaction()`` blocks. So the session opens such
     a block together with the branch, and ``restore`` closes it.
@@ -21,6 +21,8 @@ class AsyncpgSession:
 
     kind = sessions.POSTGRES
     blocks = False
+    is_own = False
+    returns_all_rows = False
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
@@ -29,7 +31,6 @@ class AsyncpgSession:
         self._in_flight = False
         """True while a response is pending or was never read."""
         self.begin_options = ""
-        """The options of BEGIN, such as " isolation level serializable"."""
         self._block: Any = None
         self._needs_block = False
 
@@ -38,7 +39,6 @@ class AsyncpgSession:
         return int(self.connection.get_server_pid())
 
     def reported(self, setting: str) -> str | None:
-        """Return the value that the server has last reported for a setting, or None."""
         try:
             return cast(str, getattr(self.connection.get_settings(), setting))
         except AttributeError:  # ``get_settings`` raises it too, once the connection is closed.

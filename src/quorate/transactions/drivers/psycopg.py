@@ -56,13 +56,12 @@ _changed: "weakref.WeakSet[Connection]" = weakref.WeakSet()
 
 
 class PsycopgSession:
-    """The ``Session`` of a psycopg connection."""
+    """The ``PostgresSession`` of a psycopg connection."""
 
     kind = sessions.POSTGRES
     blocks = False
     is_own = False
-    several = True
-    """True because ``execute`` accepts several statements in one message, and returns the rows of all."""
+    returns_all_rows = True
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
@@ -73,8 +72,6 @@ class PsycopgSession:
         """The reset request whose response has not been read yet."""
         self._is_used = False
         """True if the settings must be reset with the next statement."""
-        self.remembers: bool | None = None
-        """True if the participant has prepared its queries on this connection, or None if it has not tried yet."""
         self._transaction_settings, self._cursor_settings = (
             _transaction_settings_of(connection),
             _cursor_settings_of(connection),
@@ -82,7 +79,6 @@ class PsycopgSession:
 
     @property
     def begin_options(self) -> str:
-        """The options with which psycopg would begin a transaction."""
         options = []
         if self.connection.isolation_level is not None:
             options.append(f"isolation level {self.connection.isolation_level.name.replace('_', ' ').lower()}")
@@ -98,7 +94,6 @@ class PsycopgSession:
         return int(self._pgconn.backend_pid)
 
     def reported(self, setting: str) -> str | None:
-        """Return the value that the server has last reported for a setting, or None."""
         try:
             return _decoded(self._pgconn.parameter_status(setting.encode()))
         except psycopg.Error:

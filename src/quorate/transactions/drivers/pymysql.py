@@ -36,7 +36,7 @@ class NotingConnection:
         self.is_changed = True
         return super().select_db(db)  # type: ignore[misc]  # see query
 
-    def ping(self, reconnect: bool = False) -> Any:
+    def ping(self, reconnect: bool | None = False) -> Any:
         """Never reconnect, because later statements would then commit by themselves."""
         return super().ping(False)  # type: ignore[misc]  # see query
 

@@ -120,6 +120,8 @@ class Session(Protocol):
     """The driver's connection."""
     blocks: bool
     """True if ``execute`` blocks its thread."""
+    is_own: bool
+    """True if a coordinator has opened the session for its transactions. Its pool then resets it after each one."""
 
     def execute(self, statement: str) -> Any: ...
 
@@ -142,6 +144,20 @@ class Session(Protocol):
         """Return the socket's descriptor, or -1 if it is closed or the driver does not reveal it."""
 
     def close(self) -> Any: ...
+
+
+class PostgresSession(Session, Protocol):
+    """A connection to PostgreSQL."""
+
+    returns_all_rows: bool
+    """True if ``execute`` returns rows even if the request has several statements."""
+
+    @property
+    def begin_options(self) -> str:
+        """The options with which the driver would begin a transaction, such as " isolation level serializable"."""
+
+    def reported(self, setting: str) -> str | None:
+        """Return the value that the server has last reported for a setting, or None."""
 
 
 def check_idle(session: Session, name: str) -> None:
@@ -168,9 +184,6 @@ class ActiveBranch:
 
 class OwnSession(Session, Protocol):
     """A session that a coordinator opens and pools."""
-
-    is_own: bool
-    """Set by the pool, which calls ``reset`` after each transaction."""
 
     def reset(self) -> None:
         """Restore the server session to its initial state before the next statement.

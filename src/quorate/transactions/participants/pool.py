@@ -103,7 +103,7 @@ class Pool:
             abandoned = True
             raise
         if self._resets:
-            cast(OwnSession, created).is_own = True
+            created.is_own = True
         return created
 
     def give_back(self, session: Session) -> None:

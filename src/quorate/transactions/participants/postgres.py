@@ -31,6 +31,7 @@ Sources: the PostgreSQL 15 documentation of PREPARE TRANSACTION, COMMIT PREPARED
 
 import hashlib
 import struct
+import weakref
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
@@ -43,6 +44,7 @@ from quorate.transactions.drivers.session import (
     DEFAULT_OPTIONS,
     ActiveBranch,
     BranchOptions,
+    PostgresSession,
     Session,
     SqlError,
     StatementResult,
@@ -225,7 +227,9 @@ class Stage(Enum):
 class PostgresBranch(ActiveBranch):
     """A PostgreSQL branch whose session is in this process."""
 
-    def __init__(self, session: Session, read_only: bool) -> None:
+    session: PostgresSession
+
+    def __init__(self, session: PostgresSession, read_only: bool) -> None:
         super().__init__(session, read_only)
         self.stage = Stage.ACTIVE
         self.ended = False
@@ -242,7 +246,7 @@ class PostgresBranch(ActiveBranch):
     @property
     def has_reported_end(self) -> bool:
         """Whether the server has said that the transaction has ended. A failed statement ends it in this sense too."""
-        return self.is_reported and cast(Any, self.session).reported(_REPORTED) == "off"
+        return self.is_reported and self.session.reported(_REPORTED) == "off"
 
 
 class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
@@ -259,6 +263,8 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         super().__init__(name, pool, database)
         self._reserved: dict[str, Slots] = {}
         """The ``Slots`` object from which each branch has reserved its slot, by transaction id."""
+        self._with_queries: weakref.WeakSet[Session] = weakref.WeakSet()
+        """The sessions on which ``_PREPARE_QUERIES`` has run."""
         self._setup = PostgresSetup(self.name, self._execute, self._execute_pooled)
         self._history = History(self._execute_pooled)
         self._witnesses: PostgresWitnesses | None = None
@@ -277,13 +283,16 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         yield from self._setup.check(session)
         if self._witnesses is not None:
             yield from self._witnesses.check()
-        options = f"{getattr(session, 'begin_options', '')} {modes}".rstrip()
+        session = cast(PostgresSession, session)
+        options = f"{session.begin_options} {modes}".rstrip()
         # The branch also counts as declared read-only if the connection itself is set to read-only.
         begun = PostgresBranch(session, "read only" in options)
         session.attach()
         try:
-            if getattr(session, "is_own", False) and getattr(session, "remembers", False) is None:
-                yield from self._prepare_queries(session)
+            # A pooler would give the session a different backend each time.
+            if session.is_own and session not in self._with_queries and self._setup.is_direct(session):
+                yield from self._execute(session, _PREPARE_QUERIES, "prepare statements")
+                self._with_queries.add(session)
             yield from self._begin(branch, begun, options, seconds)
         except BaseException as error:
             # The branch may be half begun.
@@ -292,7 +301,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
                 # The application or its driver has deallocated our statement. Another connection will work.
                 raise ConnectionBrokenError(str(error), error.code) from error
             raise
-        begun.is_reported = cast(Any, session).reported(_REPORTED) == "on"
+        begun.is_reported = session.reported(_REPORTED) == "on"
         self._begun[branch.gtid.text] = begun
 
     def _begin(self, branch: Branch, begun: PostgresBranch, options: str, seconds: float) -> Flow[None]:
@@ -301,7 +310,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         settings = f"set local lock_timeout = '{max(1, int(seconds * 1000))}'; set local {_REPORTED} = on"
         before = self._first_query(branch, session)
         # A driver that begins each transaction with READ WRITE would override the session's default.
-        follows_default = "read write" not in options and cast(Any, session).reported(_REPORTED) == "off"
+        follows_default = "read write" not in options and session.reported(_REPORTED) == "off"
         begun.forbids_writes = self._setup.is_direct(session) and follows_default
         if begun.forbids_writes:
             before += f"; set {_REPORTED} = on"
@@ -323,19 +332,11 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     def _first_query(self, branch: Branch, session: Session) -> str:
         """Return the query that takes the branch's lock, before its transaction begins."""
         name = gid(branch)
-        if getattr(session, "remembers", False):
+        if session in self._with_queries:
             return f"execute quorate_first({lock_key(branch)}, '{name}')"
-        if getattr(session, "is_own", False):
+        if session.is_own:
             return _format_query(_BEGIN_QUERY, branch)
         return f"select pg_advisory_lock_shared({lock_key(branch)}), set_config('{_MARK}', '{name} rolled back', false)"
-
-    def _prepare_queries(self, session: Any) -> Flow[None]:
-        """Prepare our queries on the session, unless a pooler gives it a different backend each time."""
-        if self._setup.is_direct(session):
-            yield from self._execute(session, _PREPARE_QUERIES, "prepare statements")
-            session.remembers = True
-        else:
-            session.remembers = False
 
     @property
     def slots(self) -> Slots | None:
@@ -362,10 +363,10 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         prepare = f"{begun.allow_commit}prepare transaction '{gid(branch)}'"
         if self._witnesses is not None:
             prepare = f"{self._witnesses.insert(branch.gtid)}; {prepare}"
-        if not getattr(begun.session, "several", False):
+        if not begun.session.returns_all_rows:
             vote = yield from self._run_prepare(begun, _format_query(_VOTE_QUERY, branch))
             result = yield from self._run_prepare(begun, prepare)
-        elif getattr(begun.session, "remembers", False):
+        elif begun.session in self._with_queries:
             vote = result = yield from self._run_prepare_by_name(begun, branch, prepare)
         else:
             vote = result = yield from self._run_prepare(begun, f"{_format_query(_VOTE_QUERY, branch)}; {prepare}")
@@ -824,7 +825,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     def _release(self, branch: Branch) -> None:
         self._free_slot(branch)
         begun = self._begun.get(branch.gtid.text)
-        if begun is not None and begun.forbids_writes and cast(Any, begun.session).reported(_REPORTED) == "on":
+        if begun is not None and begun.forbids_writes and begun.session.reported(_REPORTED) == "on":
             # The transaction has failed, and no rollback has made the session writable again.
             begun.session.disconnect()
         super()._release(branch)

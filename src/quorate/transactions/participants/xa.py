@@ -224,7 +224,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
                 # The branch may be half begun.
                 session.disconnect()
                 raise
-            if _READ_ONLY in str(error) and getattr(session, "is_own", False):
+            if _READ_ONLY in str(error) and session.is_own:
                 # Make the pool connect again. After a failover, a new connection leads to the new source.
                 session.disconnect()
                 raise ConnectionBrokenError(str(error), error.code) from error
@@ -259,7 +259,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
 
         A pooled session keeps its timeouts, because its next branch sets them again.
         """
-        if getattr(self._begun[branch.gtid.text].session, "is_own", False):
+        if self._begun[branch.gtid.text].session.is_own:
             return ("DO RELEASE_ALL_LOCKS(), LAST_INSERT_ID(0)",)
         return (
             "SET SESSION innodb_lock_wait_timeout = COALESCE(@quorate_wait, @@innodb_lock_wait_timeout), "

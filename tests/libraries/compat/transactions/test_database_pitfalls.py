@@ -91,7 +91,7 @@ def test_vote_is_read_from_the_command_tag(bank: Bank, decisions: MemoryLog) -> 
         transfer(tx)
         session = cast(Any, coordinator.engine.participants["orders"]).session_of(tx._txn.branches[0].branch)
         # Check the state in a separate request before the prepare, as with asyncpg.
-        session.several = False
+        session.returns_all_rows = False
         original = session.execute
 
         def fails_first(statement: str) -> Any:

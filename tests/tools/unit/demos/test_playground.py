@@ -142,7 +142,7 @@ def test_a_loss_is_seen_although_erased_members_count_their_ballots_anew(name: s
 def test_a_zab_member_says_why_it_refuses_to_discard_committed_entries() -> None:
     world = PLAYGROUNDS["zab"].world()
     session.expand(world, "deliver w3 deliver p13 p23 k1 k2 e1 e2 r1 r2 run h13 h23")
-    rules = []
+    rules: list[Rule | None] = []
     while len(rules) < 100 and (move := world.next_move()):
         world.play(move)
         rules.append(world.rule)
