@@ -298,7 +298,8 @@ class Transaction(BaseTransaction):
             ``begin``. Enlisting a participant again returns the same object.
 
         Raises:
-            UsageError: The transaction is not active, or ``what`` cannot be enlisted.
+            UsageError: The transaction is not active, ``what`` cannot be enlisted, another task is enlisting it, or it
+                is already enlisted without these options.
             ConfigurationError: The database is not set up for two-phase commit.
             ParticipantError: The participant failed to start the branch.
             AbortedError: The transaction's deadline has passed.

@@ -439,6 +439,8 @@ class TransactionState:
         """True while a commit or rollback is using the sessions."""
         self._ending = threading.Lock()
         self.branches: list[EnlistedBranch] = []
+        self._beginning: set[str] = set()
+        """The participants whose branch is being begun."""
         self._readers: list[EnlistedBranch] = []
         self.voted_yes: list[EnlistedBranch] = []
         """The branches that voted yes, once the transaction is prepared."""
@@ -559,9 +561,23 @@ class TransactionState:
         """Start the participant's branch. ``connection`` is the caller's own, which may be wrapped.
 
         Raises:
-            UsageError: The participant does not support ``modes``, or the transaction has ended in the meantime.
+            UsageError: The participant does not support ``modes``, another task or thread is enlisting it, or the
+                transaction has ended in the meantime.
             AbortedError: The participant did not respond before the deadline.
         """
+        name = participant.name
+        with self._ending:
+            if name in self._beginning or any(enlisted.name == name for enlisted in self.branches):
+                raise UsageError(f"another task or thread is enlisting {name}; enlist it before you start them")
+            self._beginning.add(name)
+        try:
+            return (yield from self._add_branch(participant, session, connection, modes))
+        finally:
+            self._beginning.discard(name)
+
+    def _add_branch(
+        self, participant: Participant, session: Session | None, connection: Any, modes: BranchOptions
+    ) -> Flow[EnlistedBranch]:
         branch = Branch(self.gtid, participant.name)
         enlisted = EnlistedBranch(branch, participant)
         try:
