@@ -74,7 +74,7 @@ class Savepoints:
         self._branches = branches
         self._named: dict[tuple[str, str], Savepoint] = {}
 
-    def executed(self, name: str, statement: str, session: object = None) -> None:
+    def executed(self, name: str, statement: str) -> None:
         """Note a framework's statement that has succeeded in this participant, if it concerns a savepoint."""
         if (match := _SAVEPOINT.match(statement)) is None:
             return
@@ -83,27 +83,30 @@ class Savepoints:
         elif match[1].lower() == "release":
             self._named.pop((name, match[2]), None)
         elif savepoint := self._named.get((name, match[2])):
-            self.roll_back(savepoint, [name], session)
+            self.roll_back(savepoint, [name])
+
+    def leave_to_session(self, name: str) -> None:
+        """Forget the latest savepoint in this participant, because a Session reports the rollback of that block."""
+        if keys := [key for key in self._named if key[0] == name]:
+            del self._named[keys[-1]]
 
     def begin(self) -> Savepoint:
         """Note that a block begins."""
         buffers = self._buffers()
         return Savepoint({one: one.mark() for one in buffers}, {one: len(one.writers) for one in buffers})
 
-    def roll_back(self, savepoint: Savepoint, covered: Collection[str], session: object = None) -> None:
-        """Note that a block was rolled back in these participants and this Session, and discard what it buffered."""
+    def roll_back(self, savepoint: Savepoint, covered: Collection[str]) -> None:
+        """Note that a block was rolled back in these participants, and discard what it buffered."""
         for buffer in self._buffers():
             if not {running()}.issuperset(buffer.writers[savepoint.calls.get(buffer, 0) :]):
                 self._refuse(" while another task or thread added an event, a key or a hook")
             savepoint.undo.get(buffer, buffer.clear)()
         written = [branch.name for branch in self._branches if not branch.reads and _buffer_of(branch) is None]
         others = [name for name in written if name not in covered]
-        if any(one.new or one.dirty or one.deleted for one in self.sessions if one is not session):
-            others.append("another Session")
+        if any(one.new or one.dirty or one.deleted for one in self.sessions):
+            others.append("a Session")
         if others:
-            self._refuse(
-                f", but not what it may have written to {others[0]}; enlist that after the block, or as read-only"
-            )
+            self._refuse(f", but not what it may have written to {others[0]}; use that only after the block")
 
     def _refuse(self, how: str) -> None:
         self.why_not_atomic = self.why_not_atomic or f"an inner block was rolled back{how}"

@@ -139,7 +139,7 @@ class EnlistedResources:
             # Do not expire attributes at the commit, because the Session is then closed and cannot reload them.
             session.expire_on_commit = False
         for connection in connections:
-            self._scope.join(connection, resource, session)
+            self._scope.join(connection, resource)
 
     def _connection(self, connection: Connection, resource: Any, give_back: Any) -> None:
         enlistment = enlistment_of(connection)

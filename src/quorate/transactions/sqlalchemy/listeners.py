@@ -3,8 +3,8 @@
 A Session fires ``after_begin`` for each Connection that it takes (SQLAlchemy, "ORM Events"). Quorate's listener runs
 before all others, and begins the branch.
 
-A Session sends a savepoint only to the connections that it uses afterwards, possibly none. So ``savepoints`` is also
-told when the Session begins or rolls back a nested transaction.
+A Session sends a savepoint only to the connections that it uses afterwards, possibly none. So it is made to use all of
+its connections when a nested transaction begins, and ``savepoints`` learns of that block from the Session itself.
 """
 
 import weakref
@@ -26,17 +26,26 @@ def _scope_of(session: Session) -> Scope | None:
     return scope
 
 
+def _connections_of(session: Session) -> list[Connection]:
+    root = session.get_transaction()
+    return [] if root is None else list(root.connections)
+
+
 @event.listens_for(Session, "after_begin", insert=True)
 def _after_begin(session: Session, transaction: SessionTransaction, connection: Connection) -> None:
     if KEY in session.info:
         scope, resource = session.info[KEY]
-        scope.join(connection, resource, session)
+        scope.join(connection, resource)
+        if transaction.nested and (enlistment := enlistment_of(connection)) is not None:
+            scope.transaction._txn.savepoints.leave_to_session(enlistment.enlisted.name)
 
 
 @event.listens_for(Session, "after_transaction_create", insert=True)
 def _after_transaction_create(session: Session, transaction: SessionTransaction) -> None:
     if transaction.nested and (scope := _scope_of(session)) is not None:
         _savepoints[transaction] = scope.transaction._txn.savepoints.begin()
+        for connection in _connections_of(session):
+            session.connection(bind_arguments={"bind": connection})
 
 
 @event.listens_for(Session, "after_commit", insert=True)
@@ -55,9 +64,9 @@ def _after_transaction_end(session: Session, transaction: SessionTransaction) ->
     if scope is None:
         return
     savepoint = _savepoints.pop(transaction, None)
-    if savepoint is not None and scope.state == ACTIVE and (root := session.get_transaction()) is not None:
-        covered = [one.enlisted.name for one in map(enlistment_of, root.connections) if one is not None]
-        scope.transaction._txn.savepoints.roll_back(savepoint, covered, session)
+    if savepoint is not None and scope.state == ACTIVE:
+        covered = [one.enlisted.name for one in map(enlistment_of, _connections_of(session)) if one is not None]
+        scope.transaction._txn.savepoints.roll_back(savepoint, covered)
     if transaction.parent is None and not scope.ending:
         # Even without a connection, the Session may have dropped objects that were not flushed yet.
         scope.doom("an enlisted Session was ended separately")

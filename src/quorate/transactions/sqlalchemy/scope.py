@@ -67,11 +67,10 @@ class Scope:
         if self.doomed:
             raise AbortedError(self.transaction.gtid, self.doomed)
 
-    def join(self, connection: Connection, resource: Any, owner: object = None) -> None:
+    def join(self, connection: Connection, resource: Any) -> None:
         """Begin a branch on the connection, unless it has one. The errors are those of ``Transaction.enlist``.
 
-        ``owner`` is the connection's Session, if it has one. After any failure the scope cannot commit, because it
-        would lack this connection's work.
+        After any failure the scope cannot commit, because it would lack this connection's work.
         """
         known = enlistment_of(connection)
         if known is not None and known.scope is self:
@@ -81,7 +80,7 @@ class Scope:
                 raise UsageError("the connection takes part in another transaction")
             self.transaction.coordinator.engine.check_kind("engine", connection.dialect.is_async)
             self.check()
-            Enlistment(self, connection, resource, owner)
+            Enlistment(self, connection, resource)
         except BaseException as error:
             self.doom(f"a connection could not take part: {error}")
             if known is None:
@@ -132,9 +131,8 @@ class Scope:
 class Enlistment:
     """One connection's part in a scope. Creating it begins the branch."""
 
-    def __init__(self, scope: Scope, connection: Connection, resource: Any, owner: object) -> None:
+    def __init__(self, scope: Scope, connection: Connection, resource: Any) -> None:
         self.scope = scope
-        self.owner = owner
         self._asyncpg_adapter: Any = None
         """SQLAlchemy's adapter for asyncpg, while it must not begin transactions."""
         txn = scope.transaction._txn
@@ -244,9 +242,7 @@ def _check_barred(connection: Connection, *_: Any) -> None:
 def _executed(connection: Connection, cursor: Any, statement: str, parameters: Any, context: Any, many: bool) -> None:
     if (enlistment := enlistment_of(connection)) is not None and context is not None:
         # The context has the statement as it was before the application's listeners could add a comment.
-        enlistment.scope.transaction._txn.savepoints.executed(
-            enlistment.enlisted.name, context.statement, enlistment.owner
-        )
+        enlistment.scope.transaction._txn.savepoints.executed(enlistment.enlisted.name, context.statement)
 
 
 def _closed(dbapi_connection: Any, record: Any) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from sqlalchemy import Engine, create_engine, event, text
+from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 from tests.libraries.integration.transactions.test_sqlalchemy_usage import Account, url_of
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
@@ -128,6 +129,63 @@ def test_nested_block_may_be_rolled_back_while_it_covers_all_work(
             orders.execute(text(OUT))
             stock.execute(text(IN))
     bank.check(moved=7)
+
+
+@pytest.mark.parametrize("databases", [1, 2])
+def test_nested_block_covers_the_connections_that_its_session_does_not_use_in_it(
+    bank: Bank, coordinator: Coordinator, engines: list[Engine], databases: int
+) -> None:
+    """SQLAlchemy itself sends a savepoint only to a connection that the Session uses inside the block."""
+    with Session() as session, coordinator.transaction() as tx:
+        tx.enlist(session)
+        held = [session.connection(bind_arguments={"bind": engine}) for engine in engines[:databases]]
+        with suppress(LookupError), session.begin_nested():
+            for connection, statement in zip(held, (OUT, IN), strict=False):
+                connection.execute(text(statement))
+            tx.enlist("orders").execute(OUT)
+            raise LookupError("no address")
+    bank.check(moved=0)
+
+
+def test_block_of_a_connection_does_not_cover_its_session(
+    bank: Bank, coordinator: Coordinator, engines: list[Engine]
+) -> None:
+    with Session(engines[0]) as session:
+        tx = coordinator.transaction()
+        with suppress(LookupError), tx.enlist(session).connection().begin_nested():
+            session.add(Account(id=100, balance=7))
+            raise LookupError("no address")
+        with pytest.raises(AbortedError, match="inner block"):
+            tx.commit()
+    bank.check(moved=0)
+
+
+def test_failed_flush_in_a_block_leaves_the_only_database_usable(
+    bank: Bank, coordinator: Coordinator, engines: list[Engine]
+) -> None:
+    with coordinator.transaction() as tx:
+        session = tx.enlist(Session(tx.enlist(engines[0])))
+        with pytest.raises(IntegrityError), session.begin_nested():
+            session.add(Account(id=1, balance=7))
+        transfer(tx)
+    bank.check(moved=7)
+
+
+@pytest.mark.parametrize("name", ["orders", "stock"])
+def test_two_tasks_cannot_begin_the_same_branch(bank: Bank, name: str) -> None:
+    """Each would get a connection of its own, and only one of those would be committed."""
+    orders, stock = bank.participants()
+
+    async def run() -> None:
+        async with transactions.Coordinator(orders, [stock], sweep_every=None) as coordinator:
+            tx = coordinator.transaction(TRANSACTION_TIMEOUT)
+            first, second = await asyncio.gather(tx.enlist(name), tx.enlist(name), return_exceptions=True)
+            assert isinstance(second, UsageError)
+            assert "another task or thread" in str(second)
+            assert await tx.enlist(name) is first
+            await tx.rollback()
+
+    asyncio.run(run())
 
 
 def test_nested_block_is_seen_although_a_listener_rewrites_its_statements(
