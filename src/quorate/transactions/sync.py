@@ -252,6 +252,8 @@ class Transaction(BaseTransaction):
         super().__init__(coordinator, gtid)
         self._kv: SyncKv | None = None
         self._enlisted: EnlistedResources | None = None
+        self._first_use = threading.Lock()
+        """Held while ``_kv`` or ``_enlisted`` is created, because the writes to a second one would be lost."""
         self._blocks: list[AtomicBlock] = []
         """The atomic blocks of enlisted Django connections."""
         self._thread: int | None = None
@@ -305,10 +307,10 @@ class Transaction(BaseTransaction):
             return connection
         if framework == SQLALCHEMY:
             modes.check_none()
-            if self._enlisted is None:
-                from quorate.transactions.sqlalchemy.enlisted import EnlistedResources
+            from quorate.transactions.sqlalchemy.enlisted import EnlistedResources
 
-                self._enlisted = EnlistedResources(self)
+            with self._first_use:
+                self._enlisted = self._enlisted or EnlistedResources(self)
             return self._enlisted.enlist(what, resource)
         return self.coordinator.executor.run(self._txn.enlist(what, resource, modes)).handle
 
@@ -319,9 +321,10 @@ class Transaction(BaseTransaction):
         Raises:
             UsageError: The decision log is not in the key-value store, or the transaction is not active.
         """
-        if self._kv is None:
-            self._kv = SyncKv(self._kv_client(Client))
-            self._txn.savepoints.write_set = self._kv.write_set
+        with self._first_use:
+            if self._kv is None:
+                self._kv = SyncKv(self._kv_client(Client))
+                self._txn.savepoints.write_set = self._kv.write_set
         return self._kv
 
     def _conclude(self) -> None:

@@ -1,6 +1,7 @@
 """Transactions and savepoints inside one another never commit a part of the work."""
 
 import asyncio
+import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -20,6 +21,7 @@ from quorate.errors import UsageError
 from quorate.transactions import AbortedError
 from quorate.transactions.participants.kv import WriteSet
 from quorate.transactions.savepoints import Savepoint, Savepoints
+from quorate.transactions.sqlalchemy import enlisted
 from quorate.transactions.sync import Coordinator, Transaction
 
 pytestmark = pytest.mark.slow
@@ -186,6 +188,30 @@ def test_two_tasks_cannot_begin_the_same_branch(bank: Bank, name: str) -> None:
             await tx.rollback()
 
     asyncio.run(run())
+
+
+def test_sessions_that_two_threads_enlist_at_once_are_both_committed(
+    bank: Bank, coordinator: Coordinator, engines: list[Engine], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    both_have_arrived = threading.Barrier(2)
+
+    class Slow(enlisted.EnlistedResources):
+        def __init__(self, transaction: Transaction) -> None:
+            with suppress(threading.BrokenBarrierError):
+                both_have_arrived.wait(0.2)
+            super().__init__(transaction)
+
+    def add(engine: Engine, amount: int) -> Session:
+        session: Session = tx.enlist(Session(engine))
+        session.get_one(Account, 1).balance += amount
+        return session
+
+    monkeypatch.setattr(enlisted, "EnlistedResources", Slow)
+    with coordinator.transaction() as tx, ThreadPoolExecutor(2) as threads:
+        sessions = list(threads.map(add, engines, (-7, 7)))
+    for session in sessions:
+        session.close()
+    bank.check(moved=7)
 
 
 def test_nested_block_is_seen_although_a_listener_rewrites_its_statements(
