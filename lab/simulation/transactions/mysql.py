@@ -13,7 +13,8 @@ from lab.simulation.transactions.servers import (
 from quorate.transactions.drivers.session import SqlError, StatementResult
 from quorate.transactions.participants.mysql import RECOVER
 
-_READ_ONLY_CHECK = re.compile(r"^DO UUID_TO_BIN\(IF\(CONCAT\(@@read_only\).*?; ")
+_CHECK = re.compile(r"^DO UUID_TO_BIN\(IF\((CONCAT\(@@read_only\)|@quorate_wait).*?; ")
+"""The check for a read-only server, or for a reconnect. Neither happens in the model."""
 _KEY = re.compile(r"ROW\(\d+, X'([0-9a-f]*)', X'([0-9a-f]*)'\)")
 
 
@@ -29,7 +30,7 @@ class SimMySQL(SimMariaDB):
             txn.owner, txn.lock = 0, ""
 
     def execute(self, session: SimSession, statement: str) -> StatementResult:
-        statement = _READ_ONLY_CHECK.sub("", statement)
+        statement = _CHECK.sub("", statement)
         if statement == RECOVER:
             rows = self._query("XA RECOVER").rows
             return StatementResult("", [(*row[:3], f"0x{row[3].hex().upper()}") for row in rows])
