@@ -181,10 +181,10 @@ def test_two_tasks_cannot_begin_the_same_branch(bank: Bank, name: str) -> None:
     async def run() -> None:
         async with transactions.Coordinator(orders, [stock], sweep_every=None) as coordinator:
             tx = coordinator.transaction(TRANSACTION_TIMEOUT)
-            first, second = await asyncio.gather(tx.enlist(name), tx.enlist(name), return_exceptions=True)
-            assert isinstance(second, UsageError)
-            assert "another task or thread" in str(second)
-            assert await tx.enlist(name) is first
+            first, second = (asyncio.create_task(tx.enlist(name)) for _ in range(2))
+            with pytest.raises(UsageError, match="another task or thread"):
+                await second
+            assert await first is await tx.enlist(name)
             await tx.rollback()
 
     asyncio.run(run())
