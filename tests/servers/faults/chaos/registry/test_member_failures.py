@@ -4,7 +4,9 @@ import contextlib
 import signal
 import threading
 import time
+import urllib.request
 from collections.abc import Iterator
+from itertools import product
 from pathlib import Path
 from types import TracebackType
 
@@ -39,7 +41,7 @@ class Instances:
         self._end = threading.Event()
         self._heartbeats = dict.fromkeys(self.ids, 0.0)
         """The send time of each instance's latest acknowledged heartbeat."""
-        self._clients = [threading.Thread(target=self._beat, args=(id,)) for id in self.ids]
+        self._clients = [threading.Thread(target=self._beat, args=(id,), daemon=True) for id in self.ids]
 
     def __enter__(self) -> "Instances":
         for id in [*self.ids, "dead"]:
@@ -47,7 +49,16 @@ class Instances:
             register_lease(self._nodes[0], id)
         for client in self._clients:
             client.start()
+        # A registration is acknowledged before the peers and the catalog have it (decision 57), as in Eureka.
+        wait_until(self._are_replicated, TIMEOUT_S, "all servers know the instances")
         return self
+
+    def _are_replicated(self) -> bool:
+        with contextlib.suppress(OSError):
+            for node, id in product(self._nodes, self.ids):
+                urllib.request.urlopen(f"http://{node.address}/eureka/apps/WEB/{id}", timeout=TIMEOUT_S).close()
+            return passing(self._nodes[0]) >= self.ids
+        return False
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
