@@ -58,7 +58,8 @@ def check_recovery(world: World) -> None:
 @pytest.mark.parametrize("name", PLAYGROUNDS)
 def test_100_000_random_moves_apply_every_rule_and_violate_nothing(name: str) -> None:
     applied = set().union(*(play_at_random(name, seed) for seed in range(100_000 // session.MOVES_MAX)))
-    assert applied - {None} >= RULES[name] - {zab.KEEP_COMMITTED}  # That one is rare, and has its own test.
+    rare = zab.KEEP_COMMITTED  # It has its own test.
+    assert applied - {None, rare} == RULES[name] - {rare}
 
 
 @pytest.mark.soak
