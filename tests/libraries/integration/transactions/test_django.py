@@ -495,7 +495,9 @@ def test_inner_block_may_be_rolled_back_beside_a_read_only_database(
         tx.enlist(connections["stock"], read_only=True)
         with pytest.raises(UsageError, match="already enlisted"):
             tx.enlist(connections["default"], read_only=True)
-        order.objects.create(item="pears", amount=1)
+        pears = order.objects.create(item="pears", amount=1)
+        with pytest.raises(IntegrityError), transaction.atomic():
+            order.objects.create(id=pears.id, item="figs", amount=1)
         with contextlib.suppress(LookupError), transaction.atomic():
             order.objects.create(item="plums", amount=item.objects.using("stock").get().left)
             raise LookupError("no address")
