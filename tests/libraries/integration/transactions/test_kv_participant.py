@@ -4,10 +4,11 @@ A coordinator crash is simulated by abandoning the transaction. Recovery then re
 """
 
 import asyncio
+import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any
 
@@ -36,6 +37,7 @@ from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import parse
 from quorate.transactions.kv_log import KvLog
+from quorate.transactions.participants.kv import SyncKv
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.sync import Coordinator
@@ -123,6 +125,23 @@ def test_keys_commit_with_the_decision(kv: Client, cluster: KvService) -> None:
     assert not any("prepare" in point for point in points)
     assert points.count("log: commit") == 1
     assert values(kv) == [b"new"] * 3
+
+
+def test_keys_that_two_threads_write_at_once_are_both_committed(
+    kv: Client, cluster: KvService, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    both_have_arrived = threading.Barrier(2)
+
+    class Slow(SyncKv):
+        def __init__(self, client: Client) -> None:
+            with suppress(threading.BrokenBarrierError):
+                both_have_arrived.wait(0.2)
+            super().__init__(client)
+
+    monkeypatch.setattr("quorate.transactions.sync.SyncKv", Slow)
+    with coordinator(cluster) as co, co.transaction() as tx, ThreadPoolExecutor(2) as threads:
+        list(threads.map(lambda key: tx.kv.put(key, b"new"), ("a", "n")))
+    assert values(kv) == [b"new", b"new", b"old"]
 
 
 def test_keys_commit_with_asyncio(kv: Client, cluster: KvService) -> None:
