@@ -91,7 +91,7 @@ class SimKv:
             found = yield from call(what, self._attempt, what, service_call)
             if found is not None:
                 return found
-            if (yield from now()) + pause > until:
+            if now() + pause > until:
                 raise DeadlineExceededError(what, 0.0, write)
             yield from sleep(pause * (0.5 + self._stream.between(0, 100) / 100))
 
@@ -120,11 +120,11 @@ class SimKv:
 
     def _submit_waiting(self, what: str, kind: int, body: bytes, until: float, mine: bytes = b"") -> Flow[Result]:
         result: Result = yield from self._submit(what, kind, body, until)
-        began = yield from now()
+        began = now()
         wait = LockWait(until - began, mine)
         while result.status == commands.LOCKED:
             self._world.probe("a writer meets an intent")
-            pause = wait.next_pause((yield from now()) - began, result.lockers)
+            pause = wait.next_pause(now() - began, result.lockers)
             if pause is None:
                 self._world.probe("a writer waits in vain")
                 raise LockedError(what, 0.0, result.lockers)
@@ -142,7 +142,7 @@ class SimKv:
 
     def get(self, key: str, *, timeout: float = _TIMEOUT_SECONDS) -> Flow[Item | None]:
         data = key_bytes(key)
-        until = (yield from now()) + timeout
+        until = now() + timeout
         query = _read(lambda service: [service.machine.store.current.get(data)])
         (item,) = yield from self._request("get", query, until)
         return None if item is None else Item(item)
@@ -158,7 +158,7 @@ class SimKv:
     ) -> Flow[Sequence[Item]]:
         start = key_bytes(prefix or start)
         end = prefix_end(start) if prefix else key_bytes(end)
-        until = (yield from now()) + timeout
+        until = now() + timeout
 
         def query(service: KvService) -> Any:
             store = service.machine.store
@@ -174,7 +174,7 @@ class SimKv:
         timeout: float = _TIMEOUT_SECONDS,
         transaction: str = "",
     ) -> Flow[Committed]:
-        until = (yield from now()) + timeout
+        until = now() + timeout
         body = commit_body(conditions, writes)
         result = yield from self._submit_waiting("commit", commands.COMMIT, body, until, transaction.encode())
         return Committed(result.revision, result.numbers)
@@ -189,7 +189,7 @@ class SimKv:
         at_once: bool = False,
         timeout: float = _TIMEOUT_SECONDS,
     ) -> Flow[tuple[int, int]]:
-        limit = (yield from now()) + timeout
+        limit = now() + timeout
         commit = commit_body(conditions, writes)
         body = commands.prepare_body(id_.encode(), int(until * 1000), commit, at_once)
         result = yield from self._submit_waiting("prepare", commands.PREPARE, body, limit, id_.encode())
@@ -199,25 +199,25 @@ class SimKv:
     def finish(
         self, id_: str, commit: bool, until: float, *, timeout: float = _TIMEOUT_SECONDS
     ) -> Flow[tuple[int, int]]:
-        limit = (yield from now()) + timeout
+        limit = now() + timeout
         body = commands.finish_body(id_.encode(), commit, int(until * 1000))
         result = yield from self._submit("finish", commands.FINISH, body, limit)
         return result.numbers[0], result.numbers[1]
 
     def held(self, *, timeout: float = _TIMEOUT_SECONDS) -> Flow[Sequence[PreparedIntent]]:
-        until = (yield from now()) + timeout
+        until = now() + timeout
         query = _read(lambda service: list(service.machine.locks.intents.values()))
         found = yield from self._request("held", query, until)
         return [PreparedIntent(intent) for intent in found]
 
     def outcome(self, id_: str, *, timeout: float = _TIMEOUT_SECONDS) -> Flow[tuple[int, int]]:
-        until = (yield from now()) + timeout
+        until = now() + timeout
         query = _read(lambda service: service.machine.outcome(id_.encode()))
         found: tuple[int, int] = yield from self._request("outcome", query, until)
         return found
 
     def tidy(self, prefix: str, before: float, *, timeout: float = _TIMEOUT_SECONDS) -> Flow[int]:
-        until = (yield from now()) + timeout
+        until = now() + timeout
         body = commands.tidy_body(prefix.encode(), int(before * 1000))
         result = yield from self._submit("tidy", commands.TIDY, body, until)
         return result.numbers[0]

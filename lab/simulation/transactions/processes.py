@@ -32,7 +32,7 @@ from quorate.transactions.participants.postgres import LOST, PostgresParticipant
 from quorate.transactions.protocol.commit import EnlistedBranch, abort, commit
 from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.enrollments import Enrollments
-from quorate.transactions.protocol.flow import Call, Done, Failed, Flow, call, invoke, sleep, with_timeout
+from quorate.transactions.protocol.flow import Done, Failed, Flow, call, invoke, observed, sleep, with_timeout
 from quorate.transactions.protocol.incarnations import DOUBTFUL
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
@@ -371,18 +371,11 @@ def _resolving_at_decision(flow: Flow[DecisionRecord | None], outcome: PendingRe
 
     This models an asyncio consumer that stops waiting for its commit, which continues in the background.
     """
-    result: Any = None
-    error: Exception | None = None
-    while True:
-        try:
-            step = flow.send(result) if error is None else flow.throw(error)
-        except StopIteration as end:
-            record: DecisionRecord | None = end.value
-            return record
-        try:
-            result, error = (yield step), None
-        except Exception as raised:
-            error = raised
-            continue
-        if isinstance(step, Call) and step.point == "log: decide" and result.decision is Decision.COMMIT:
+
+    def observer(point: str, step: Flow[Any]) -> Flow[Any]:
+        result = yield from step
+        if point == "log: decide" and result.decision is Decision.COMMIT:
             outcome.resolve(Done("committed"))
+        return result
+
+    return observed(flow, observer)

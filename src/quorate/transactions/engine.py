@@ -15,6 +15,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Any, cast
 
 from quorate.common.time_units import SECOND
@@ -37,7 +38,7 @@ from quorate.transactions.errors import (
     TransactionError,
     describe,
 )
-from quorate.transactions.instrumentation import observed
+from quorate.transactions.instrumentation import measured
 from quorate.transactions.metrics import Metrics
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.participants.kv import WriteSet
@@ -53,7 +54,18 @@ from quorate.transactions.protocol.commit import (
 )
 from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.enrollments import EnrollmentLostError, Enrollments
-from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, call, gather, invoke, with_timeout
+from quorate.transactions.protocol.flow import (
+    Done,
+    Failed,
+    Flow,
+    Value,
+    attempt,
+    call,
+    gather,
+    invoke,
+    observed,
+    with_timeout,
+)
 from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
@@ -272,7 +284,7 @@ class Engine:
     def release(self) -> Flow[None]:
         """Free what the participants hold in the decision log. If that fails, a later sweep does it."""
         if self._losses is not None:
-            yield from gather([self._losses.own_commits()], CHECK_TIMEOUT / SECOND)
+            yield from attempt(self._losses.own_commits(), CHECK_TIMEOUT / SECOND)
         yield from gather(
             [invoke(f"{one.name}: release", one, one.release) for one in self._log_backed], CHECK_TIMEOUT / SECOND
         )
@@ -759,7 +771,7 @@ class TransactionState:
             raise AbortedError(self.gtid.text, reason)
 
     def _observed(self, flow: Flow[Value]) -> Flow[Value]:
-        flow = observed(flow, self.engine.metrics, self._trace)
+        flow = observed(flow, partial(measured, self.engine.metrics, self._trace))
         return self._with_readers(flow) if self._readers else flow
 
     def _with_readers(self, flow: Flow[Value]) -> Flow[Value]:

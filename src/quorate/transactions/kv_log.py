@@ -101,7 +101,7 @@ class KvLog:
             if attached_writes is not None:
                 conditions += attached_writes.conditions
                 writes += attached_writes.writes
-                left = record.gtid.deadline - (yield from now())
+                left = record.gtid.deadline - now()
                 named = {"timeout": max(left, STORE_TIMEOUT_MIN / SECOND), "transaction": record.gtid.text}
             try:
                 yield from self._call("commit", self._store.commit, conditions, writes, **named)

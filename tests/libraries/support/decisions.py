@@ -1,18 +1,17 @@
 """Helpers for decision logs."""
 
+import threading
 from collections.abc import Callable
+from concurrent.futures import Future
 from typing import Any
 
 from tests.libraries.support.bank import Bank
+from tests.support.limits import TIMEOUT_S
 
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.protocol.decision_log import all_records
-from quorate.transactions.protocol.flow import Call, Flow
 from quorate.transactions.protocol.records import DecisionRecord
 from quorate.transactions.sync import Transaction
-
-_paused: list[Flow[Any]] = []
-"""The commits of ``decide_only``. The garbage collector must not end them, because that releases their branches."""
 
 
 def drop_database_logs(bank: Bank) -> None:
@@ -23,30 +22,30 @@ def drop_database_logs(bank: Bank) -> None:
 
 def decide_only(tx: Transaction) -> Callable[[], None]:
     """Run a commit until the log has stored its decision. Return a function that runs the rest."""
-    flow = tx._txn.commit()
+    paused, resumed = threading.Event(), threading.Event()
+    result: Future[Any] = Future()
 
-    def resume(result: Any, pause: bool) -> Flow[Any]:
-        error: Exception | None = None
-        while True:
-            try:
-                step = flow.send(result) if error is None else flow.throw(error)
-            except StopIteration as end:
-                assert not pause, "the transaction needed no decision"
-                return end.value
-            try:
-                result, error = (yield step), None
-            except Exception as raised:
-                error = raised
-                continue
-            if pause and isinstance(step, Call) and step.point == "log: decide":
-                return result
+    def watch(when: str, point: str) -> None:
+        tx.coordinator.executor.watch(when, point)
+        if (when, point) == ("after", "log: decide"):
+            paused.set()
+            resumed.wait()
 
-    stored = tx.coordinator.executor.run(resume(None, pause=True))
-    _paused.append(flow)
+    def commit() -> None:
+        try:
+            result.set_result(BlockingExecutor(watch, tx.coordinator.threads).run(tx._txn.commit()))
+        except Exception as error:
+            result.set_exception(error)
+        paused.set()
+
+    threading.Thread(target=commit, daemon=True).start()
+    assert paused.wait(TIMEOUT_S)
+    assert not result.done(), f"the transaction needed no decision: {result.result()}"
 
     def finish() -> None:
+        resumed.set()
         try:
-            tx.coordinator.mark_completed(tx.coordinator.executor.run(resume(stored, pause=False)))
+            tx.coordinator.mark_completed(result.result(TIMEOUT_S))
         finally:
             tx._txn.return_sessions()
 

@@ -135,7 +135,7 @@ class Operator:
         Raises QuorateError if the log is unavailable.
         """
         record: DecisionRecord | None = yield from invoke("log: read", self.log, self.log.read, gtid)
-        status = TransactionReport(gtid, record, (yield from now()))
+        status = TransactionReport(gtid, record, now())
         kept = {} if record is None else {branch.participant: branch for branch in record.branches}
         names = [*self.participants, *[name for name in kept if name not in self.participants]]
         results = yield from gather(
@@ -223,7 +223,7 @@ class Operator:
                 raise UsageError(
                     f"transaction {gtid} is undecided: an abort by hand needs a --reason, which is kept with it"
                 )
-            time = yield from now()
+            time = now()
             found = [one.branch for one in status.prepared() if one.branch is not None]
             record = yield from decide(
                 self.log,
@@ -273,7 +273,7 @@ class Operator:
                 ) is Outcome.COMMITTED:
                     found.append(branch)
             record = DecisionRecord(gtid, decision, found, status.time, self.by, reason)
-            stored = yield from decide(self.log, record, None, (yield from now()) + DECISION_TIMEOUT / SECOND)
+            stored = yield from decide(self.log, record, None, now() + DECISION_TIMEOUT / SECOND)
             if stored.reason == TOO_LATE:
                 # The transaction is too old for the log to accept a record. Apply the decision without one, which is
                 # safe because recovery leaves an orphan's branches alone.

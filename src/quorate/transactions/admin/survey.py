@@ -96,7 +96,7 @@ def survey(
         [invoke(f"{name}: recover", participant, participant.recover) for name, participant in participants.items()],
         REQUEST_TIMEOUT / SECOND,
     )
-    found = Survey((yield from now()))
+    found = Survey(now())
     statuses: dict[Gtid, TransactionStatus] = {}
     try:
         for record in (yield from all_records(log) if settled else invoke("log: records", log, log.records)):

@@ -151,7 +151,7 @@ class LossCheck:
         """
         incarnation = yield from with_timeout(QUERY_TIMEOUT / SECOND, self._log.last_resource.incarnation())
         register = yield from self._log.read_register(OWNER, "server")
-        time = yield from now()
+        time = now()
         server = _Server(time) if register is None else _Server(**json.loads(register.value))
         before = server.incarnation
         if before != incarnation:
@@ -216,5 +216,5 @@ class LossCheck:
                 for name, (prepared, _) in evidence.items()
                 if gtid in prepared or name in committed[gtid]
             ]
-            record = DecisionRecord(gtid, Decision.COMMIT, branches, (yield from now()), by, RESTORED)
+            record = DecisionRecord(gtid, Decision.COMMIT, branches, now(), by, RESTORED)
             yield from self._restore(record, True)

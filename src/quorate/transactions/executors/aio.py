@@ -1,14 +1,14 @@
 """Runs flows on an asyncio event loop."""
 
 import asyncio
-import time
-from collections.abc import Callable
-from inspect import isawaitable
-from types import GeneratorType
+import math
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from types import GeneratorType, coroutine
 from typing import Any
 
 from quorate.transactions.errors import ConnectionBrokenError, StepTimeoutError
-from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep, Step, Value
+from quorate.transactions.protocol.flow import RUNNING, Flow, Task, Value
 
 StepHook = Callable[[str, str], None]
 """Called with "before" or "after" and the name of each call step."""
@@ -24,85 +24,74 @@ class AsyncExecutor:
     def __init__(self, watch: StepHook = no_hook) -> None:
         self.watch = watch
 
-    async def run(self, flow: Flow[Value], until: float | None = None) -> Value:
-        """Run a flow and return its result. A wait beyond ``until`` (loop time) raises StepTimeoutError in the flow."""
-        value: Any = None
-        error: Exception | None = None
+    async def run(self, flow: Flow[Value]) -> Value:
+        return await _Task(self, None).run(flow)
+
+
+@coroutine
+def _awaitable(flow: Flow[Value]) -> Flow[Value]:
+    return (yield from flow)
+
+
+class _Task(Task):
+    """Waits by delegating to asyncio's awaitables, so a flow yields to the event loop like a coroutine."""
+
+    def __init__(self, executor: AsyncExecutor, parent: Task | None) -> None:
+        super().__init__(parent)
+        self._executor = executor
+
+    async def run(self, flow: Flow[Value]) -> Value:
+        token = RUNNING.set(self)
         try:
-            while True:
-                step = flow.send(value) if error is None else flow.throw(error)
-                value, error = None, None
-                try:
-                    value = await self._do(step, until)
-                except Exception as raised:
-                    error = raised
-        except StopIteration as end:
-            found: Value = end.value
-            return found
+            return await _awaitable(flow)
         finally:
-            flow.close()
+            with suppress(ValueError):  # The garbage collector closes an abandoned coroutine in another context.
+                RUNNING.reset(token)
 
-    async def _do(self, step: Step, until: float | None) -> Any:
-        if isinstance(step, Call):
-            self.watch("before", step.point)
-            found = await _call_in_thread(step, until) if step.blocks else step.function()
-            if hasattr(found, "advance"):
-                found = await _wait_for_request(found, until)
-            elif found is not None:
-                found = await self._finished(found, until)
-            self.watch("after", step.point)
-            return found
-        if isinstance(step, All):
-            return await self._all(step, until)
-        if isinstance(step, Sleep):
-            await asyncio.sleep(step.seconds)
-            return None
-        return time.time()
+    def monotonic(self) -> float:
+        return asyncio.get_running_loop().time()
 
-    async def _finished(self, found: Any, until: float | None) -> Any:
-        if isinstance(found, GeneratorType):
-            return await self.run(found, until)
-        if isawaitable(found):
-            return await self._finished(await _wait_for(found, until), until)
-        if hasattr(found, "advance"):
-            return await _wait_for_request(found, until)
+    def call(
+        self, point: str, function: Callable[[], Any], blocks: bool, interrupt: Callable[[], None] | None = None
+    ) -> Flow[Any]:
+        self._executor.watch("before", point)
+        found = (yield from _call_in_thread(function, interrupt, self.until).__await__()) if blocks else function()
+        while hasattr(found, "__await__"):
+            found = yield from _wait_for(found, self.until).__await__()
+        if type(found) is GeneratorType:
+            found = yield from found
+        elif hasattr(found, "advance"):
+            found = yield from _wait_for_request(found, self.until).__await__()
+        self._executor.watch("after", point)
         return found
 
-    async def _all(self, step: All, until: float | None) -> list[Done[Any] | Failed]:
-        if step.seconds is not None:
-            own = asyncio.get_running_loop().time() + step.seconds
-            until = own if until is None else min(own, until)
-        if len(step.flows) == 1:
-            return [await self._one(step.flows[0], until)]
-        tasks = [asyncio.ensure_future(self._one(flow, until)) for flow in step.flows]
+    def sleep(self, seconds: float) -> Flow[None]:
+        yield from asyncio.sleep(seconds).__await__()
+
+    def concurrently(self, flows: Sequence[Flow[Value]]) -> Flow[list[Value]]:
+        tasks = [asyncio.ensure_future(_Task(self._executor, self).run(flow)) for flow in flows]
         try:
-            return list(await asyncio.gather(*tasks))
+            return list((yield from asyncio.gather(*tasks).__await__()))
         except BaseException:
             # If the caller is cancelled, cancel all flows, and let them release their resources before the caller
             # continues.
             for task in tasks:
                 task.cancel()
-            await asyncio.wait(tasks)
+            yield from asyncio.wait(tasks).__await__()
             raise
 
-    async def _one(self, flow: Flow[Any], until: float | None) -> Done[Any] | Failed:
-        try:
-            return Done(await self.run(flow, until))
-        except Exception as error:
-            return Failed(error)
 
-
-async def _call_in_thread(step: Call, until: float | None) -> Any:
+async def _call_in_thread(function: Callable[[], Any], interrupt: Callable[[], None] | None, until: float) -> Any:
     try:
-        return await _wait_for(asyncio.to_thread(step.function), until)
+        return await _wait_for(asyncio.to_thread(function), until)
     except (StepTimeoutError, asyncio.CancelledError):
-        if step.interrupt is not None:
-            step.interrupt()
+        if interrupt is not None:
+            interrupt()
         raise
 
 
-async def _wait_for(awaitable: Any, until: float | None) -> Any:
-    if until is None:
+async def _wait_for(awaitable: Any, until: float) -> Any:
+    if until == math.inf:
         return await awaitable
     task = asyncio.ensure_future(awaitable)
     try:
@@ -124,7 +113,7 @@ def discard_result(task: "asyncio.Future[Any]") -> None:
         task.exception()
 
 
-async def _wait_for_request(request: Any, until: float | None) -> Any:
+async def _wait_for_request(request: Any, until: float) -> Any:
     loop = asyncio.get_running_loop()
     waiter: asyncio.Future[None] = loop.create_future()
     descriptor = request.fileno()
@@ -155,7 +144,7 @@ async def _wait_for_request(request: Any, until: float | None) -> Any:
     loop.add_reader(descriptor, readable)
     if hasattr(request, "on_cut"):
         request.on_cut = lambda: end(ConnectionBrokenError("the connection is lost"))
-    timer = None if until is None else loop.call_at(until, end, StepTimeoutError("no response in time"))
+    timer = None if until == math.inf else loop.call_at(until, end, StepTimeoutError("no response in time"))
     try:
         await waiter
     finally:

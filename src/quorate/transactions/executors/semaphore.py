@@ -13,6 +13,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
+from typing import Any, Self
 
 from quorate.runtime.process import syscalls
 from quorate.transactions.protocol.flow import Done, Flow, Value, call
@@ -25,7 +26,7 @@ class Semaphore:
         self.capacity = capacity
         self._held = 0
         self._guard = threading.Lock()
-        self._waiting: deque[_Waiter] = deque()
+        self._waiting: deque[Waiter] = deque()
 
     def forked(self) -> None:
         """Release all permits in a forked child, because their holders are in the parent."""
@@ -45,12 +46,13 @@ class Semaphore:
         """Acquire ``count`` permits atomically. ``point`` names the step, if the flow has to wait."""
         if self.acquire_at_once(count):
             return
-        waiter = _Waiter(count)
+        waiter = Waiter(count)
         with self._guard:
             self._waiting.append(waiter)
         self._next()
         try:
-            yield from call(point, lambda: waiter)
+            with waiter:
+                yield from call(point, lambda: waiter)
         except BaseException:
             with self._guard:
                 granted = waiter.granted
@@ -62,8 +64,6 @@ class Semaphore:
                 # The next waiter may need fewer permits.
                 self._next()
             raise
-        finally:
-            waiter.close()
 
     def release(self, count: int = 1) -> None:
         with self._guard:
@@ -80,7 +80,7 @@ class Semaphore:
         return self._held + count <= self.capacity or not self._held
 
     def _next(self) -> None:
-        granted: list[_Waiter] = []
+        granted: list[Waiter] = []
         with self._guard:
             while self._waiting and self._is_available(self._waiting[0].count):
                 waiter = self._waiting.popleft()
@@ -102,21 +102,12 @@ class Slots(Semaphore):
 
 def wait_for(point: str, future: "Future[Value]") -> Flow[Value]:
     """Return the result of a thread's future, without using one of the executor's threads to wait for it."""
-    waiter = _Waiter(1)
-
-    def grant(_: object) -> None:
-        waiter.granted = True
-        waiter.notify()
-
-    future.add_done_callback(grant)
-    try:
+    with Waiter.on(future) as waiter:
         yield from call(point, lambda: waiter)
-    finally:
-        waiter.close()
     return future.result()
 
 
-class _Waiter:
+class Waiter:
     """One flow's wait. Real executors see a ``drivers.session.Request``, and the simulator registers a listener."""
 
     def __init__(self, count: int) -> None:
@@ -125,6 +116,18 @@ class _Waiter:
         self._guard = threading.Lock()
         self._wakeup: syscalls.Wakeup | None = None
         self._listener: Callable[[Done[None]], None] | None = None
+
+    @classmethod
+    def on(cls, future: "Future[Any]") -> Self:
+        """Return a wait for the end of a thread's future."""
+        waiter = cls(1)
+
+        def grant(_: object) -> None:
+            waiter.granted = True
+            waiter.notify()
+
+        future.add_done_callback(grant)
+        return waiter
 
     def notify(self) -> None:
         with self._guard:
@@ -152,7 +155,10 @@ class _Waiter:
     def result(self) -> None:
         return
 
-    def close(self) -> None:
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
         with self._guard:
             if self._wakeup is not None:
                 self._wakeup.close()

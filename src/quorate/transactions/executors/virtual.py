@@ -1,11 +1,13 @@
 """Runs flows in virtual time, for the simulator and the playground. When a process dies, its flows stop at once."""
 
-from collections.abc import Callable, Generator
+import math
+from collections.abc import Callable, Generator, Sequence
+from functools import partial
 from typing import Any, Protocol
 
 from quorate.common.time_units import SECOND
 from quorate.transactions.errors import StepTimeoutError
-from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep, Step
+from quorate.transactions.protocol.flow import RUNNING, Done, Failed, Flow, Task, Value, attempt
 
 ResultCallback = Callable[[Done[Any] | Failed], None]
 
@@ -38,16 +40,6 @@ class LaterResult:
                 self._listener(result)
 
 
-class FlowTask:
-    """A running flow. See ``transactions.executors.blocking``."""
-
-    def __init__(self, flow: Flow[Any], until: int | None, callback: ResultCallback) -> None:
-        self.stack: list[Flow[Any]] = [flow]
-        self.until = until
-        self.callback = callback
-        self.wait = 0
-
-
 class VirtualExecutor:
     """The executor of one process.
 
@@ -61,127 +53,102 @@ class VirtualExecutor:
     def __init__(
         self, scheduler: EventQueue, clock: Callable[[], float], at_point: Callable[[str, str], int | None]
     ) -> None:
-        self._scheduler = scheduler
-        self._clock = clock
-        self._at_point = at_point
+        self.scheduler = scheduler
+        self.clock = clock
+        self.at_point = at_point
         self.alive = True
         self.asleep_until = 0
         self.on_wait: Callable[[str, object], None] | None = None
         """Called with the name of a step and its ``LaterResult``, before a flow waits for that."""
 
     def start(self, flow: Flow[Any], callback: ResultCallback) -> None:
-        self._resume(FlowTask(flow, None, callback), None, None)
+        _Task(self, None, attempt(flow), callback).resume(None)
 
-    def _later(self, delay: int, call: Callable[..., None], *args: object) -> None:
-        self._scheduler.at(self._scheduler.now + delay, call, *args)
 
-    def _resume(self, task: FlowTask, value: Any, error: Exception | None) -> None:
-        while self.alive:
-            asleep = self.asleep_until - self._scheduler.now
-            if asleep > 0:
-                self._later(asleep, self._resume, task, value, error)
-                return
-            try:
-                step = task.stack[-1].send(value) if error is None else task.stack[-1].throw(error)
-            except StopIteration as end:
-                value, error = end.value, None
-            except Exception as raised:
-                value, error = None, raised
-            else:
-                if isinstance(step, Call):
-                    self._before_call(task, step)
-                    return
-                if not self._handle_step(task, step):
-                    return
-                value, error = self._clock(), None
-                continue
-            task.stack.pop()
-            if not task.stack:
-                task.callback(Done(value) if error is None else Failed(error))
-                return
+class _Task(Task):
+    """Waits by yielding a ``LaterResult``. ``callback`` gets the flow's value."""
 
-    def _before_call(self, task: FlowTask, step: Call) -> None:
-        delay = self._at_point("before", step.point)
-        if delay is not None:
-            self._later(delay, self._call, task, step)
+    def __init__(
+        self, executor: VirtualExecutor, parent: Task | None, flow: Flow[Any], callback: Callable[[Any], None]
+    ) -> None:
+        super().__init__(parent)
+        self._executor = executor
+        self._scheduler = executor.scheduler
+        self._flow = flow
+        self._callback = callback
 
-    def _call(self, task: FlowTask, step: Call) -> None:
-        if not self.alive:
+    def resume(self, result: Done[Any] | Failed | None) -> None:
+        if not self._executor.alive:
             return
+        if self._executor.asleep_until > self._scheduler.now:
+            self._scheduler.at(self._executor.asleep_until, self.resume, result)
+            return
+        token = RUNNING.set(self)
         try:
-            found = step.function()
-        except Exception as error:
-            self._resume(task, None, error)
-            return
+            awaited = self._flow.send(result)
+        except StopIteration as end:
+            self._callback(end.value)
+        else:
+            awaited.listen(self.resume)
+        finally:
+            RUNNING.reset(token)
+
+    def now(self) -> float:
+        return self._executor.clock()
+
+    def monotonic(self) -> float:
+        return self._scheduler.now / SECOND
+
+    def call(
+        self, point: str, function: Callable[[], Any], blocks: bool, interrupt: Callable[[], None] | None = None
+    ) -> Flow[Any]:
+        yield self._after(self._executor.at_point("before", point))
+        found = function()
         if isinstance(found, Generator):
-            task.stack.append(found)
-            self._resume(task, None, None)
-        elif hasattr(found, "listen"):
-            if self.on_wait is not None:
-                self.on_wait(step.point, found)
-            task.wait += 1
-            wait = task.wait
-            if task.until is not None:
-                self._scheduler.at(task.until, self._on_timeout, task, wait)
-            found.listen(lambda result: self._on_result(task, wait, result, step.point))
-        else:
-            self._resume(task, found, None)
-
-    def _on_result(self, task: FlowTask, wait: int, result: Done[Any] | Failed, point: str) -> None:
-        if not self.alive or task.wait != wait:
-            return
-        delay = self._at_point("after", point)
-        if delay is None:
-            return
-        if delay:
-            # A paused process still gets the result, however late.
-            self._later(delay, self._deliver, task, wait, result)
-            return
-        self._deliver(task, wait, result)
-
-    def _deliver(self, task: FlowTask, wait: int, result: Done[Any] | Failed) -> None:
-        if not self.alive or task.wait != wait:
-            return
-        task.wait += 1
+            return (yield from found)
+        if not hasattr(found, "listen"):
+            return found
+        if self._executor.on_wait is not None:
+            self._executor.on_wait(point, found)
+        first = LaterResult()
+        if self.until != math.inf:
+            expiry = max(self._scheduler.now, round(self.until * SECOND))
+            self._scheduler.at(expiry, lambda: first.resolve(Failed(StepTimeoutError("no answer in time"))))
+        found.listen(partial(self._on_result, point, first))
+        result = yield first
         if isinstance(result, Failed):
-            self._resume(task, None, result.error)
+            raise result.error
+        return result.value
+
+    def _on_result(self, point: str, first: LaterResult, result: Done[Any] | Failed) -> None:
+        if not self._executor.alive or first.result is not None:
+            return
+        delay = self._executor.at_point("after", point)
+        if delay == 0:
+            first.resolve(result)
         else:
-            self._resume(task, result.value, None)
+            # A paused process still gets the result, however late.
+            self._after(delay).listen(lambda _: first.resolve(result))
 
-    def _on_timeout(self, task: FlowTask, wait: int) -> None:
-        if self.alive and task.wait == wait:
-            task.wait += 1
-            self._resume(task, None, StepTimeoutError("no answer in time"))
+    def _after(self, delay: int | None) -> LaterResult:
+        """Return a result that arrives after ``delay`` nanoseconds, or never if that is None."""
+        later = LaterResult()
+        if delay is not None:
+            self._scheduler.at(self._scheduler.now + delay, later.resolve, Done(None))
+        return later
 
-    def _handle_step(self, task: FlowTask, step: Step) -> bool:
-        """Handle a step that is not a call. Return True if its result, the current time, is available at once."""
-        if isinstance(step, Sleep):
-            self._later(int(step.seconds * SECOND), self._resume, task, None, None)
-            return False
-        if isinstance(step, All):
-            self._run_concurrently(task, step)
-            return False
-        return True
+    def sleep(self, seconds: float) -> Flow[None]:
+        yield self._after(int(seconds * SECOND))
 
-    def _run_concurrently(self, task: FlowTask, step: All) -> None:
-        until = task.until
-        if step.seconds is not None:
-            own = self._scheduler.now + int(step.seconds * SECOND)
-            until = own if until is None else min(own, until)
-        found: list[Any] = [None] * len(step.flows)
-        left = len(step.flows)
-        if not left:
-            self._later(0, self._resume, task, [], None)
+    def concurrently(self, flows: Sequence[Flow[Value]]) -> Flow[list[Value]]:
+        ends = [LaterResult() for _ in flows]
+        for flow, end in zip(flows, ends, strict=True):
+            _Task(self._executor, self, flow, partial(_resolve, end)).resume(None)
+        values = []
+        for end in ends:
+            values.append((yield end).value)
+        return values
 
-        def callback_for(index: int) -> ResultCallback:
-            def resolve(result: Done[Any] | Failed) -> None:
-                nonlocal left
-                found[index] = result
-                left -= 1
-                if not left:
-                    self._later(0, self._resume, task, found, None)
 
-            return resolve
-
-        for index, flow in enumerate(step.flows):
-            self._resume(FlowTask(flow, until, callback_for(index)), None, None)
+def _resolve(later: LaterResult, value: object) -> None:
+    later.resolve(Done(value))

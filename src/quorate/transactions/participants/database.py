@@ -13,7 +13,7 @@ from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import DEFAULT_OPTIONS, ActiveBranch, BranchOptions, Session, StatementResult
 from quorate.transactions.gtid import check_name
 from quorate.transactions.participants.pool import Pool
-from quorate.transactions.protocol.flow import Call, Flow
+from quorate.transactions.protocol.flow import RUNNING, Flow
 from quorate.transactions.protocol.participant import Branch, ReplicatedParticipant
 
 AnyBranch = TypeVar("AnyBranch", bound=ActiveBranch)
@@ -114,7 +114,7 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
     # ---- Sessions
 
     def _execute(self, session: Session, statement: str, what: str) -> Flow[StatementResult]:
-        result: StatementResult = yield Call(
+        result: StatementResult = yield from RUNNING.get().call(
             f"{self.name}: {what}", partial(session.execute, statement), session.blocks, session.disconnect
         )
         return result

@@ -323,7 +323,7 @@ class Kv(Participant):
     def _prepare(self, branch: Branch, state: _BranchState) -> Flow[None]:
         state.prepare_sent = True
         deadline = branch.gtid.deadline
-        left = max(deadline - (yield from now()), STORE_TIMEOUT_MIN / SECOND)
+        left = max(deadline - now(), STORE_TIMEOUT_MIN / SECOND)
         arguments = (self._id(branch), deadline, state.write_set.conditions(), state.write_set.writes())
         try:
             yield from self._call("prepare", self._store.prepare, *arguments, at_once=state.at_once, timeout=left)

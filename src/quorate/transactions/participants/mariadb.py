@@ -135,7 +135,7 @@ class MariaDBParticipant(XaParticipant):
         )
 
     def _end_elsewhere(self, branch: Branch, verb: str) -> Flow[None]:
-        waited = max(0.0, (yield from now()) - self._listed_at) if branch.gtid in self._ownerless else 0.0
+        waited = max(0.0, now() - self._listed_at) if branch.gtid in self._ownerless else 0.0
         if waited < _RELEASE_DELAY / SECOND:
             yield from sleep(_RELEASE_DELAY / SECOND - waited)
         yield from super()._end_elsewhere(branch, verb)
@@ -170,7 +170,7 @@ class MariaDBParticipant(XaParticipant):
                 yield from self._execute_pooled(f"XA COMMIT {xid(branch)}", "complete one phase")
             else:
                 found.append(prepared)
-        self._listed_at = yield from now()
+        self._listed_at = now()
         self._ownerless = frozenset(each.branch.gtid for each in found if each.branch is not None and not each.live)
         return found
 

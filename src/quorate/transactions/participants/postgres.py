@@ -615,7 +615,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
                 # Retry if the branch is busy. A branch is listed a moment before the preparing session has released it.
                 if error.code != _BUSY:
                     raise
-                time = yield from now()
+                time = now()
                 until = until or time + FENCE_TIMEOUT / SECOND
                 if time > until:
                     raise
@@ -644,10 +644,10 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     def fence(self, branch: Branch) -> Flow[None]:
         """Terminate the session that works for the branch, if there is one."""
         holders = f"from pg_locks where pid is not null and {_holds(branch)}"
-        until = (yield from now()) + FENCE_TIMEOUT / SECOND
+        until = now() + FENCE_TIMEOUT / SECOND
         result = yield from self._execute_pooled(f"select pid, pg_terminate_backend(pid) {holders}", "fence")
         while result.rows:
-            if (yield from now()) > until:
+            if now() > until:
                 raise ParticipantError(f"the session {result.rows[0][0]} was terminated, but has not ended")
             yield from sleep(_POLL_INTERVAL / SECOND)
             result = yield from self._execute_pooled(f"select pid {holders}", "fence, again")

@@ -201,7 +201,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         yield from self._setup.check(session, lock_name(branch), self._execute_pooled)
         session.attach()
         wait = max(1, round(seconds))
-        time = round((yield from now()))
+        time = round(now())
         statement = self._script(
             *self._guard,
             self._fail_if(
@@ -437,14 +437,14 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         owner = yield from self._owner(branch)
         if owner is None:
             return
-        until = (yield from now()) + FENCE_TIMEOUT / SECOND
+        until = now() + FENCE_TIMEOUT / SECOND
         try:
             yield from self._execute_pooled(f"KILL {owner}", "kill the owner")
         except SqlError as error:
             if error.code != _NO_SUCH_THREAD:
                 raise
         while (yield from self._owner(branch)) is not None:
-            if (yield from now()) > until:
+            if now() > until:
                 raise ParticipantError(f"the connection {owner} was killed, but the server has not released it")
             yield from sleep(0.01)
 

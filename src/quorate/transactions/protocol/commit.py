@@ -42,7 +42,7 @@ from quorate.transactions.errors import (
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
 from quorate.transactions.protocol.enrollments import EnrollmentLostError, Enrollments
-from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now, sleep, with_timeout
+from quorate.transactions.protocol.flow import Done, Failed, Flow, attempt, gather, invoke, now, sleep, with_timeout
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, ReplicatedParticipant, Vote
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
 from quorate.transactions.protocol.timings import (
@@ -133,7 +133,7 @@ def commit_prepared(
     if not voted_yes and attached_writes is None:
         return None
     last, prepared = _split_last(voted_yes, log)
-    time = yield from now()
+    time = now()
     until = max(gtid.deadline, time) + DECISION_TIMEOUT / SECOND
     if time >= gtid.deadline:
         message = f"the time was up after {time - gtid.began:.3f} s, before it was decided"
@@ -178,7 +178,7 @@ def abort_prepared(
     if not prepared:
         yield from abort_transaction(gtid, last, log, by, reason, last)
         return None
-    stored = yield from _propose_abort(gtid, voted_yes, log, by, reason, (yield from now()) + DECISION_TIMEOUT / SECOND)
+    stored = yield from _propose_abort(gtid, voted_yes, log, by, reason, now() + DECISION_TIMEOUT / SECOND)
     if stored.decision is Decision.COMMIT:
         yield from _check_own_commit(stored, last, attached_writes, log, by)
         return stored
@@ -191,7 +191,7 @@ def _propose_abort(
 ) -> Flow[DecisionRecord]:
     """Write ABORT, and return the decision that has won. Raises InDoubtError."""
     branches = [part.branch for part in _split_last(voted_yes, log)[1]]
-    record = DecisionRecord(gtid, Decision.ABORT, branches, (yield from now()), by, reason, done=not branches)
+    record = DecisionRecord(gtid, Decision.ABORT, branches, now(), by, reason, done=not branches)
     database = log.last_resource
     return (yield from decide(log, record, None if database is None else Branch(gtid, database.name), until))
 
@@ -215,8 +215,8 @@ def _apply_abort(stored: DecisionRecord, voted_yes: Sequence[EnlistedBranch], lo
     """Roll back the branches after ABORT has won. If all have ended, spare recovery its check of the record."""
     ended = yield from abort_transaction(stored.gtid, voted_yes, log, by, stored.reason, _split_last(voted_yes, log)[0])
     if ended and not stored.done and stored.by == by and stored.reason != TOO_LATE:
-        yield from gather(
-            [invoke("log: amend", log, log.amend, [amended(stored, done=True)])], ROLLBACK_TIMEOUT / SECOND
+        yield from attempt(
+            invoke("log: amend", log, log.amend, [amended(stored, done=True)]), ROLLBACK_TIMEOUT / SECOND
         )
 
 
@@ -235,14 +235,14 @@ def _can_decide(gtid: Gtid, part: EnlistedBranch) -> Flow[bool]:
     """Return True if the only branch can commit in one phase."""
     request = invoke(f"{part.name}: can decide", part.participant, part.participant.can_decide, part.branch)
     try:
-        return bool((yield from with_timeout(gtid.deadline - (yield from now()), request)))
+        return bool((yield from with_timeout(gtid.deadline - now(), request)))
     except StepTimeoutError:
         return False
 
 
 def _one_phase(gtid: Gtid, part: EnlistedBranch, log: DecisionLog, by: str) -> Flow[None]:
     """Commit the only branch in one phase. Raises HeuristicOutcomeError if it was ended outside the coordinator."""
-    left = gtid.deadline - (yield from now())
+    left = gtid.deadline - now()
     if left <= 0:
         message = "the time was up before it was committed"
         yield from abort_transaction(gtid, [part], log, by, message, [part])
@@ -255,15 +255,15 @@ def _one_phase(gtid: Gtid, part: EnlistedBranch, log: DecisionLog, by: str) -> F
         # The error may have come after the commit. If a rollback succeeds, the branch was not committed.
         message = f"{part.name}: {describe(error)}"
         outcome = Outcome.UNKNOWN
-        until = max(gtid.deadline, (yield from now())) + DECISION_TIMEOUT / SECOND
+        until = max(gtid.deadline, now()) + DECISION_TIMEOUT / SECOND
         if not isinstance(error, ConnectionBrokenError):
-            (rolled_back,) = yield from gather([finish_once(Decision.ABORT, part)], ROLLBACK_TIMEOUT / SECOND)
+            rolled_back = yield from attempt(finish_once(Decision.ABORT, part), ROLLBACK_TIMEOUT / SECOND)
             if isinstance(rolled_back, Failed) and isinstance(rolled_back.error, BranchEndedError):
                 yield from _record_rollbacks(gtid, [part], [rolled_back], log, by, message, [part])
             outcome = rolled_back.value if isinstance(rolled_back, Done) else Outcome.UNKNOWN
         if outcome is Outcome.UNKNOWN:
             outcome = yield from _outcome_of(part, until)
-        if outcome is Outcome.ABORTED and (yield from now()) > gtid.deadline + OUTCOME_RETENTION / SECOND:
+        if outcome is Outcome.ABORTED and now() > gtid.deadline + OUTCOME_RETENTION / SECOND:
             # After such a long pause, the participant may report an abort only because it has deleted the outcome.
             outcome = Outcome.UNKNOWN
         if outcome is Outcome.COMMITTED:
@@ -278,12 +278,12 @@ def _outcome_of(part: EnlistedBranch, until: float) -> Flow[Outcome]:
     pause = RETRY_BACKOFF / SECOND
     while True:
         try:
-            found = yield from with_timeout(until - (yield from now()), confirmed_outcome(part))
+            found = yield from with_timeout(until - now(), confirmed_outcome(part))
             if found in (Outcome.COMMITTED, Outcome.ABORTED):
                 return found
         except Exception:
             found = Outcome.UNKNOWN
-        if (yield from now()) + pause > until:
+        if now() + pause > until:
             return found
         yield from sleep(pause)
         pause = min(pause * 2, RETRY_BACKOFF_MAX / SECOND)
@@ -323,12 +323,12 @@ def prepare(
     failure = None
     if enrollments is not None and not enrollments.covers(gtid) and not all(part.reads for part in parts):
         failure = yield from _extend_enrollment(gtid, enrollments)
-    if failure is not None or gtid.deadline <= (yield from now()):
+    if failure is not None or gtid.deadline <= now():
         message = failure or "the time was up before it was prepared"
         yield from abort_transaction(gtid, parts, log, by, message, parts)
         raise AbortedError(gtid.text, message)
     yield from _reserve(gtid, parts, log, by)
-    left = gtid.deadline - (yield from now())
+    left = gtid.deadline - now()
     votes = yield from gather(
         [invoke(f"{part.name}: prepare", part.participant, part.participant.prepare, part.branch) for part in voting],
         left,
@@ -366,7 +366,7 @@ def _extend_enrollment(gtid: Gtid, enrollments: Enrollments) -> Flow[str | None]
         except EnrollmentLostError as error:
             return str(error)
         except Exception as error:
-            if (yield from now()) + pause > gtid.deadline:
+            if now() + pause > gtid.deadline:
                 return f"the decision log does not respond ({describe(error)})"
         else:
             return None
@@ -390,7 +390,7 @@ def _reserve(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: 
             name = on_server[0].name
             try:
                 waiting = slots.acquire(f"{name}: wait for a slot", len(on_server))
-                yield from with_timeout(gtid.deadline - (yield from now()), waiting)
+                yield from with_timeout(gtid.deadline - now(), waiting)
             except StepTimeoutError as error:
                 message = (
                     f"{name}: the server's slots for prepared transactions ({slots.capacity}) are in use, and none "
@@ -418,7 +418,7 @@ def decide(log: DecisionLog, record: DecisionRecord, attached_writes: Any, until
             if isinstance(error, VotedNoError) and record.decision is Decision.COMMIT:
                 raise
             maybe_sent = True
-            if (yield from now()) + pause > until:
+            if now() + pause > until:
                 raise InDoubtError(
                     record.gtid.text, f"the decision log does not respond ({describe(error)})"
                 ) from error
@@ -478,8 +478,8 @@ def _record_rollbacks(
             left.append(part.branch)
     if not left:
         return True
-    record = DecisionRecord(gtid, Decision.ABORT, left, (yield from now()), by, reason, heuristic=others)
-    (written,) = yield from gather([_record_abort(record, log)], ROLLBACK_TIMEOUT / SECOND)
+    record = DecisionRecord(gtid, Decision.ABORT, left, now(), by, reason, heuristic=others)
+    written = yield from attempt(_record_abort(record, log), ROLLBACK_TIMEOUT / SECOND)
     if others:
         raise HeuristicOutcomeError(gtid.text, Decision.ABORT.value, others, isinstance(written, Done))
     return False
@@ -500,7 +500,7 @@ def apply(record: DecisionRecord, parts: Sequence[EnlistedBranch], log: Decision
     Raises NotYetAppliedError, or HeuristicOutcomeError, which is also recorded in ``log``.
     """
     gtid = record.gtid
-    until = max(gtid.deadline, (yield from now())) + APPLY_TIMEOUT / SECOND
+    until = max(gtid.deadline, now()) + APPLY_TIMEOUT / SECOND
     # Branches that only guard the others' work commit last, once that work is visible.
     parts = sorted(parts, key=lambda part: part.guards)
     writers = [part for part in parts if not part.guards]
@@ -532,7 +532,7 @@ def apply(record: DecisionRecord, parts: Sequence[EnlistedBranch], log: Decision
 def _raise_heuristic(record: DecisionRecord, others: dict[str, str], log: DecisionLog) -> Flow[None]:
     """Record the outcomes that contradict a stored decision, and raise HeuristicOutcomeError."""
     change = amended(record, heuristic=others)
-    (noted,) = yield from gather([invoke("log: amend", log, log.amend, [change])], ROLLBACK_TIMEOUT / SECOND)
+    noted = yield from attempt(invoke("log: amend", log, log.amend, [change]), ROLLBACK_TIMEOUT / SECOND)
     raise HeuristicOutcomeError(record.gtid.text, record.decision.value, others, isinstance(noted, Done))
 
 
@@ -557,11 +557,11 @@ def finish(decision: Decision, part: EnlistedBranch, until: float) -> Flow[Outco
     pause = RETRY_BACKOFF / SECOND
     while True:
         # Use half the time, so that an unresponsive connection leaves time to try another.
-        left = (until - (yield from now())) / 2
+        left = (until - now()) / 2
         try:
             return (yield from with_timeout(left, finish_once(decision, part)))
         except Exception:
-            if (yield from now()) + pause > until:
+            if now() + pause > until:
                 raise
         yield from sleep(pause)
         pause = min(pause * 2, RETRY_BACKOFF_MAX / SECOND)

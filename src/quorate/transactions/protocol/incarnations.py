@@ -20,7 +20,7 @@ from quorate.errors import RemoteProtocolError
 from quorate.transactions.errors import describe
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.decision_log import PAGE, DecisionLog, Register
-from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now, with_timeout
+from quorate.transactions.protocol.flow import Failed, Flow, attempt, gather, invoke, now, with_timeout
 from quorate.transactions.protocol.participant import Listed, Outcome, Participant, ReplicatedParticipant
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
 from quorate.transactions.protocol.timings import CHECK_TIMEOUT, SWEEP_TIMEOUT
@@ -110,7 +110,7 @@ def recheck(participants: Iterable[Participant], log: DecisionLog, unreachable: 
             server.incarnation, server.cursor, server.doubtful = result.value, "", server.forgotten
         if server.cursor is not None:
             changed = True
-            (checked,) = yield from gather([_check_pages(participant, server, log, findings)])
+            checked = yield from attempt(_check_pages(participant, server, log, findings))
             if isinstance(checked, Failed):
                 unreachable[participant.name] = describe(checked.error)
     if changed:
@@ -119,7 +119,7 @@ def recheck(participants: Iterable[Participant], log: DecisionLog, unreachable: 
 
 
 def _check_pages(participant: Participant, server: Server, log: DecisionLog, findings: Findings) -> Flow[None]:
-    until = (yield from now()) + CHECK_TIMEOUT / SECOND
+    until = now() + CHECK_TIMEOUT / SECOND
     if not server.cursor:
         # These come first, because they may be settled at any moment, on the word of the previous incarnation.
         yield from _check(participant, (yield from invoke("sweep log: records", log, log.records)), log, findings)
@@ -129,7 +129,7 @@ def _check_pages(participant: Participant, server: Server, log: DecisionLog, fin
         )
         yield from _check(participant, page, log, findings)
         server.cursor = page[-1].gtid.text if len(page) == PAGE else None
-        if (yield from now()) > until:
+        if now() > until:
             return
 
 

@@ -29,7 +29,7 @@ from quorate.transactions.protocol import incarnations
 from quorate.transactions.protocol.commit import EnlistedBranch, against, decide, finish_once
 from quorate.transactions.protocol.decision_log import PAGE, TOO_LATE, DecisionLog
 from quorate.transactions.protocol.enrollments import UNKNOWN_ENROLLMENT, OrphanCheck
-from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now
+from quorate.transactions.protocol.flow import Done, Failed, Flow, attempt, gather, invoke, now
 from quorate.transactions.protocol.participant import (
     Branch,
     IncompleteListError,
@@ -113,12 +113,12 @@ def sweep(
     *,
     keep: float = RETENTION / SECOND,
     released: Container[str] = (),
-    clock: Callable[[], Flow[float]] = now,
+    clock: Callable[[], Flow[float]] | None = None,
 ) -> Flow[SweepReport]:
     """Sweep all participants and all unsettled decisions once. Raises QuorateError if the log is unavailable.
 
     The caller adds to ``released`` the transactions that its process ends during the sweep. They are left alone.
-    A record is deleted only if it is old by ``clock`` too.
+    A record is deleted only if it is old by ``clock`` too, unless that is None.
     """
     report = SweepReport()
     known: dict[Gtid, DecisionRecord] = {
@@ -159,7 +159,7 @@ def _sweep_one(participant: Participant, space: str, context: _Context) -> Flow[
             found: Sequence[Prepared] = yield from invoke(f"sweep {name}: recover", participant, participant.recover)
         except IncompleteListError as error:
             found, incomplete = error.found, error
-        time = yield from now()
+        time = now()
         ended = 0
         left: set[Gtid] = set()
         in_doubt: list[tuple[str, str, float]] = []
@@ -342,7 +342,7 @@ def _verify_decisions(
     report: SweepReport,
 ) -> Flow[None]:
     """Mark the decisions that all branches have applied as done, and detect those that a branch has not."""
-    time = yield from now()
+    time = now()
     closed: list[DecisionRecord] = []
     for record in list(known.values()):
         if record.done or record.reason == TOO_LATE or not _is_late(record.gtid, time):
@@ -370,7 +370,7 @@ def _all_committed(
         participant = participants.get(branch.participant)
         if participant is None:
             # A coordinator that has this participant must check it.
-            yield from _report_unknown(record, branch.participant, Outcome.UNKNOWN, report)
+            _report_unknown(record, branch.participant, Outcome.UNKNOWN, report)
         if participant is None or branch.participant not in listed or record.gtid in listed[branch.participant]:
             followed = False
             continue
@@ -382,7 +382,7 @@ def _all_committed(
             yield from _report_heuristic(record, branch.participant, outcome.value, known, log, report)
         elif outcome is not Outcome.COMMITTED:
             followed = False
-            yield from _report_unknown(record, branch.participant, outcome, report)
+            _report_unknown(record, branch.participant, outcome, report)
     return followed
 
 
@@ -404,7 +404,7 @@ def _none_committed(
     # A coordinator that has these participants must check them.
     absent = [branch.participant for branch in record.branches if branch.participant not in participants]
     for name in absent:
-        yield from _report_unknown(record, name, Outcome.UNKNOWN, report)
+        _report_unknown(record, name, Outcome.UNKNOWN, report)
     followed = not absent
     for name, participant in participants.items():
         if name in record.heuristic:
@@ -416,22 +416,21 @@ def _none_committed(
             yield from _report_heuristic(record, name, outcome.value, known, log, report)
         elif outcome is None or (outcome is not Outcome.ABORTED and kept is not None and kept.token):
             followed = False
-            yield from _report_unknown(record, name, outcome, report)
+            _report_unknown(record, name, outcome, report)
     return followed
 
 
-def _report_unknown(record: DecisionRecord, name: str, outcome: Outcome | None, report: SweepReport) -> Flow[None]:
+def _report_unknown(record: DecisionRecord, name: str, outcome: Outcome | None, report: SweepReport) -> None:
     """Report a branch that has not shown its end. After a failed query, or if it is prepared, a later sweep will do."""
     report.unknown.append((record.gtid.text, name))
-    if outcome is Outcome.UNKNOWN and (yield from now()) > record.gtid.deadline + UNKNOWN_AFTER / SECOND:
+    if outcome is Outcome.UNKNOWN and now() > record.gtid.deadline + UNKNOWN_AFTER / SECOND:
         report.undetermined.append((record.gtid.text, name))
 
 
 def _outcome(participant: Participant, branch: Branch) -> Flow[Outcome | None]:
     """Return the branch's outcome, or None if the query fails."""
-    (result,) = yield from gather(
-        [invoke(f"sweep {participant.name}: outcome", participant, participant.outcome, branch)],
-        SWEEP_TIMEOUT / SECOND,
+    result = yield from attempt(
+        invoke(f"sweep {participant.name}: outcome", participant, participant.outcome, branch), SWEEP_TIMEOUT / SECOND
     )
     found: Outcome | None = result.value if isinstance(result, Done) else None
     return found
@@ -443,13 +442,13 @@ def _forget(
     space: str,
     report: SweepReport,
     keep: float,
-    clock: Callable[[], Flow[float]],
+    clock: Callable[[], Flow[float]] | None,
 ) -> Flow[None]:
     """Delete old finished records, and tidy the participants. A heuristic outcome stays until it is acknowledged."""
-    time = yield from now()
+    time = now()
     orphans = yield from incarnations.share_orphans(log, _oldest_orphans(participants, report))
     expired = yield from _expired(log, time - keep)
-    if expired:
+    if expired and clock is not None:
         # A horizon in the future would abort every transaction until then.
         time = min(time, (yield from clock()))
     # The horizon stays below a transaction that is partly committed, so that it does not pass for a finished one.
@@ -483,8 +482,8 @@ def _forget(
     # An orphan's own log, or an operator, still needs the outcomes of its other branches.
     horizon = min([horizon, *[gtid.deadline for gtid in report.orphaned], *[at for at in orphans if at >= retired]])
     for participant in tidying:
-        (tidied,) = yield from gather(
-            [invoke(f"sweep {participant.name}: tidy", participant, participant.tidy, horizon, space)],
+        tidied = yield from attempt(
+            invoke(f"sweep {participant.name}: tidy", participant, participant.tidy, horizon, space),
             SWEEP_TIMEOUT / SECOND,
         )
         if isinstance(tidied, Failed):

@@ -11,7 +11,7 @@ from typing import Any
 from quorate.transactions.errors import ParticipantError, StepTimeoutError, UnknownBranchError, VotedNoError
 from quorate.transactions.gtid import Gtid, new
 from quorate.transactions.protocol.decision_log import Register, check_register, presumed_abort
-from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep
+from quorate.transactions.protocol.flow import RUNNING, Flow, Task, Value
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
 from quorate.transactions.protocol.records import DecisionRecord, amended, merged
 
@@ -233,36 +233,44 @@ class World:
         return new(space, self.time, timeout, random)
 
     def run(self, flow: Flow[Any]) -> Any:
-        value: Any = None
-        error: Exception | None = None
-        while True:
-            try:
-                step = flow.send(value) if error is None else flow.throw(error)
-            except StopIteration as end:
-                return end.value
-            value, error = None, None
-            try:
-                value = self._do(step)
-            except Exception as raised:
-                error = raised
+        token = RUNNING.set(_Task(self))
+        try:
+            next(flow)
+        except StopIteration as end:
+            return end.value
+        finally:
+            RUNNING.reset(token)
+        raise AssertionError("the flow was suspended")
 
-    def _do(self, step: Any) -> Any:
-        if isinstance(step, Call):
-            self.points.append(step.point)
-            found = step.function()
-            return self.run(found) if hasattr(found, "send") else found
-        if isinstance(step, All):
-            started = self.time
-            results: list[Done[Any] | Failed] = []
-            for flow in step.flows:
-                try:
-                    results.append(Done(self.run(flow)))
-                except Exception as raised:
-                    results.append(Failed(raised))
-                if step.seconds is not None and self.time - started > step.seconds:
-                    results[-1] = Failed(StepTimeoutError("no response in time"))
-            return results
-        if isinstance(step, Sleep):
-            self.time += step.seconds
-            return None
-        return self.time
+
+class _Task(Task):
+    def __init__(self, world: World) -> None:
+        super().__init__(None)
+        self._world = world
+
+    def now(self) -> float:
+        return self._world.time
+
+    monotonic = now
+
+    def call(
+        self, point: str, function: Callable[[], Any], blocks: bool, interrupt: Callable[[], None] | None = None
+    ) -> Flow[Any]:
+        self._world.points.append(point)
+        started = self.now()
+        found = function()
+        if hasattr(found, "send"):
+            found = yield from found
+        if self.now() > max(started, self.until):
+            raise StepTimeoutError("no response in time")
+        return found
+
+    def sleep(self, seconds: float) -> Flow[None]:
+        self._world.time += seconds
+        yield from ()
+
+    def concurrently(self, flows: Sequence[Flow[Value]]) -> Flow[list[Value]]:
+        values = []
+        for flow in flows:
+            values.append((yield from flow))
+        return values

@@ -628,7 +628,8 @@ def test_record_is_not_deleted_if_the_other_clock_says_that_it_is_new(scene: Sce
     scene.world.time += 2 * RETENTION / SECOND
 
     def clock() -> Flow[float]:
-        return (yield from now()) - 2 * RETENTION / SECOND
+        yield from ()
+        return now() - 2 * RETENTION / SECOND
 
     assert scene.world.run(sweep(scene.views(), scene.log, "unit", "sweeper", clock=clock)).forgotten == 0
 

@@ -58,14 +58,15 @@ def _decide_and_doubt_means_no(
 def _abort_without_the_log(
     gtid: Gtid, voted_yes: Sequence[EnlistedBranch], log: DecisionLog, by: str, reason: str, until: float
 ) -> Flow[DecisionRecord]:
-    return DecisionRecord(gtid, Decision.ABORT, [], (yield from now()), by, reason, done=True)
+    yield from ()
+    return DecisionRecord(gtid, Decision.ABORT, [], now(), by, reason, done=True)
 
 
 def _check_deadline_after_decision(
     log: DecisionLog, record: DecisionRecord, attached_writes: Any, until: float
 ) -> Flow[DecisionRecord]:
     stands = yield from _decide(log, record, attached_writes, until)
-    if (yield from now()) > record.gtid.deadline:
+    if now() > record.gtid.deadline:
         return DecisionRecord(record.gtid, Decision.ABORT, [], record.at, record.by, "too late")
     return stands
 
@@ -246,7 +247,7 @@ def _tidy_by_the_clock(
     clock: Any,
 ) -> Flow[None]:
     yield from _forget(participants, log, space, report, keep, clock)
-    before = (yield from now()) - keep
+    before = now() - keep
     for participant in participants.values():
         if hasattr(participant, "tidy"):
             yield from invoke("tidy", participant, participant.tidy, before, space)

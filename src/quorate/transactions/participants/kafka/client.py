@@ -142,7 +142,7 @@ class Client:
 
         Raises VotedNoError if the topic does not exist or may not be used.
         """
-        time = yield from now()
+        time = now()
         cached = self._topics.get(topic)
         if cached is not None and 0 <= time - cached[0] < METADATA_AGE_MAX / SECOND:
             return cached[1]
@@ -156,7 +156,7 @@ class Client:
                 raise RetriableError(f"topic {topic}: the broker has no metadata")
             found = response["topics"][0]
             code = found["error_code"]
-            if code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION and (yield from now()) > time + _NEW_TOPIC_TIMEOUT / SECOND:
+            if code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION and now() > time + _NEW_TOPIC_TIMEOUT / SECOND:
                 raise VotedNoError(f"topic {topic} does not exist", ErrorCode(code).name)
             _check(code or (0 if found["partitions"] else ErrorCode.LEADER_NOT_AVAILABLE), f"topic {topic}")
             leaders = {row["partition_index"]: brokers.get(row["leader_id"]) for row in found["partitions"]}
@@ -216,7 +216,7 @@ class Client:
             except VotedNoError as error:
                 if error.code != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION.name:
                     raise
-                if (yield from now()) > until:
+                if now() > until:
                     raise RetriableError(f"topic {topic} was created, but is not available yet") from error
             yield from _retrying(create, until)
 
@@ -412,7 +412,7 @@ class Client:
                 if backlog.batches and size < REQUEST_BYTES:
                     size += sum(event.size + _RECORD_OVERHEAD for event in backlog.batches[0])
                     by_leader.setdefault((yield from self._leader(partition, until)), {})[partition] = backlog
-            seconds = min(until - (yield from now()), _PRODUCE_TIMEOUT / SECOND)
+            seconds = min(until - now(), _PRODUCE_TIMEOUT / SECOND)
             yield from gather_values(
                 [self._send_batches(producer, at, led, seconds, positions) for at, led in by_leader.items()]
             )
@@ -508,7 +508,7 @@ def _retrying(attempt: Callable[[], Flow[Value]], until: float) -> Flow[Value]:
             return (yield from attempt())
         except (RetriableError, ConnectionBrokenError):
             pause = next_backoff(pause)
-            if (yield from now()) + pause > until:
+            if now() + pause > until:
                 raise
         yield from sleep(pause)
 

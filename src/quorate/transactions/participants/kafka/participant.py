@@ -179,14 +179,14 @@ class KafkaParticipant(LogBackedParticipant):
 
     def check_server(self) -> Flow[None]:
         try:
-            yield from self._client.check(self._transactional_id("check"), (yield from _soon()))
+            yield from self._client.check(self._transactional_id("check"), _soon())
         except VotedNoError as error:
             raise ConfigurationError(
                 f"{self.name}: {error}; the user needs Write on the transactional ids with the prefix "
                 f"{self._transactional_id('')}"
             ) from error
         if self._witnesses is not None:
-            yield from self._witnesses.check((yield from _soon()))
+            yield from self._witnesses.check(_soon())
 
     def keep_witnesses(self) -> None:
         self._witnesses = KafkaWitnesses(self.name, self._client, f"quorate.{self._space}.{self.name}.witnesses")
@@ -194,7 +194,7 @@ class KafkaParticipant(LogBackedParticipant):
     def witnesses(self, space: str, since: float) -> Flow[dict[Gtid, Outcome]]:
         if self._witnesses is None:
             return {}
-        return (yield from self._witnesses.outcomes(since, (yield from _soon())))
+        return (yield from self._witnesses.outcomes(since, _soon()))
 
     def release(self) -> Flow[None]:
         while self._idle:
@@ -283,7 +283,7 @@ class KafkaParticipant(LogBackedParticipant):
 
     def _address(self, events: Sequence[Event], gtid: Gtid) -> Flow[list[Event]]:
         """Return the events with their partitions and timestamps."""
-        timestamp_ms = int((yield from now()) * 1000)
+        timestamp_ms = int(now() * 1000)
         topics: dict[str, tuple[int, int]] = {}
         addressed = []
         for event in events:
@@ -304,7 +304,7 @@ class KafkaParticipant(LogBackedParticipant):
         """Write the branch to an entry. Prefer one that this process has used, then a free one, then a new one."""
         free: list[IdEntry] | None = None
         while True:
-            time = yield from now()
+            time = now()
             previous = self._take_idle(time)
             if previous is None and free is None:
                 free = [entry for entry in (yield from self._entries()) if self._can_take(entry, time)]
@@ -389,7 +389,7 @@ class KafkaParticipant(LogBackedParticipant):
         keys = frozenset(offset.key for offset in offsets)
         pause = _POLL_INTERVAL / SECOND
         while keys and any(keys & other.partitions for other in list(self._branches.values())):
-            if (yield from now()) > until:
+            if now() > until:
                 raise VotedNoError("an earlier transaction with offsets of the same partitions has not ended in time")
             yield from sleep(pause)
             pause = min(pause * 2, _MARKER_DELAY / SECOND)
@@ -406,7 +406,7 @@ class KafkaParticipant(LogBackedParticipant):
         if not keys:
             return []
         republished = []
-        time = yield from now()
+        time = now()
         for entry in (yield from self._entries()):
             shared = [offset for offset in entry.offsets if offset.key in keys]
             if shared and entry.status is Status.COMMITTED and not entry.is_free(time):
@@ -481,7 +481,7 @@ class KafkaParticipant(LogBackedParticipant):
         return entry
 
     def _commit(self, branch: Branch, entry: IdEntry) -> Flow[IdEntry]:
-        until = yield from _soon()
+        until = _soon()
         if entry.status is Status.REPUBLISHING:
             return (yield from self._republish(entry, until))
         following = yield from self._client.end(_producer(entry), True, until)
@@ -509,7 +509,7 @@ class KafkaParticipant(LogBackedParticipant):
             seen = State.SUPERSEDED
             if position is not None:
                 seen = yield from self._client.read_outcome(producer, position, until)
-            timed_out = (yield from now()) > entry.at + producer.timeout_ms / 1000
+            timed_out = now() > entry.at + producer.timeout_ms / 1000
             state = State.OPEN if seen is State.SUPERSEDED and state is State.MISSING and not timed_out else seen
         if state is State.OPEN:
             raise ParticipantError(f"Kafka refuses to commit {producer.transactional_id}, and shows no outcome yet")
@@ -557,14 +557,14 @@ class KafkaParticipant(LogBackedParticipant):
         return (yield from self._write(entry._replace(status=Status.OPEN, position=position)))
 
     def _roll_back(self, branch: Branch, entry: IdEntry) -> Flow[IdEntry]:
-        state, following = yield from self._abort(_producer(entry), (yield from _soon()))
+        state, following = yield from self._abort(_producer(entry), _soon())
         status = Status.COMMITTED if state is State.COMMITTED else Status.ABORTED
         return (yield from self._finish(branch, entry, status, following))
 
     def _finish(self, branch: Branch, entry: IdEntry, status: Status, following: Producer | None) -> Flow[IdEntry]:
         """Record that the branch has ended. If it is this process's own, keep its entry for the next branch."""
         active = self._branches.get(branch.gtid.text)
-        finished = entry.finished(status, following)._replace(at=(yield from now()))
+        finished = entry.finished(status, following)._replace(at=now())
         if active is not None and status is Status.COMMITTED and entry.attempt == 1 and following is not None:
             active.in_order = True
             self._in_order |= {offset.key: offset.group for offset in entry.offsets if offset.group.member_id}
@@ -606,7 +606,7 @@ class KafkaParticipant(LogBackedParticipant):
         """Return True if an unfinished entry's branch has committed at the first attempt."""
         if entry.attempt > 1:
             return False
-        return (yield from self._client.describe(_producer(entry), (yield from _soon()))) is State.COMMITTED
+        return (yield from self._client.describe(_producer(entry), _soon())) is State.COMMITTED
 
     def _have_committed(self, unfinished: Sequence[IdEntry]) -> Flow[list[Done[bool] | Failed]]:
         results: list[Done[bool] | Failed] = []
@@ -654,7 +654,7 @@ class KafkaParticipant(LogBackedParticipant):
 
     def tidy(self, before: float, space: str) -> Flow[None]:
         """Free each entry that has not changed lately, if its branch committed or its heuristic outcome is settled."""
-        time = yield from now()
+        time = now()
         old = [entry for entry in (yield from self._entries()) if not 0 <= time - entry.at < IDLE_TIMEOUT / SECOND]
         unfinished = [entry for entry in old if entry.is_unfinished]
         freed = [
@@ -720,15 +720,15 @@ class KafkaParticipant(LogBackedParticipant):
 
     def _write(self, entry: IdEntry) -> Flow[IdEntry]:
         """Replace the version that ``entry`` was derived from, and return the new one. Raises _ChangedError."""
-        entry = entry._replace(at=(yield from now()))
+        entry = entry._replace(at=now())
         arguments = (self.name, entry.name, entry.version, entry.pack())
         if not (yield from self._call_log("write the entry", self._decisions.write_register, *arguments)):
             raise _ChangedError(entry)
         return entry._replace(version=entry.version + 1)
 
 
-def _soon() -> Flow[float]:
-    return (yield from now()) + RETRY_TIMEOUT / SECOND
+def _soon() -> float:
+    return now() + RETRY_TIMEOUT / SECOND
 
 
 def _producer(entry: IdEntry) -> Producer:

@@ -42,7 +42,7 @@ class KafkaWitnesses:
     def record(self, gtid: Gtid, until: float) -> Flow[Event]:
         """Return a branch's record. Its timestamp is the branch's deadline, because ``outcomes`` searches by time."""
         yield from self.check(until)
-        stamp = min(gtid.deadline, (yield from now()) + _AHEAD_MAX / SECOND)
+        stamp = min(gtid.deadline, now() + _AHEAD_MAX / SECOND)
         return Event(self.topic, 0, round(stamp * 1000), None, gtid.text.encode(), ())
 
     def outcomes(self, since: float, until: float) -> Flow[dict[Gtid, Outcome]]:

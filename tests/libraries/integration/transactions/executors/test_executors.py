@@ -175,9 +175,9 @@ def test_hook_exception_is_raised_by_call(run: Run, at: str, kind: str) -> None:
 
 def test_now_and_sleep(run: Run) -> None:
     def flow() -> Flow[tuple[float, float]]:
-        before = yield from now()
+        before = now()
         yield from sleep(0.05)
-        return before, (yield from now())
+        return before, now()
 
     before, after = run(flow())
     assert abs(before - time.time()) < 30
