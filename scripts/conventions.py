@@ -262,7 +262,7 @@ def is_core(path: Path) -> bool:
         return False
     package, *rest = path.relative_to(PACKAGE).parts
     if package == "transactions":
-        return rest[0] not in ("drivers", "executors") and path.name not in TRANSACTION_FRONT_ENDS
+        return rest[0] not in ("connections", "executors") and path.name not in TRANSACTION_FRONT_ENDS
     return CORE.fullmatch(component(path)) is not None
 
 

@@ -7,8 +7,8 @@ import re
 from collections.abc import Callable
 from typing import Any, Final
 
+from quorate.sql.session import SqlError, StatementResult
 from quorate.transactions.database_log.sql import DECISIONS, FUNCTION, HORIZON, REGISTERS, Dialect
-from quorate.transactions.drivers.session import SqlError, StatementResult
 from quorate.transactions.protocol.records import DecisionRecord, unpack
 
 _LITERAL: Final = re.compile(r"E'((?:[^']|'')*)'|X'([0-9a-f]*)'|decode\('([0-9a-f]*)', 'hex'\)")

@@ -10,7 +10,7 @@ from lab.simulation.transactions.servers import (
     SimSession,
     xid_name,
 )
-from quorate.transactions.drivers.session import SqlError, StatementResult
+from quorate.sql.session import SqlError, StatementResult
 from quorate.transactions.participants.mysql import RECOVER
 
 _CHECK = re.compile(r"^DO UUID_TO_BIN\(IF\((CONCAT\(@@read_only\)|@quorate_wait).*?; ")

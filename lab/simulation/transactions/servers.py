@@ -17,8 +17,8 @@ from lab.simulation.engine.scheduler import RandomStream, Scheduler
 from lab.simulation.transactions.executor import PendingResult
 from lab.simulation.transactions.log_tables import LogTables, is_for_log
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.session import SqlError, StatementResult
+from quorate.sql import session as sessions
+from quorate.sql.session import SqlError, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.gtid import parse
 from quorate.transactions.participants.postgres_history import STATE
@@ -290,7 +290,6 @@ class SimSession:
     blocks = False
     is_own = False
     returns_all_rows = True
-    begin_options = ""
     backend = 0
 
     def __init__(self, server: SimDatabase, id_: int) -> None:
@@ -317,6 +316,9 @@ class SimSession:
         if self.broken or self.in_flight:
             return sessions.BROKEN
         return sessions.OPEN if self.attached and isinstance(self.server, SimMariaDB) else self.status
+
+    def begin_options(self) -> str:
+        return ""
 
     def reported(self, setting: str) -> str:
         """Report only the value at the login, and no changes."""

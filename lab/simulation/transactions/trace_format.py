@@ -6,7 +6,7 @@ from typing import Any, Final
 from lab.simulation.kafka.trace_format import api_name
 from quorate.servers.kafka.protocol import Api
 from quorate.servers.kv.protocol.commands import PUT
-from quorate.transactions.drivers.session import SqlError, StatementResult
+from quorate.sql.session import SqlError, StatementResult
 from quorate.transactions.protocol.flow import Done, Failed
 from quorate.transactions.protocol.records import unpack
 

@@ -10,6 +10,8 @@ BadVersion.
 
 from collections.abc import Iterator
 
+from quorate.sql.session import ParticipantError
+
 SQLSTATES = frozenset(("40001", "40P01"))
 """PostgreSQL's serialization failure and deadlock. psycopg 3 and asyncpg use ``sqlstate``, psycopg2 ``pgcode``."""
 MYSQL_CODES = frozenset((1213, 1020))
@@ -23,8 +25,6 @@ _CODED_MODULES = ("pymysql", "MySQLdb", "mariadb", "mysql", "aiomysql", "asyncmy
 _CONFLICT_CLASS_NAMES = frozenset(
     (("sqlalchemy", "StaleDataError"), ("kazoo", "BadVersionError"), ("concurrency", "RecordModifiedError"))
 )
-_PARTICIPANT = ("quorate.transactions.errors", "ParticipantError")
-"""The error of a transaction's participant. Its ``code`` is the database's error code, for any database."""
 _MAYBE_COMMITTED = frozenset(
     ("quorate", name) for name in ("InDoubtError", "HeuristicOutcomeError", "OutcomeUnknownError")
 )
@@ -77,10 +77,9 @@ def _is_direct_conflict(error: BaseException, codes: frozenset[int]) -> bool:
     if _is_one_of(error, _WATCH_ERRORS):
         # The same class reports a lost connection, after which EXEC may have run. Only the message differs.
         return error.args == ("Watched variable changed.",)
-    if any((base.__module__, base.__name__) == _PARTICIPANT for base in type(error).__mro__):
+    if isinstance(error, ParticipantError):
         # A database's error that made a distributed transaction abort.
-        said = getattr(error, "code", "")
-        return said in SQLSTATES or said in {str(code) for code in codes}
+        return error.code in SQLSTATES or error.code in {str(code) for code in codes}
     return sqlstate(error) in SQLSTATES or _mysql_code(error) in codes
 
 

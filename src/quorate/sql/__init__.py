@@ -1,12 +1,15 @@
-"""Runs SQL on the application's own connection, for the outbox and for optimistic locking.
+"""Runs SQL on the application's own connection, for the outbox, optimistic locking and two-phase commit.
 
-An adapter uses only the public API of its driver, and never alters the connection. The driver is recognized by the
-names of the connection's classes, so only a driver that the application already uses is imported.
+Each driver has one module, which never alters the connection. It uses only the driver's public API, with the exceptions
+that docs/internals/dependencies.md lists. The driver is recognized by the names of the connection's classes, so only a
+driver that the application already uses is imported.
 
 ``adapter``
-    The interface, and what all drivers have in common.
+    The interface for statements inside the driver's transactions, and what all drivers have in common.
+``session``
+    The interface through which two-phase commit controls a transaction. ``mysql`` implements it for four drivers.
 ``drivers``
-    Finds the adapter for a connection. To support another driver, write its module and list it there.
+    Finds the adapter or the session for a connection. To support another driver, write its module and list it there.
 ``current``
     The record of the open transactions, and of what has been committed.
 

@@ -1,9 +1,10 @@
-"""The adapter for aiomysql."""
+"""The adapter and the session for aiomysql."""
 
 from typing import Any
 
 import aiomysql  # type: ignore[import-untyped]
 
+from quorate.sql.mysql import AsyncMySqlSession
 from quorate.sql.pymysql import PyMySql
 
 
@@ -12,3 +13,12 @@ class Aiomysql(PyMySql):
 
     def _cursor(self) -> Any:
         return self.connection.cursor(aiomysql.Cursor)
+
+
+class AiomysqlSession(AsyncMySqlSession):
+    """The session of a connection."""
+
+    _cursor_class = aiomysql.Cursor
+
+    def _is_open(self) -> bool:
+        return not self.connection.closed

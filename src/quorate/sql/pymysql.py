@@ -1,4 +1,4 @@
-"""The adapter for PyMySQL."""
+"""The adapter and the session for PyMySQL."""
 
 from typing import Any
 
@@ -7,6 +7,7 @@ from pymysql.cursors import Cursor
 
 from quorate.runtime.coroutines import resolved
 from quorate.sql.adapter import CursorAdapter
+from quorate.sql.mysql import BlockingMySqlSession
 
 
 class PyMySql(CursorAdapter):
@@ -25,3 +26,17 @@ class PyMySql(CursorAdapter):
 
     def _cursor(self) -> Any:
         return self.connection.cursor(Cursor)
+
+
+class PyMySqlSession(BlockingMySqlSession):
+    """The session of a connection."""
+
+    _cursor_class = Cursor
+
+    def _is_open(self) -> bool:
+        return bool(self.connection.open)
+
+    def fileno(self) -> int:
+        # PyMySQL has no public way to interrupt a statement from another thread. ``close`` would wait for the response.
+        sock = self.connection._sock
+        return -1 if sock is None else int(sock.fileno())

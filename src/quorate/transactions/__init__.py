@@ -6,7 +6,7 @@ participant's part of a global transaction.
 ``Coordinator``, ``Transaction``
     The API for asyncio. ``sync`` has the same classes for blocking code.
 ``databases``
-    PostgreSQL, MariaDB and MySQL. ``participants`` has their protocols, and ``drivers`` adapts their connections.
+    PostgreSQL, MariaDB and MySQL. ``participants`` has their protocols, and ``connections`` connects to them.
 ``database_log``
     The decision log inside one of those databases.
 ``kafka``

@@ -31,12 +31,12 @@ from quorate.transactions.admin.doctor import diagnose
 from quorate.transactions.admin.doctor.report import Diagnosis
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.coordinator import BATCH_DELAY, BaseCoordinator, BaseTransaction
-from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
-from quorate.transactions.drivers.session import BranchOptions
 from quorate.transactions.engine import OPEN
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.executors.aio import AsyncExecutor, discard_result
+from quorate.transactions.framework_api import DJANGO, SQLALCHEMY, framework_of
 from quorate.transactions.gtid import Gtid
+from quorate.transactions.participants.database import BranchOptions
 from quorate.transactions.participants.kv import AsyncKv
 from quorate.transactions.protocol.records import DecisionRecord, amended
 from quorate.transactions.protocol.recovery import SweepReport

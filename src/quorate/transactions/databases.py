@@ -14,9 +14,9 @@ from quorate.common.extras import importing
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.runtime.process import fork
-from quorate.transactions.drivers.session import Session
-from quorate.transactions.drivers.urls import libpq_conninfo, mysql_parameters
-from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
+from quorate.sql.session import Session
+from quorate.transactions.connections.urls import libpq_conninfo, mysql_parameters
+from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.participants.mariadb import MariaDBParticipant
 from quorate.transactions.participants.mysql import MySQLParticipant
 from quorate.transactions.participants.pool import Pool
@@ -85,7 +85,7 @@ class Postgres(PostgresParticipant):
         with importing("postgres", f"the participant {name!r}"):
             import psycopg
 
-        from quorate.transactions.drivers.psycopg import connect, settings_of, to_writable
+        from quorate.transactions.connections.postgres import connect, settings_of, to_writable
 
         try:
             self.conninfo = to_writable(libpq_conninfo(name, conninfo))
@@ -117,7 +117,7 @@ class Postgres(PostgresParticipant):
 
     def connect(self) -> Session:
         """Open a session for a blocking transaction. Raises ConnectionBrokenError."""
-        from quorate.transactions.drivers.psycopg import connect
+        from quorate.transactions.connections.postgres import connect
 
         return connect(self.conninfo, CONNECT_TIMEOUT / SECOND, **self._options)
 
@@ -127,15 +127,9 @@ class Postgres(PostgresParticipant):
         Raises:
             ConnectionBrokenError: The connection could not be opened.
         """
-        import psycopg
+        from quorate.transactions.connections.postgres import aconnect
 
-        from quorate.transactions.drivers.psycopg import own_session
-
-        chosen: dict[str, Any] = {"connect_timeout": round(CONNECT_TIMEOUT / SECOND), **self._options}
-        try:
-            return own_session(await psycopg.AsyncConnection.connect(self.conninfo, autocommit=True, **chosen))
-        except psycopg.Error as error:
-            raise ConnectionBrokenError(f"{self.name}: {' '.join(str(error).split())}") from error
+        return await aconnect(self.conninfo, CONNECT_TIMEOUT / SECOND, **self._options)
 
 
 class XaDatabase(XaParticipant):
@@ -170,7 +164,7 @@ class XaDatabase(XaParticipant):
         with importing("mysql", f"the participant {name!r}"):
             from pymysql.constants import CLIENT
 
-            from quorate.transactions.drivers.pymysql import connect
+            from quorate.transactions.connections.mysql import connect
 
         self.max_open = _at_least_one(name, max_open)
         if url:
@@ -194,7 +188,7 @@ class XaDatabase(XaParticipant):
         Raises:
             ConnectionBrokenError: The connection could not be opened.
         """
-        from quorate.transactions.drivers.pymysql import connect
+        from quorate.transactions.connections.mysql import connect
 
         return connect(self.parameters, CONNECT_TIMEOUT / SECOND)
 
@@ -205,7 +199,7 @@ class XaDatabase(XaParticipant):
             ConnectionBrokenError: The connection could not be opened.
         """
         with importing("mysql", f"the participant {self.name!r}"):
-            from quorate.transactions.drivers.aiomysql import connect
+            from quorate.transactions.connections.aiomysql import connect
 
             return await connect(self.parameters, CONNECT_TIMEOUT / SECOND)
 

@@ -21,12 +21,13 @@ from typing import Any
 
 from quorate.common.extras import importing
 from quorate.errors import UsageError
+from quorate.sql import session as sessions
+from quorate.sql.session import Session
 from quorate.transactions.databases import Database, MariaDB, MySQL, Postgres
-from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.session import BranchOptions, Session
 from quorate.transactions.engine import database_of
 from quorate.transactions.errors import AbortedError, ConfigurationError, ConnectionBrokenError
 from quorate.transactions.framework_api import TransactionApi
+from quorate.transactions.participants.database import BranchOptions
 from quorate.transactions.protocol.commit import EnlistedBranch
 
 with importing("django", "quorate.transactions.django"):
@@ -74,7 +75,7 @@ def participant(alias: str = "default", name: str = "", kind: str = "mariadb", *
     wrapper = connections[alias]
     parameters = {key: value for key, value in wrapper.get_connection_params().items() if value not in (None, "")}
     if wrapper.vendor == "postgresql":
-        from quorate.transactions.drivers.psycopg import conninfo_of
+        from quorate.transactions.connections.postgres import conninfo_of
 
         return Postgres(name or alias, conninfo_of(parameters), direct=direct)
     if wrapper.vendor == "mysql":

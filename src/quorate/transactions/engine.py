@@ -21,12 +21,12 @@ from typing import Any, cast
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.sql import current
+from quorate.sql.drivers import is_async, session_for
+from quorate.sql.session import BROKEN, Session
 from quorate.transactions import gtid as gtids
 from quorate.transactions.admin.survey import why_foreign
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.database_log.losses import LossCheck
-from quorate.transactions.drivers import is_asynchronous, session_for
-from quorate.transactions.drivers.session import BROKEN, DEFAULT_OPTIONS, BranchOptions, Session, check_idle
 from quorate.transactions.errors import (
     AbortedError,
     ConfigurationError,
@@ -40,9 +40,9 @@ from quorate.transactions.errors import (
 )
 from quorate.transactions.instrumentation import measured
 from quorate.transactions.metrics import Metrics
-from quorate.transactions.participants.database import DatabaseParticipant
+from quorate.transactions.participants.database import DEFAULT_OPTIONS, BranchOptions, DatabaseParticipant, check_idle
 from quorate.transactions.participants.kv import WriteSet
-from quorate.transactions.participants.pool import Pool
+from quorate.transactions.participants.pool import Pool, PooledSession
 from quorate.transactions.protocol.commit import (
     EnlistedBranch,
     abort,
@@ -187,7 +187,7 @@ class Engine:
         if not self.asynchronous:
             # Only the blocking coordinator needs this check. The asyncio one accepts a blocking connection, because its
             # own statements never block the event loop.
-            self.check_kind("connection", is_asynchronous(session))
+            self.check_kind("connection", is_async(session.connection))
         kind = session.kind
         if resource is not None:
             participant = self.named(resource) if isinstance(resource, str) else resource
@@ -671,7 +671,11 @@ class TransactionState:
                     raise
             else:
                 self._borrowed.append((pool, session))
+                cast(PooledSession, session).lease.begin(self._is_active)
                 return session.connection
+
+    def _is_active(self) -> bool:
+        return self.state == ACTIVE
 
     def sessions(self) -> list[Session | None]:
         """Return the session of each branch in a database, or None if the branch no longer has one."""

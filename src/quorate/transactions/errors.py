@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 
 from quorate.errors import QuorateError, UsageError
+from quorate.sql.session import ConnectionBrokenError as ConnectionBrokenError
+from quorate.sql.session import ParticipantError as ParticipantError
 
 
 class TransactionError(QuorateError):
@@ -72,18 +74,6 @@ class ConfigurationError(UsageError):
     """A participant is not set up for two-phase commit. The message says what to change."""
 
 
-class ParticipantError(QuorateError):
-    """An error of a participant.
-
-    Attributes:
-        code: The SQLSTATE or the server's error number, or "" if there is none.
-    """
-
-    def __init__(self, message: str, code: str = "") -> None:
-        super().__init__(message)
-        self.code = code
-
-
 class VotedNoError(ParticipantError):
     """The participant refuses to commit.
 
@@ -105,10 +95,6 @@ class BranchEndedError(ParticipantError):
 
 class UnknownBranchError(ParticipantError):
     """The participant has no such prepared branch (XAER_NOTA in XA). This does not say how the branch ended."""
-
-
-class ConnectionBrokenError(ParticipantError):
-    """The connection broke, so the last request may or may not have been applied."""
 
 
 class StepTimeoutError(ParticipantError):

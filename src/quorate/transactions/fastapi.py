@@ -24,8 +24,8 @@ from typing import Any
 
 from quorate.common.extras import importing
 from quorate.errors import UsageError
+from quorate.sql.session import BROKEN
 from quorate.transactions import aio, sync
-from quorate.transactions.drivers.session import BROKEN
 from quorate.transactions.engine import ABORTED, IN_DOUBT
 from quorate.transactions.errors import AbortedError, InDoubtError, NotYetAppliedError, ParticipantError
 

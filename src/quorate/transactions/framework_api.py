@@ -1,8 +1,12 @@
 """The interfaces of coordinators and transactions that the SQLAlchemy and Django integrations use."""
 
+from functools import lru_cache
 from typing import Any, Protocol
 
+from quorate.sql.drivers import class_names
 from quorate.transactions.engine import Engine, TransactionState
+
+SQLALCHEMY, DJANGO = "sqlalchemy", "django"
 
 
 class TransactionApi(Protocol):
@@ -26,3 +30,17 @@ class CoordinatorApi(Protocol):
 
     engine: Engine
     executor: Any
+
+
+def framework_of(what: Any) -> str:
+    """Return SQLALCHEMY or DJANGO for an engine, connection or session of that framework, and otherwise "".
+
+    The frameworks need not be installed. A connection from SQLAlchemy's pool counts as a wrapped driver connection.
+    """
+    return "" if hasattr(type(what), "driver_connection") else _framework_among(class_names(what))
+
+
+@lru_cache
+def _framework_among(names: frozenset[str]) -> str:
+    packages = {name.partition(".")[0] for name in names}
+    return SQLALCHEMY if SQLALCHEMY in packages else DJANGO if DJANGO in packages else ""

@@ -27,7 +27,7 @@ from quorate.runtime.tls.context import client_context
 from quorate.servers.kafka.client.login import SCRAM_HASHES, Login
 from quorate.servers.kafka.client.sasl_client import client_exchange
 from quorate.servers.kafka.protocol import Api, Message
-from quorate.transactions.drivers.kafka import KafkaConnection, Sasl, bearer_exchange, connect
+from quorate.transactions.connections.kafka import KafkaConnection, Sasl, bearer_exchange, connect
 from quorate.transactions.errors import ConnectionBrokenError, StepTimeoutError
 from quorate.transactions.executors.semaphore import wait_for
 from quorate.transactions.participants.pool import RECOVERY_MAX, Pool

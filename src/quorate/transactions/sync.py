@@ -30,12 +30,12 @@ from quorate.transactions.admin.doctor import diagnose
 from quorate.transactions.admin.doctor.report import Diagnosis
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.coordinator import BATCH_DELAY, BaseCoordinator, BaseTransaction
-from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
-from quorate.transactions.drivers.session import DEFAULT_OPTIONS, BranchOptions
 from quorate.transactions.engine import COMMITTED, ENDED
 from quorate.transactions.errors import AbortedError
 from quorate.transactions.executors.blocking import BlockingExecutor
+from quorate.transactions.framework_api import DJANGO, SQLALCHEMY, framework_of
 from quorate.transactions.gtid import Gtid
+from quorate.transactions.participants.database import DEFAULT_OPTIONS, BranchOptions
 from quorate.transactions.participants.kv import SyncKv
 from quorate.transactions.protocol.records import DecisionRecord, amended
 from quorate.transactions.protocol.recovery import SweepReport

@@ -16,7 +16,7 @@ from typing import Any
 
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
-from quorate.transactions.drivers.session import Session, StatementResult
+from quorate.sql.session import Session, StatementResult
 from quorate.transactions.participants.database import LOCK_TIMEOUT, DatabaseParticipant
 from quorate.transactions.participants.postgres import DURABLE, VOTE_IN_FUNCTION, PostgresParticipant
 from quorate.transactions.participants.postgres_witnesses import CREATE_SCHEMA, GRANT_SCHEMA, SCHEMA, SCHEMA_LOCK

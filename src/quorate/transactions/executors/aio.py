@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from types import GeneratorType, coroutine
@@ -47,6 +48,9 @@ class _Task(Task):
         finally:
             with suppress(ValueError):  # The garbage collector closes an abandoned coroutine in another context.
                 RUNNING.reset(token)
+
+    def now(self) -> float:
+        return time.time()
 
     def monotonic(self) -> float:
         return asyncio.get_running_loop().time()

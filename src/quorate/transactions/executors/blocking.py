@@ -16,7 +16,7 @@ from quorate.errors import UsageError
 from quorate.runtime.watchdog import WATCHDOG
 from quorate.transactions.errors import StepTimeoutError
 from quorate.transactions.executors.aio import StepHook, no_hook
-from quorate.transactions.executors.semaphore import Waiter
+from quorate.transactions.executors.semaphore import Signal
 from quorate.transactions.protocol.flow import RUNNING, Flow, Task, Value
 
 
@@ -59,6 +59,12 @@ class _Task(Task):
         self._executor = executor
         self._is_alone = parent is None
 
+    def now(self) -> float:
+        return time.time()
+
+    def monotonic(self) -> float:
+        return time.monotonic()
+
     def call(
         self, point: str, function: Callable[[], Any], blocks: bool, interrupt: Callable[[], None] | None = None
     ) -> Flow[Any]:
@@ -84,7 +90,7 @@ class _Task(Task):
         if threads is not None and (not self._is_alone or (is_limited and interrupt is None)):
             future = threads.submit(function)
             try:
-                with Waiter.on(future) as waiter:
+                with Signal.on(future) as waiter:
                     yield from self._complete(waiter)
             except BaseException:
                 if interrupt is not None:

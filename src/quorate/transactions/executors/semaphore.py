@@ -26,7 +26,7 @@ class Semaphore:
         self.capacity = capacity
         self._held = 0
         self._guard = threading.Lock()
-        self._waiting: deque[Waiter] = deque()
+        self._waiting: deque[Signal] = deque()
 
     def forked(self) -> None:
         """Release all permits in a forked child, because their holders are in the parent."""
@@ -46,7 +46,7 @@ class Semaphore:
         """Acquire ``count`` permits atomically. ``point`` names the step, if the flow has to wait."""
         if self.acquire_at_once(count):
             return
-        waiter = Waiter(count)
+        waiter = Signal(count)
         with self._guard:
             self._waiting.append(waiter)
         self._next()
@@ -80,7 +80,7 @@ class Semaphore:
         return self._held + count <= self.capacity or not self._held
 
     def _next(self) -> None:
-        granted: list[Waiter] = []
+        granted: list[Signal] = []
         with self._guard:
             while self._waiting and self._is_available(self._waiting[0].count):
                 waiter = self._waiting.popleft()
@@ -102,13 +102,13 @@ class Slots(Semaphore):
 
 def wait_for(point: str, future: "Future[Value]") -> Flow[Value]:
     """Return the result of a thread's future, without using one of the executor's threads to wait for it."""
-    with Waiter.on(future) as waiter:
+    with Signal.on(future) as waiter:
         yield from call(point, lambda: waiter)
     return future.result()
 
 
-class Waiter:
-    """One flow's wait. Real executors see a ``drivers.session.Request``, and the simulator registers a listener."""
+class Signal:
+    """One flow's wait. Real executors see a ``sql.session.Request``, and the simulator registers a listener."""
 
     def __init__(self, count: int) -> None:
         self.count = count

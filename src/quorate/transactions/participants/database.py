@@ -8,18 +8,62 @@ from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
 from quorate.common.time_units import SECOND
-from quorate.transactions.drivers import leave_to_parent
-from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.session import DEFAULT_OPTIONS, ActiveBranch, BranchOptions, Session, StatementResult
+from quorate.errors import UsageError
+from quorate.sql.session import BROKEN, IDLE, Session, StatementResult
+from quorate.transactions.connections import leave_to_parent
+from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.gtid import check_name
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.protocol.flow import RUNNING, Flow
 from quorate.transactions.protocol.participant import Branch, ReplicatedParticipant
 
-AnyBranch = TypeVar("AnyBranch", bound=ActiveBranch)
+AnyBranch = TypeVar("AnyBranch", bound="ActiveBranch")
 LOCK_TIMEOUT = 2 * SECOND
 """The time for which a statement on Quorate's own tables waits for a lock."""
 OVERTAKEN = "its time was up, and the decision log no longer accepts its commit"
+ISOLATION = ("read uncommitted", "read committed", "repeatable read", "serializable")
+
+
+class BranchOptions:
+    """The options with which a branch begins.
+
+    Args:
+        isolation: One of ``ISOLATION``, or "" for the connection's level.
+        read_only: If true, the server rejects writes, and the branch is not prepared.
+
+    Raises:
+        UsageError: The isolation level is unknown.
+    """
+
+    def __init__(self, isolation: str = "", read_only: bool = False) -> None:
+        self.isolation = isolation.lower().replace("_", " ")
+        self.read_only = read_only
+        if isolation and self.isolation not in ISOLATION:
+            raise UsageError(f"isolation is {isolation!r}, expected one of {', '.join(ISOLATION)}")
+
+    def check_none(self) -> None:
+        """Raise UsageError if an option is set. SQLAlchemy's connections use its own settings."""
+        if str(self):
+            raise UsageError(
+                "isolation and read_only are not for SQLAlchemy, which has settings of its own, such as "
+                "execution_options(isolation_level=…, postgresql_readonly=True)"
+            )
+
+    def __str__(self) -> str:
+        """Return the options in the SQL syntax of both databases."""
+        modes = [f"isolation level {self.isolation}"] if self.isolation else []
+        return ", ".join([*modes, "read only"] if self.read_only else modes)
+
+
+DEFAULT_OPTIONS = BranchOptions()
+
+
+class ActiveBranch:
+    """A branch whose session is in this process. ``read_only`` is true if it was declared read-only."""
+
+    def __init__(self, session: Session, read_only: bool) -> None:
+        self.session = session
+        self.read_only = read_only
 
 
 class Setup(Protocol):
@@ -97,9 +141,6 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
         Statements wait at most ``seconds`` for locks, because no server can detect a deadlock across two databases.
         """
 
-    def _check_idle(self, session: Session) -> None:
-        sessions.check_idle(session, self.name)
-
     def session_of(self, branch: Branch) -> Session | None:
         begun = self._begun.get(branch.gtid.text)
         return None if begun is None else begun.session
@@ -143,3 +184,17 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
 
     def close(self) -> None:
         self.pool.close()
+
+
+def check_idle(session: Session, name: str) -> None:
+    """Raise ConnectionBrokenError or UsageError unless a branch can begin on the session.
+
+    ``name`` identifies the server in the error message.
+    """
+    state = session.state()
+    if state == BROKEN:
+        raise ConnectionBrokenError(f"{name}: the connection is lost or closed")
+    if state != IDLE:
+        raise UsageError(
+            f"{name}: the connection is in a transaction already; commit or roll back before it is enlisted"
+        )

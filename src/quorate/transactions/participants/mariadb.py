@@ -19,7 +19,7 @@ only recovery's sessions, which set their own mode, may use them.
 from collections.abc import Mapping, Sequence
 
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.transactions.drivers.session import UNCONFIRMED, Session, SqlError, StatementResult
+from quorate.sql.session import UNCONFIRMED, Session, SqlError, StatementResult
 from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.participants.pool import Pool

@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from quorate.transactions.drivers.session import Script, Session, SqlError, StatementResult
+from quorate.sql.session import Script, Session, SqlError, StatementResult
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.participants.xa import LOCK_WAIT, NO_SUCH_TABLE, NO_WAIT, WITNESS, XaParticipant, literal
 from quorate.transactions.participants.xa_setup import XaSetup

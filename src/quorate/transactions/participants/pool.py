@@ -2,11 +2,12 @@
 
 from collections.abc import Callable
 from inspect import iscoroutinefunction
-from typing import Any, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
-from quorate.transactions.drivers import leave_to_parent
-from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.session import OwnSession, Session
+from quorate.sql import session as sessions
+from quorate.sql.session import Session
+from quorate.transactions.connections import leave_to_parent
+from quorate.transactions.connections.lease import Lease
 from quorate.transactions.errors import ConnectionBrokenError, StepTimeoutError
 from quorate.transactions.executors.semaphore import Semaphore
 from quorate.transactions.protocol.flow import Flow, call
@@ -14,6 +15,19 @@ from quorate.transactions.protocol.flow import Flow, call
 RECOVERY_MAX = 4
 """The number of connections for recovery, checks and queries. Each is borrowed for one statement."""
 Value = TypeVar("Value")
+
+
+class PooledSession(Protocol):
+    """What a session needs, in addition, if applications borrow it."""
+
+    lease: Lease
+
+    def reset(self) -> None:
+        """Restore the server session to its initial state before the next statement.
+
+        Locks that others may wait for are released immediately. If the session cannot be reset, this call or the next
+        statement raises ConnectionBrokenError.
+        """
 
 
 class Pool:
@@ -107,6 +121,8 @@ class Pool:
         return created
 
     def give_back(self, session: Session) -> None:
+        if self._resets:
+            cast(PooledSession, session).lease.end()
         if session.state() != sessions.IDLE:
             session.disconnect()
         elif self._closed:
@@ -114,7 +130,7 @@ class Pool:
         else:
             try:
                 if self._resets:
-                    cast(OwnSession, session).reset()
+                    cast(PooledSession, session).reset()
                 self._idle.append(session)
             except ConnectionBrokenError:
                 session.disconnect()

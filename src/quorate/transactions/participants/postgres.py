@@ -39,16 +39,8 @@ from functools import lru_cache
 from typing import Any, cast
 
 from quorate.common.time_units import MILLISECOND, SECOND
-from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.session import (
-    DEFAULT_OPTIONS,
-    ActiveBranch,
-    BranchOptions,
-    PostgresSession,
-    Session,
-    SqlError,
-    StatementResult,
-)
+from quorate.sql import session as sessions
+from quorate.sql.session import PostgresSession, Session, SqlError, StatementResult
 from quorate.transactions.errors import (
     BranchEndedError,
     ConnectionBrokenError,
@@ -59,7 +51,15 @@ from quorate.transactions.errors import (
 )
 from quorate.transactions.executors.semaphore import Slots
 from quorate.transactions.gtid import Gtid, parse
-from quorate.transactions.participants.database import LOCK_TIMEOUT, OVERTAKEN, DatabaseParticipant
+from quorate.transactions.participants.database import (
+    DEFAULT_OPTIONS,
+    LOCK_TIMEOUT,
+    OVERTAKEN,
+    ActiveBranch,
+    BranchOptions,
+    DatabaseParticipant,
+    check_idle,
+)
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres_history import POSITION, STATE, History, WalPosition
 from quorate.transactions.participants.postgres_setup import INCARNATION, SERVER, PostgresSetup
@@ -279,12 +279,12 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     def begin_on(
         self, branch: Branch, session: Session, seconds: float, modes: BranchOptions = DEFAULT_OPTIONS
     ) -> Flow[None]:
-        self._check_idle(session)
+        check_idle(session, self.name)
         yield from self._setup.check(session)
         if self._witnesses is not None:
             yield from self._witnesses.check()
         session = cast(PostgresSession, session)
-        options = f"{session.begin_options} {modes}".rstrip()
+        options = f"{session.begin_options()} {modes}".rstrip()
         # The branch also counts as declared read-only if the connection itself is set to read-only.
         begun = PostgresBranch(session, "read only" in options)
         session.attach()

@@ -10,7 +10,7 @@ Sources: the PostgreSQL 15 documentation of "Timelines" and "Recovery Control Fu
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from quorate.transactions.drivers.session import SqlError, StatementResult
+from quorate.sql.session import SqlError, StatementResult
 from quorate.transactions.protocol.flow import Flow
 
 SYSTEM = "(select system_identifier::text from pg_control_system())"

@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
-from quorate.transactions.drivers.session import Session, StatementResult
+from quorate.sql.session import Session, StatementResult
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.executors.semaphore import Semaphore, Slots
 from quorate.transactions.participants.postgres_history import SYSTEM

@@ -9,7 +9,7 @@ MariaDB and MySQL do. The row exists only if the branch has committed, so recove
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from quorate.transactions.drivers.session import Session, SqlError, StatementResult
+from quorate.sql.session import Session, SqlError, StatementResult
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participants.pool import Pool

@@ -27,15 +27,8 @@ from functools import lru_cache
 
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
-from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.session import (
-    DEFAULT_OPTIONS,
-    ActiveBranch,
-    BranchOptions,
-    Session,
-    SqlError,
-    StatementResult,
-)
+from quorate.sql import session as sessions
+from quorate.sql.session import Session, SqlError, StatementResult
 from quorate.transactions.errors import (
     BranchEndedError,
     ConnectionBrokenError,
@@ -44,7 +37,14 @@ from quorate.transactions.errors import (
     VotedNoError,
 )
 from quorate.transactions.gtid import Gtid, parse
-from quorate.transactions.participants.database import OVERTAKEN, DatabaseParticipant
+from quorate.transactions.participants.database import (
+    DEFAULT_OPTIONS,
+    OVERTAKEN,
+    ActiveBranch,
+    BranchOptions,
+    DatabaseParticipant,
+    check_idle,
+)
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.xa_setup import XaSetup
 from quorate.transactions.protocol.flow import Flow, now, sleep
@@ -197,7 +197,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     def begin_on(
         self, branch: Branch, session: Session, seconds: float, modes: BranchOptions = DEFAULT_OPTIONS
     ) -> Flow[None]:
-        self._check_idle(session)
+        check_idle(session, self.name)
         yield from self._setup.check(session, lock_name(branch), self._execute_pooled)
         session.attach()
         wait = max(1, round(seconds))

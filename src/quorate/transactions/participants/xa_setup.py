@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
 
-from quorate.transactions.drivers.session import Session, SqlError, StatementResult
+from quorate.sql.session import Session, SqlError, StatementResult
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.executors.semaphore import Semaphore
 from quorate.transactions.participants.pool import Pool

@@ -11,7 +11,6 @@ yields a value of its own. It is suspended only if its task has something else t
 """
 
 import math
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Sequence
 from contextvars import ContextVar
@@ -58,13 +57,13 @@ class Task(ABC):
         if parent is not None:
             self.until, self.observer = parent.until, parent.observer
 
+    @abstractmethod
     def now(self) -> float:
         """Return the time, in seconds since the Unix epoch."""
-        return time.time()
 
+    @abstractmethod
     def monotonic(self) -> float:
         """Return the seconds on a clock that is never set."""
-        return time.monotonic()
 
     @abstractmethod
     def call(
@@ -75,7 +74,7 @@ class Task(ABC):
         Args:
             point: The name of the step, for fault injection and traces.
             function: Returns its result, or something to wait for: an awaitable, a flow, or a
-                ``transactions.drivers.session.Request``.
+                ``quorate.sql.session.Request``.
             blocks: True if the function may block its thread.
             interrupt: Makes such a function fail at once, or None. It is called from another thread after a timeout.
         """

@@ -15,9 +15,9 @@ from sqlalchemy.engine import Connection
 from sqlalchemy.util import await_only
 
 from quorate.errors import UsageError
+from quorate.sql import session as sessions
+from quorate.sql.session import Session
 from quorate.sql.sqlalchemy import ENLISTED
-from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.session import Session
 from quorate.transactions.engine import COMMITTING, OPEN, PREPARED
 from quorate.transactions.errors import AbortedError, BranchEndedError, ConfigurationError, ParticipantError
 from quorate.transactions.framework_api import TransactionApi
@@ -165,7 +165,7 @@ class Enlistment:
             return
         level = f" isolation level {adapter.isolation_level.replace('_', ' ')}" if adapter.isolation_level else ""
         options = level + (" read only" if adapter.readonly else "") + (" deferrable" if adapter.deferrable else "")
-        self._session.begin_options = options  # type: ignore[attr-defined]  # AsyncpgSession has it
+        self._session.options = options  # type: ignore[attr-defined]  # AsyncpgSession has it
         self._asyncpg_adapter, adapter.autocommit = adapter, True
 
     def _restore_adapter(self) -> None:

@@ -40,8 +40,8 @@ from tests.support.limits import TIMEOUT_S
 from lab.checkers.conformance import RULES, Conformance, Harness
 from quorate import transactions
 from quorate.cli.main import main
+from quorate.sql.drivers import session_for
 from quorate.transactions import Branch, ConfigurationError, Outcome, ParticipantError, VotedNoError
-from quorate.transactions.drivers import session_for
 from quorate.transactions.errors import StepTimeoutError
 from quorate.transactions.executors.aio import AsyncExecutor
 from quorate.transactions.executors.blocking import BlockingExecutor

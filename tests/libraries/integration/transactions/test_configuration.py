@@ -19,8 +19,8 @@ from tests.support.databases import ON_MYSQL, Postgres, XaServer, xa_server
 
 from quorate import transactions
 from quorate.errors import UsageError
+from quorate.sql.drivers import session_for
 from quorate.transactions import AbortedError, ConfigurationError
-from quorate.transactions.drivers import session_for
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import new
 from quorate.transactions.protocol.flow import call

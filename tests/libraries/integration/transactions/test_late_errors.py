@@ -15,7 +15,7 @@ from tests.libraries.unit.transactions.memory import MemoryLog
 
 from quorate import transactions
 from quorate.errors import QuorateError, UsageError
-from quorate.transactions.drivers.session import SqlError
+from quorate.sql.session import SqlError
 from quorate.transactions.errors import AbortedError
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.sync import Coordinator

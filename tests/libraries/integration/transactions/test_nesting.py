@@ -271,3 +271,65 @@ def test_nested_block_does_not_silently_discard_the_hook_of_another_thread() -> 
         thread.submit(savepoints.hooks.add, list).result()
     savepoints.roll_back(savepoint, ["orders"])
     assert "another task or thread" in savepoints.why_not_atomic
+
+
+@pytest.mark.parametrize("name", ["orders", "stock"])
+@pytest.mark.parametrize("when", ["during the rollback", "afterwards", "in the next transaction"])
+def test_task_that_outlives_its_block_cannot_write(bank: Bank, decisions: MemoryLog, name: str, when: str) -> None:
+    may_write = asyncio.Event()
+
+    def watch(moment: str, point: str) -> None:
+        if when == "during the rollback" and (moment, point) == ("before", f"{name}: rollback"):
+            may_write.set()
+
+    async def write(connection: Any) -> None:
+        await may_write.wait()
+        async with connection.cursor() as cursor:
+            await cursor.execute(IN)
+
+    async def main() -> None:
+        async with transactions.Coordinator(decisions, bank.participants(), sweep_every=None, watch=watch) as made:
+            with suppress(LookupError):
+                async with made.transaction(TRANSACTION_TIMEOUT) as tx:
+                    connection = await tx.enlist(name)
+                    late = asyncio.create_task(write(connection))
+                    raise LookupError("no address")
+            async with made.transaction(TRANSACTION_TIMEOUT) as tx:
+                if when == "in the next transaction":
+                    assert await tx.enlist(name) is connection
+                may_write.set()
+                with pytest.raises(UsageError, match="its transaction has ended"):
+                    await late
+
+    asyncio.run(main())
+    bank.check(moved=0)
+
+
+def test_connection_is_refused_after_its_block(bank: Bank, coordinator: Coordinator) -> None:
+    with coordinator.transaction() as tx:
+        cursors = [tx.enlist(name).cursor() for name in ("orders", "stock")]
+    for cursor in cursors:
+        with pytest.raises(UsageError, match="its transaction has ended"):
+            cursor.execute(IN)
+    bank.check(moved=0)
+
+
+def test_task_that_outlives_its_block_may_have_its_own_transaction(bank: Bank, decisions: MemoryLog) -> None:
+    async def transfer_later(made: transactions.Coordinator, ended: asyncio.Event) -> None:
+        await ended.wait()
+        tx = made.transaction(TRANSACTION_TIMEOUT)
+        for name, statement in (("orders", OUT), ("stock", IN)):
+            async with (await tx.enlist(name)).cursor() as cursor:
+                await cursor.execute(statement)
+        await tx.commit()
+
+    async def main() -> None:
+        async with transactions.Coordinator(decisions, bank.participants(), sweep_every=None) as made:
+            ended = asyncio.Event()
+            async with made.transaction(TRANSACTION_TIMEOUT):
+                later = asyncio.create_task(transfer_later(made, ended))
+            ended.set()
+            await later
+
+    asyncio.run(main())
+    bank.check(moved=7)

@@ -15,9 +15,9 @@ from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.libraries.support.deadlines import SLACK, Clock, coordinator_clock
 from tests.libraries.unit.transactions.memory import MemoryLog
 
+from quorate.sql.drivers import session_for
 from quorate.transactions import AbortedError, Postgres
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
-from quorate.transactions.drivers import session_for
 from quorate.transactions.errors import ConnectionBrokenError, ParticipantError
 from quorate.transactions.gtid import parse
 from quorate.transactions.sync import Coordinator

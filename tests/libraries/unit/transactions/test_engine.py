@@ -15,9 +15,9 @@ from quorate.clients.kv.transaction import AsyncTransaction
 from quorate.common.time_units import MINUTE
 from quorate.errors import UsageError
 from quorate.transactions import Branch, Transaction, Vote
-from quorate.transactions.drivers.session import BranchOptions
 from quorate.transactions.errors import AbortedError, ConnectionBrokenError
 from quorate.transactions.gtid import parse
+from quorate.transactions.participants.database import BranchOptions
 from quorate.transactions.participants.kv import AsyncKv
 from quorate.transactions.protocol.flow import Flow, call
 from quorate.transactions.sync import Coordinator

@@ -8,8 +8,8 @@ from tests.libraries.unit.transactions.test_recovery import Scene
 
 from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
+from quorate.sql.session import StatementResult
 from quorate.transactions.admin.operator import Operator
-from quorate.transactions.drivers.session import StatementResult
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.participants.postgres_history import History, WalPosition
 from quorate.transactions.protocol import incarnations

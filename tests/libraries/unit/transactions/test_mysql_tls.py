@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import trustme
 
-from quorate.transactions.drivers.pymysql import unopened
+from quorate.transactions.connections.mysql import unopened
 from quorate.transactions.errors import ConnectionBrokenError
 
 pytestmark = pytest.mark.slow

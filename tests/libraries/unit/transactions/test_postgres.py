@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 from tests.libraries.unit.transactions.memory import World
 
-from quorate.transactions.drivers import session as sessions
+from quorate.sql import session as sessions
 from quorate.transactions.errors import BranchEndedError, ConnectionBrokenError, StepTimeoutError, VotedNoError
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres import PostgresBranch, PostgresParticipant

@@ -10,9 +10,9 @@ from lab.simulation.transactions.options import FAULTS
 from lab.simulation.transactions.run import SIMULATION
 from lab.simulation.transactions.servers import PREPARED, SimDatabase
 from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.sql.session import BROKEN, SqlError
 from quorate.transactions.database_log import losses
 from quorate.transactions.database_log.log import DatabaseLog
-from quorate.transactions.drivers.session import BROKEN, SqlError
 from quorate.transactions.errors import AbortedError, InDoubtError, UnknownBranchError
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.kv_log import KvLog, KvWrites

@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from quorate.sql.session import Session
 from quorate.transactions.admin.doctor.report import CRASH, FAILOVER, OK, WARNING, Checkup
-from quorate.transactions.drivers.session import Session
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.protocol.flow import Flow, call
 

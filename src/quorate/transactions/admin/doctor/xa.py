@@ -4,9 +4,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from quorate.common.time_units import DAY, SECOND
+from quorate.sql.session import SqlError
 from quorate.transactions.admin.doctor.report import ERROR, OK, WARNING, Checkup
 from quorate.transactions.admin.doctor.sql import Rows, add_warnings, check_timeouts, promise, rows_from, rows_on
-from quorate.transactions.drivers.session import SqlError
 from quorate.transactions.participants.mysql import MySQLParticipant
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.xa import XaParticipant

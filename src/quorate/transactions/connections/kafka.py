@@ -21,8 +21,7 @@ from quorate.servers.kafka.client.rules import BrokerVersions, broker_versions, 
 from quorate.servers.kafka.client.sasl_client import ClientExchange, authenticate
 from quorate.servers.kafka.protocol import Api, KafkaError, Message, decode_response, encode_request
 from quorate.servers.kafka.protocol.frames import FrameReader
-from quorate.transactions.drivers import shut_down
-from quorate.transactions.drivers.session import BROKEN, IDLE, OPEN
+from quorate.sql.session import BROKEN, IDLE, OPEN, shut_down
 from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
 from quorate.transactions.protocol.flow import call
 

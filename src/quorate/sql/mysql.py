@@ -1,0 +1,113 @@
+"""The sessions of all drivers for MariaDB and MySQL, which share the API of the original MySQLdb.
+
+The drivers do not reliably know whether a transaction is open. The server refuses XA START in that case.
+"""
+
+from abc import abstractmethod
+from typing import Any
+
+from quorate.sql import session
+from quorate.sql.session import ConnectionBrokenError, Script, Session, SqlError, StatementResult
+
+_DISCONNECT_CODES = (0, 1053, 1317, 1927, 2006, 2013, 2014, 2027, 2055)
+"""The errors that end the connection: client errors, a server shutdown, or a KILL."""
+_MULTI_STATEMENTS = 1 << 16
+"""The capability flag CLIENT_MULTI_STATEMENTS of the protocol."""
+
+
+class MySqlSession(Session):
+    """What the blocking and the asynchronous session have in common."""
+
+    kind = session.MYSQL
+    _cursor_class: Any
+    """The driver's class of cursors whose rows are tuples."""
+    _statement_class: type[str] = str
+    """The class with which the session's statements are passed to the driver."""
+    _in_flight = False
+    """True while a response is pending or was never read."""
+
+    @abstractmethod
+    def _is_open(self) -> bool: ...
+
+    @property
+    def backend(self) -> int:
+        return int(self.connection.thread_id())
+
+    def state(self) -> str:
+        if self._is_disconnected or self._in_flight or not self._is_open():
+            return session.BROKEN
+        return session.OPEN if self._is_attached else session.IDLE
+
+    def _begin_request(self) -> None:
+        if self._is_disconnected or self._in_flight:
+            raise ConnectionBrokenError("the connection is lost")
+        self._in_flight = True
+
+    def _failure(self, error: Exception) -> SqlError | ConnectionBrokenError:
+        failure = translated(error)
+        self._in_flight = not isinstance(failure, SqlError)
+        return failure
+
+
+class BlockingMySqlSession(MySqlSession):
+    """The session of a blocking driver."""
+
+    blocks = True
+    _cursor: Any = None
+
+    def execute(self, statement: str) -> StatementResult:
+        self._begin_request()
+        splits = isinstance(statement, Script) and not self.connection.client_flag & _MULTI_STATEMENTS
+        rows: list[Any] = []
+        try:
+            cursor = self._cursor = self._cursor or self.connection.cursor(self._cursor_class)
+            for text in statement.separately() if splits else (statement,):  # type: ignore[attr-defined]  # a Script
+                cursor.execute(self._statement_class(text))
+                rows += cursor.fetchall()
+                while cursor.nextset():
+                    rows += cursor.fetchall()
+        except (self.connection.Error, OSError) as error:
+            raise self._failure(error) from error
+        self._in_flight = False
+        return StatementResult("", rows)
+
+    def close(self) -> None:
+        self._is_disconnected = True
+        if self._is_open():
+            self.connection.close()
+
+
+class AsyncMySqlSession(MySqlSession):
+    """The session of a driver for asyncio."""
+
+    async def execute(self, statement: str) -> StatementResult:
+        self._begin_request()
+        rows: list[Any] = []
+        try:
+            async with self.connection.cursor(self._cursor_class) as cursor:
+                await cursor.execute(self._statement_class(statement))
+                rows += await cursor.fetchall()
+                while await cursor.nextset():
+                    rows += await cursor.fetchall()
+        except (self.connection.Error, OSError, RuntimeError) as error:
+            raise self._failure(error) from error
+        except Exception as error:
+            if self._is_open():
+                raise
+            # The drivers do not expect to be closed in the middle of a response.
+            raise ConnectionBrokenError("the connection was closed before the response arrived") from error
+        self._in_flight = False
+        return StatementResult("", rows)
+
+    def disconnect(self) -> None:
+        self._is_disconnected = True
+        self.connection.close()
+
+
+def translated(error: Exception) -> SqlError | ConnectionBrokenError:
+    """Return the session's error for that of a driver."""
+    code = error.args[0] if error.args and isinstance(error.args[0], int) else 0
+    message = str(error.args[1]) if len(error.args) > 1 else str(error)
+    if code in _DISCONNECT_CODES or isinstance(error, OSError):
+        return ConnectionBrokenError(f"{message} ({code})" if code else message, str(code))
+    return SqlError(f"{message} ({code})", str(code))

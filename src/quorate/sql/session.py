@@ -1,0 +1,161 @@
+"""The interface through which two-phase commit controls the transaction of a connection.
+
+An ``Adapter`` works inside the driver's transactions. A session goes around them: it sends statements such as COMMIT
+PREPARED as they are, reports the server's command tags, and can break a connection that does not respond.
+"""
+
+import socket
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import groupby
+from typing import Any, Protocol
+
+from quorate.errors import QuorateError
+
+IDLE, OPEN, FAILED, BROKEN = "idle", "open", "failed", "broken"
+"""The states of a session: outside a transaction, in one, in one that can only be rolled back, and disconnected."""
+POSTGRES, MYSQL = "PostgreSQL", "MariaDB or MySQL"
+"""The kinds of servers, by their protocol and drivers."""
+REPLICATION_WAIT = "SyncRepWaitForLSN"
+"""The function of PostgreSQL that warns if a timeout or a cancel request ends the wait for a synchronous standby.
+
+PostgreSQL then reports success, although the standby has not confirmed the commit. So a session that sees this warning
+closes its connection and raises ConnectionBrokenError.
+"""
+UNCONFIRMED = "the wait for the synchronous standby was cancelled"
+
+
+class ParticipantError(QuorateError):
+    """An error of a participant.
+
+    Attributes:
+        code: The SQLSTATE or the server's error number, or "" if there is none.
+    """
+
+    def __init__(self, message: str, code: str = "") -> None:
+        super().__init__(message)
+        self.code = code
+
+
+class SqlError(ParticipantError):
+    """The server rejected a statement."""
+
+
+class ConnectionBrokenError(ParticipantError):
+    """The connection broke, so the last request may or may not have been applied."""
+
+
+class Script(str):
+    """Several statements for MySQL. A session sends them in one packet if its connection allows that."""
+
+    statements: Sequence[str]
+
+    def __new__(cls, statements: Sequence[str]) -> "Script":
+        script = super().__new__(cls, "; ".join(statements))
+        script.statements = statements
+        return script
+
+    def separately(self) -> Iterator[str]:
+        """Yield the statements, with each run of DO statements merged into one, which saves round trips."""
+        for evaluates, run in groupby(self.statements, lambda statement: statement.startswith("DO ")):
+            if evaluates:
+                yield "DO " + ", ".join(statement.removeprefix("DO ") for statement in run)
+            else:
+                yield from run
+
+
+class StatementResult:
+    """The result of a statement.
+
+    Attributes:
+        tag: The command tag of the last statement, such as ``COMMIT PREPARED``, or "" if the server sends none.
+        rows: The rows of all statements that returned any.
+    """
+
+    def __init__(self, tag: str, rows: Sequence[Sequence[Any]] = ()) -> None:
+        self.tag = tag
+        self.rows = rows
+
+
+class Request(Protocol):
+    """A statement in flight. Several can be pending on different connections without a thread for each."""
+
+    def fileno(self) -> int: ...
+
+    def advance(self) -> bool:
+        """Read the available data when the descriptor is readable. Return True if the response is complete."""
+
+    def result(self) -> StatementResult:
+        """Return the result. Raises SqlError or ConnectionBrokenError."""
+
+
+class Session(ABC):
+    """A database connection. ``connection`` is the driver's object."""
+
+    kind: str
+    """The kind of server: POSTGRES or MYSQL."""
+    blocks = False
+    """True if ``execute`` blocks its thread."""
+    is_own = False
+    """True if a coordinator has opened the session for its transactions. Its pool then resets it after each one."""
+    _is_attached = False
+    _is_disconnected = False
+
+    def __init__(self, connection: Any) -> None:
+        self.connection = connection
+
+    @abstractmethod
+    def execute(self, statement: str) -> Any:
+        """Return a ``Request``, an awaitable or a ``StatementResult``. The errors are those of ``Request.result``."""
+
+    @abstractmethod
+    def state(self) -> str:
+        """Return IDLE, OPEN, FAILED or BROKEN, without a request."""
+
+    @property
+    @abstractmethod
+    def backend(self) -> int:
+        """The number that the server gave to the connection at its login."""
+
+    def attach(self) -> None:
+        """Note that a branch begins on the connection."""
+        self._is_attached = True
+
+    def detach(self) -> None:
+        """Note that the branch no longer uses the connection."""
+        self._is_attached = False
+
+    def fileno(self) -> int:
+        """Return the socket's descriptor, or -1 if it is closed or the driver does not reveal it."""
+        return -1
+
+    def disconnect(self) -> None:
+        """Break the connection, even if a statement is in flight. It may be called from any thread."""
+        self._is_disconnected = True
+        shut_down(self.fileno())
+
+    def close(self) -> None:
+        self.disconnect()
+
+
+class PostgresSession(Session):
+    """A connection to PostgreSQL."""
+
+    kind = POSTGRES
+    returns_all_rows: bool
+    """True if ``execute`` returns rows even if the request has several statements."""
+
+    @abstractmethod
+    def begin_options(self) -> str:
+        """Return the options with which the driver would begin a transaction, such as " read only"."""
+
+    @abstractmethod
+    def reported(self, setting: str) -> str | None:
+        """Return the value that the server has last reported for a setting, or None."""
+
+
+def shut_down(descriptor: int) -> None:
+    """Shut down a socket that a driver owns, which wakes up any thread or task that waits on it."""
+    with suppress(OSError, ValueError), socket.socket(fileno=socket.dup(descriptor)) as duplicate:
+        duplicate.shutdown(socket.SHUT_RDWR)

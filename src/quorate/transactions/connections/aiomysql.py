@@ -1,0 +1,71 @@
+"""The coordinator's own connections to MariaDB and MySQL for asyncio, with aiomysql."""
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any
+
+import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
+import pymysql
+from pymysql.constants import CLIENT, CR
+
+from quorate.sql.aiomysql import AiomysqlSession
+from quorate.sql.mysql import translated
+from quorate.transactions.connections.mysql import PooledMySqlSession, WatchedConnection, unopened
+from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
+
+
+class _Connection(WatchedConnection, aiomysql.Connection):  # type: ignore[misc]  # see the import
+    requires_tls = False
+
+    async def _request_authentication(self) -> None:
+        # aiomysql would send the password to a server that offers no TLS, and has no public way to prevent that.
+        if not self.server_capabilities & CLIENT.SSL:
+            if self.requires_tls:
+                message = "TLS is configured, but the server lacks it"
+                raise pymysql.OperationalError(CR.CR_SSL_CONNECTION_ERROR, message)
+            self.client_flag &= ~CLIENT.SSL
+        await super()._request_authentication()
+
+
+class _Session(PooledMySqlSession, AiomysqlSession):
+    pass
+
+
+async def connect(parameters: Mapping[str, Any], seconds: float) -> PooledMySqlSession:
+    """Open a session in autocommit mode, with aiomysql. Raises ConnectionBrokenError."""
+    if not hasattr(aiomysql.Connection, "_request_authentication"):
+        raise ConfigurationError(f"aiomysql {aiomysql.__version__} cannot be made to require TLS, expected 0.2 or 0.3")
+    chosen = {key: value for key, value in parameters.items() if not key.startswith(("ssl", "read_default_"))}
+    is_optional = False
+    try:
+        if parameters.keys() - chosen.keys() - {"ssl_disabled"}:
+            resolved, is_optional = await asyncio.to_thread(_resolved, parameters)
+            chosen |= resolved
+        chosen["db"] = chosen.pop("database")
+        connection = _Connection(**{"autocommit": True, "connect_timeout": seconds, **chosen})
+        connection.requires_tls = bool(chosen.get("ssl")) and not is_optional
+        await connection._connect()
+    except (pymysql.Error, OSError) as error:
+        # Add the cause, such as an untrusted certificate, because aiomysql's message lacks it.
+        reason = f": {error.__cause__!r}" if isinstance(error.__cause__, OSError) else ""
+        raise ConnectionBrokenError(f"{translated(error)}{reason}") from error
+    session = _Session(connection)
+    session.opened()
+    return session
+
+
+def _resolved(parameters: Mapping[str, Any]) -> tuple[dict[str, Any], bool]:
+    """Return aiomysql's arguments for an option file and the TLS arguments, and whether TLS is optional.
+
+    PyMySQL resolves the settings, because transactions must connect in the same way as recovery, which uses PyMySQL.
+    aiomysql itself takes only an ``SSLContext``, ignores the file's TLS options, and lets the file override the
+    arguments.
+    """
+    names = ("host", "port", "unix_socket", "user", "password", "database", "charset", "ssl", "read_default_")
+    found, mode = unopened({key: value for key, value in parameters.items() if key.startswith(names)})
+    is_optional = not found.client_flag & CLIENT.SSL
+    return {
+        **{name: getattr(found, name) for name in ("host", "port", "unix_socket", "user", "charset")},
+        "password": found.password.decode("latin1"),
+        "ssl": found.ctx if mode == "PREFERRED" or not is_optional else None,
+    }, is_optional

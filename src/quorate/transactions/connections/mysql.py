@@ -1,0 +1,118 @@
+"""The coordinator's own connections to MariaDB and MySQL, with PyMySQL. ``aiomysql`` has those for asyncio."""
+
+import configparser
+import re
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import pymysql
+
+from quorate.runtime.watchdog import WATCHDOG
+from quorate.sql.mysql import MySqlSession, translated
+from quorate.sql.pymysql import PyMySqlSession
+from quorate.transactions.connections import mysql_tls
+from quorate.transactions.connections.lease import Lease, may_select_into
+from quorate.transactions.errors import ConnectionBrokenError
+
+_ROWS = re.compile(
+    rb"(?:[\s(]|/\*[^!*]*\*/)*(?:select|insert|update|delete|replace|with|show|savepoint|release|rollback)\b",
+    re.IGNORECASE,
+)
+_STATE = re.compile(rb":=|;\s*(?:set|use|create|prepare|call|handler)\b", re.IGNORECASE)
+
+
+class _OwnStatement(str):
+    """A statement of the coordinator. It leaves nothing behind, and may run after the application's block."""
+
+
+class WatchedConnection:
+    """A mixin for pooled connections, blocking or async. It shows each of the application's statements to the lease."""
+
+    def __init__(self, **options: Any) -> None:
+        self.lease = Lease()
+        super().__init__(**options)
+
+    def query(self, sql: Any, *arguments: Any, **options: Any) -> Any:
+        if type(sql) is not _OwnStatement:
+            self.lease.check()
+            self.lease.is_changed |= _changes_session(sql)
+        return super().query(sql, *arguments, **options)  # type: ignore[misc]  # the next class in the MRO has it
+
+    def select_db(self, db: Any) -> Any:
+        self.lease.check()
+        self.lease.is_changed = True
+        return super().select_db(db)  # type: ignore[misc]  # see query
+
+    def ping(self, reconnect: bool | None = False) -> Any:
+        """Never reconnect, because later statements would then commit by themselves."""
+        return super().ping(False)  # type: ignore[misc]  # see query
+
+
+def _changes_session(statement: str | bytes) -> bool:
+    """Return True if a statement may change more than rows and locks.
+
+    The text includes the values, so a value can cause a false alarm. A trigger or a stored function is not noticed.
+    """
+    text = statement.encode(errors="replace") if isinstance(statement, str) else statement
+    return _ROWS.match(text) is None or _STATE.search(text) is not None or may_select_into(text)
+
+
+class PooledMySqlSession(MySqlSession):
+    """A ``pool.PooledSession``, as a mixin. The drivers cannot reset a session, so the pool replaces a changed one."""
+
+    _statement_class = _OwnStatement
+    _as_opened: tuple[object, ...]
+
+    def opened(self) -> None:
+        """Take the connection's current state as its initial one."""
+        self.lease: Lease = self.connection.lease
+        self.lease.is_changed = False
+        self._as_opened = self._settings()
+
+    def _settings(self) -> tuple[object, ...]:
+        connection = self.connection
+        return connection.charset, connection.cursorclass, connection.autocommit_mode, connection.thread_id()
+
+    def reset(self) -> None:
+        if self.lease.is_changed or self._settings() != self._as_opened:
+            raise ConnectionBrokenError("the application changed the connection's session")
+
+
+class _Connection(WatchedConnection, pymysql.Connection):
+    pass
+
+
+class _Session(PooledMySqlSession, PyMySqlSession):
+    pass
+
+
+def unopened(parameters: Mapping[str, Any]) -> tuple[Any, str]:
+    """Return a connection that has its settings but is not open yet, and its TLS mode. See ``mysql_tls.resolve``."""
+    chosen, mode = mysql_tls.resolve(parameters)
+    try:
+        connection: Any = _Connection(**{**chosen, "defer_connect": True})
+    except configparser.Error as error:
+        # Omit the parser's message. It quotes the line, which may hold the password.
+        where = f"{getattr(error, 'source', 'the option file')}:{getattr(error, 'lineno', '')}".rstrip(":")
+        expected = "each [group] once, each with its options once, and only comments before the first"
+        raise ConnectionBrokenError(f"{where}: expected {expected}") from None
+    if connection.ssl:
+        mysql_tls.enforce(connection.ctx, mode)
+    return connection, mode
+
+
+def connect(parameters: Mapping[str, Any], seconds: float, setup: Sequence[str] = ()) -> PooledMySqlSession:
+    """Open a session in autocommit mode, and execute the statements in ``setup``. Raises ConnectionBrokenError."""
+    try:
+        connection, _ = unopened({**parameters, "autocommit": True, "connect_timeout": seconds})
+        session = _Session(connection)
+        # PyMySQL's connect timeout does not cover the server's handshake.
+        with WATCHDOG.watching(time.monotonic() + seconds, session.disconnect):
+            connection.connect()
+            for statement in setup:
+                connection.query(statement)
+    except (pymysql.Error, OSError) as error:
+        raise ConnectionBrokenError(str(translated(error))) from error
+    session.opened()
+    return session

@@ -1,0 +1,185 @@
+"""The coordinator's own connections to PostgreSQL, with psycopg."""
+
+import re
+import weakref
+from collections.abc import Mapping
+from functools import lru_cache
+from operator import attrgetter
+from typing import Any
+
+import psycopg
+from psycopg import pq
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from quorate.sql.psycopg import PsycopgRequest, PsycopgSession, broken
+from quorate.sql.session import IDLE, SqlError, StatementResult
+from quorate.transactions.connections.lease import Lease, may_select_into
+from quorate.transactions.errors import ConnectionBrokenError
+from quorate.transactions.protocol.flow import Flow, call
+
+_TRANSACTION_SETTINGS = ("autocommit", "isolation_level", "read_only", "deferrable")
+_CURSOR_SETTINGS = ("row_factory", "cursor_factory", "server_cursor_factory", "prepare_threshold")
+"""The attributes of a connection that determine how transactions begin, and how cursors are created."""
+_transaction_settings_of, _cursor_settings_of = attrgetter(*_TRANSACTION_SETTINGS), attrgetter(*_CURSOR_SETTINGS)
+_RESET = (
+    "close all; set session authorization default; reset role; reset all; unlisten *; select "
+    "pg_advisory_unlock_all(); discard temp; discard sequences; "
+    "select name from pg_prepared_statements where from_sql and name not like 'quorate%'"
+)
+"""The equivalent of DISCARD ALL, except that it keeps the statements that the driver has prepared and still uses.
+
+The query lists the application's prepared statements, so that they can be deallocated.
+"""
+_RESET_SETTINGS = "reset role; reset all; "
+"""Resets the settings, which even a trigger may have changed. It is sent together with the next statement."""
+_READ_MAX = 4000
+"""Longer statements are not scanned for function calls."""
+_ROWS = re.compile(r"\s*(?:select|insert|update|delete|merge|with|values)\b", re.IGNORECASE)
+_CALLS = re.compile(r"\binto\s+[\w.\"]+\s*\(|(\w+)\"?\s*\(", re.IGNORECASE)
+_HARMLESS = frozenset((
+    "abs", "all", "and", "any", "array", "as", "avg", "by", "cast", "ceil", "coalesce", "conflict", "count",
+    "date_trunc", "distinct", "exists", "extract", "filter", "floor", "from", "greatest", "in", "interval", "join",
+    "least", "length", "lower", "max", "min", "mod", "not", "now", "nullif", "numeric", "on", "or", "over", "returning",
+    "round", "row", "select", "substr", "substring", "sum", "then", "trim", "union", "upper", "using", "values",
+    "varchar", "when", "where",
+))  # fmt: skip
+"""The keywords and functions that may precede a parenthesis in a plain statement."""
+_leases: "weakref.WeakKeyDictionary[Any, Lease]" = weakref.WeakKeyDictionary()
+
+
+class PooledPsycopgSession(PsycopgSession):
+    """A ``pool.PooledSession`` for a blocking or an asynchronous connection."""
+
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection)
+        self.lease = _leases[connection] = Lease()
+        connection.cursor_factory = _watched_class(connection.cursor_factory)
+        self._transaction_settings = _transaction_settings_of(connection)
+        self._cursor_settings = _cursor_settings_of(connection)
+        self._resetting: PsycopgRequest | None = None
+        """The reset request whose response has not been read yet."""
+        self._prefix = ""
+        """The SQL to send before the next statement."""
+
+    def state(self) -> str:
+        if self._resetting is None or self._is_disconnected or self.connection.closed:
+            return super().state()
+        return IDLE
+
+    def execute(self, statement: str) -> Any:
+        resetting, prefix, self._resetting, self._prefix = self._resetting, self._prefix, None, ""
+        if resetting is not None:
+            return self._execute_after(resetting, statement)
+        return super().execute(prefix + statement)
+
+    def _execute_after(self, resetting: PsycopgRequest, statement: str) -> Flow[StatementResult]:
+        try:
+            rows = (yield from call("reset the session", lambda: resetting)).rows
+            if names := [row[0].replace('"', '""') for row in rows if row[0]]:
+                yield from call("deallocate", self.execute, "; ".join(f'deallocate "{name}"' for name in names))
+        except SqlError as error:
+            raise ConnectionBrokenError(str(error), error.code) from error
+        result: StatementResult = yield from call("execute after the reset", self.execute, statement)
+        return result
+
+    def reset(self) -> None:
+        connection = self.connection
+        if _transaction_settings_of(connection) != self._transaction_settings:
+            raise ConnectionBrokenError("the application changed the connection's transaction settings")
+        if _cursor_settings_of(connection) != self._cursor_settings:
+            for name, value in zip(_CURSOR_SETTINGS, self._cursor_settings, strict=True):
+                setattr(connection, name, value)
+            self.lease.is_changed = True
+        if self.lease.is_changed:
+            self.lease.is_changed = False
+            self._resetting = self._request = PsycopgRequest(connection, _RESET)
+        else:
+            self._prefix = _RESET_SETTINGS
+
+
+class _WatchedCursor:
+    """A mixin for the cursors of pooled connections, blocking or async. It shows each statement to the lease."""
+
+    def execute(self, query: Any, *arguments: Any, **options: Any) -> Any:
+        _note(self, query)
+        return super().execute(query, *arguments, **options)  # type: ignore[misc]  # the next class in the MRO has it
+
+    def executemany(self, query: Any, *arguments: Any, **options: Any) -> Any:
+        _note(self, query)
+        return super().executemany(query, *arguments, **options)  # type: ignore[misc]  # see execute
+
+    def stream(self, query: Any, *arguments: Any, **options: Any) -> Any:
+        _note(self, query)
+        return super().stream(query, *arguments, **options)  # type: ignore[misc]  # see execute
+
+    def copy(self, statement: Any, *arguments: Any, **options: Any) -> Any:
+        _note(self, statement)
+        return super().copy(statement, *arguments, **options)  # type: ignore[misc]  # see execute
+
+
+@lru_cache
+def _watched_class(factory: Any) -> Any:
+    return type(factory.__name__, (_WatchedCursor, factory), {"__module__": factory.__module__})
+
+
+def _note(cursor: Any, query: Any) -> None:
+    if (lease := _leases.get(cursor.connection)) is None:
+        return  # The application has given the cursor's class to a connection of its own.
+    lease.check()
+    if not (isinstance(query, str) and len(query) <= _READ_MAX and _is_plain(query)):
+        lease.is_changed = True
+
+
+@lru_cache(512)
+def _is_plain(text: str) -> bool:
+    """Return True if the statement is unlikely to leave session state that affects others, such as an advisory lock.
+
+    Such a statement reads or writes rows and calls only known functions. A trigger may still do more.
+    """
+    if _ROWS.match(text) is None or ";" in text or may_select_into(text.encode(errors="replace")):
+        return False
+    return all(name.lower() in _HARMLESS for name in _CALLS.findall(text) if name)
+
+
+def connect(conninfo: str, seconds: float, **options: Any) -> PooledPsycopgSession:
+    """Open a session in autocommit mode. Raises ConnectionBrokenError."""
+    try:
+        return PooledPsycopgSession(psycopg.connect(conninfo, **_arguments(seconds, options)))
+    except psycopg.Error as error:
+        raise broken(error) from error
+
+
+async def aconnect(conninfo: str, seconds: float, **options: Any) -> PooledPsycopgSession:
+    """Do the same as ``connect``, for asyncio."""
+    try:
+        return PooledPsycopgSession(await psycopg.AsyncConnection.connect(conninfo, **_arguments(seconds, options)))
+    except psycopg.Error as error:
+        raise broken(error) from error
+
+
+def _arguments(seconds: float, options: Mapping[str, Any]) -> dict[str, Any]:
+    return {"autocommit": True, "connect_timeout": round(seconds), **options}
+
+
+def settings_of(conninfo: str) -> dict[str, str]:
+    """Return the connection settings, including libpq's defaults from the environment.
+
+    The settings in a service file are not included, because only libpq reads that file. Raises psycopg.Error.
+    """
+    defaults = {option.keyword.decode(): option.val.decode() for option in pq.Conninfo.get_defaults() if option.val}
+    return defaults | {key: str(value) for key, value in conninfo_to_dict(conninfo).items()}
+
+
+def conninfo_of(parameters: Mapping[str, Any]) -> str:
+    """Return a connection string with those arguments of ``psycopg.connect`` that libpq knows."""
+    known = {option.keyword.decode() for option in pq.Conninfo.get_defaults()}
+    return make_conninfo(**{key: value for key, value in parameters.items() if key in known})
+
+
+def to_writable(conninfo: str) -> str:
+    """Return a connection string that selects the writable host if it names several. Raises psycopg.Error."""
+    settings = settings_of(conninfo)
+    several = any("," in settings.get(key, "") for key in ("host", "hostaddr"))
+    if several and settings.get("target_session_attrs", "any") == "any":
+        return make_conninfo(conninfo, target_session_attrs="read-write")
+    return conninfo
