@@ -8,14 +8,14 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.sql.session import SqlError, StatementResult
-from quorate.transactions.database_log.sql import DECISIONS, FUNCTION, HORIZON, REGISTERS, Dialect
+from quorate.transactions.database_log.sql import DECISIONS, HORIZON, PROCEDURE, REGISTERS, Dialect
 from quorate.transactions.protocol.records import DecisionRecord, unpack
 
 _LITERAL: Final = re.compile(r"E'((?:[^']|'')*)'|X'([0-9a-f]*)'|decode\('([0-9a-f]*)', 'hex'\)")
 _IGNORED: Final = re.compile(r"`db`\.|quorate\.|/\*M!.*?\*/ | lock in share mode| and @quorate_wait is not null")
 _SETVAL: Final = re.compile(r"select setval\(\S+, (\d+)\) from \S+")
-_FUNCTION: Final = re.compile(rf"select {FUNCTION}\(\S+, \S+, (\S+, \d, \d), (\S+), (\d+)\)")
-_FUNCTION_BODY: Final = rf"insert into {DECISIONS} values (\1, (select \2 from {HORIZON} where last_value <= \3))"
+_PROCEDURE: Final = re.compile(rf"call {PROCEDURE}\(\S+, \S+, (\S+, \d, \d), (\S+), (\d+)\)")
+_PROCEDURE_BODY: Final = rf"insert into {DECISIONS} values (\1, (select \2 from {HORIZON} where last_value <= \3))"
 _ON_TABLES: Final = re.compile(r"(?:select|insert|update|delete) .*quorate_(?:decisions|registers|horizon)")
 _SCHEMA: Final = f"""
     create table {DECISIONS} (gtid text primary key, version int, settled int, record text not null);
@@ -28,7 +28,7 @@ _SCHEMA: Final = f"""
 
 
 def is_for_log(statement: str) -> bool:
-    return DECISIONS in statement or REGISTERS in statement or FUNCTION in statement
+    return DECISIONS in statement or REGISTERS in statement or PROCEDURE in statement
 
 
 class LogTables:
@@ -46,6 +46,7 @@ class LogTables:
         self._tables = sqlite3.connect(":memory:", isolation_level=None)
         self._tables.create_function("written", 2, lambda *write: self._written.append(write))
         self._tables.create_function("encode", 2, lambda value, _: value.encode().hex())
+        self._tables.create_function("concat", 2, lambda first, second: first + second)
         self._tables.executescript(_SCHEMA)
 
     def close(self) -> None:
@@ -80,7 +81,7 @@ class LogTables:
             return f":{len(values) - 1}"
 
         plain = _IGNORED.sub("", _LITERAL.sub(parameter, request))
-        statements = _FUNCTION.sub(_FUNCTION_BODY, plain).split("; ")
+        statements = _PROCEDURE.sub(_PROCEDURE_BODY, plain).split("; ")
         named = {str(number): value for number, value in enumerate(values)}
         rows: list[Any] = []
         count = 0

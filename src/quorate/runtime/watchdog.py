@@ -19,7 +19,8 @@ class Watchdog:
 
     def forked(self) -> None:
         """Forget the parent's calls and its thread. See ``runtime.process.fork``."""
-        self._changed = threading.Condition(threading.Lock())
+        self._lock = threading.Lock()
+        self._changed = threading.Condition(self._lock)
         self._watches: set[Watch] = set()
         self._wakes_at = math.inf
         self._thread: threading.Thread | None = None
@@ -32,7 +33,7 @@ class Watchdog:
         return Watch(self, until, interrupt)
 
     def add(self, watch: "Watch") -> None:
-        with self._changed:
+        with self._lock:
             self._watches.add(watch)
             if self._thread is None:
                 self._thread = threading.Thread(target=self._run, name="quorate-watchdog", daemon=True)
@@ -43,11 +44,11 @@ class Watchdog:
 
     def remove(self, watch: "Watch") -> None:
         """End a watch. Afterwards its function is not running, and is never called."""
-        with self._changed:
+        with self._lock:
             self._watches.discard(watch)
 
     def _run(self) -> None:
-        with self._changed:
+        with self._lock:
             while True:
                 now = time.monotonic()
                 self._interrupt_overdue(now)

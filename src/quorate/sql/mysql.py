@@ -23,8 +23,11 @@ class MySqlSession(Session):
     """The driver's class of cursors whose rows are tuples."""
     _statement_class: type[str] = str
     """The class with which the session's statements are passed to the driver."""
-    _in_flight = False
-    """True while a response is pending or was never read."""
+
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection)
+        self._in_flight = False
+        """True while a response is pending or was never read."""
 
     @abstractmethod
     def _is_open(self) -> bool: ...
@@ -53,14 +56,17 @@ class BlockingMySqlSession(MySqlSession):
     """The session of a blocking driver."""
 
     blocks = True
-    _cursor: Any = None
+
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection)
+        self._cursor = connection.cursor(self._cursor_class)
 
     def execute(self, statement: str) -> StatementResult:
         self._begin_request()
         splits = isinstance(statement, Script) and not self.connection.client_flag & _MULTI_STATEMENTS
+        cursor = self._cursor
         rows: list[Any] = []
         try:
-            cursor = self._cursor = self._cursor or self.connection.cursor(self._cursor_class)
             for text in statement.separately() if splits else (statement,):  # type: ignore[attr-defined]  # a Script
                 cursor.execute(self._statement_class(text))
                 rows += cursor.fetchall()

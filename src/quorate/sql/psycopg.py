@@ -160,14 +160,13 @@ class PsycopgSession(PostgresSession):
 class PsycopgRequest:
     """A ``session.Request`` on a libpq connection. Creating it sends the statement."""
 
-    on_cut: Callable[[], None] | None = None
-    """Called if the session is disconnected while the response is pending."""
-    _is_unconfirmed = False
-
     def __init__(self, connection: psycopg.Connection[Any] | psycopg.AsyncConnection[Any], statement: str) -> None:
         self._connection = connection
         self._pgconn = pgconn = connection.pgconn
         self._results: list[PGresult] = []
+        self._is_unconfirmed = False
+        self.on_cut: Callable[[], None] | None = None
+        """Called if the session is disconnected while the response is pending."""
         try:
             self._descriptor = pgconn.socket
             pgconn.send_query(statement.encode())
@@ -201,18 +200,18 @@ class PsycopgRequest:
         if self._is_unconfirmed:
             self._pgconn.finish()
             raise ConnectionBrokenError(session.UNCONFIRMED)
+        last = self._results[-1]
+        if last.status == _FATAL_ERROR:  # The server stops at the first error.
+            raise self._error(last)
         rows: list[Sequence[Any]] = []
         for result in self._results:
-            if result.status == _FATAL_ERROR:
-                raise self._error(result)
             if result.ntuples:
                 columns = range(result.nfields)
                 rows += [
                     tuple([_decoded(result.get_value(row, column)) for column in columns])
                     for row in range(result.ntuples)
                 ]
-        tag = self._results[-1].command_status if self._results else None
-        return StatementResult(tag.decode() if tag else "", rows)
+        return StatementResult((last.command_status or b"").decode(), rows)
 
     def _error(self, result: PGresult) -> SqlError | ConnectionBrokenError:
         code = (result.error_field(DiagnosticField.SQLSTATE) or b"").decode()

@@ -97,13 +97,13 @@ class Session(ABC):
     """The kind of server: POSTGRES or MYSQL."""
     blocks = False
     """True if ``execute`` blocks its thread."""
-    is_own = False
-    """True if a coordinator has opened the session for its transactions. Its pool then resets it after each one."""
-    _is_attached = False
-    _is_disconnected = False
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
+        self.is_own = False
+        """True if a coordinator has opened the session for its transactions, and resets it after each one."""
+        self._is_attached = False
+        self._is_disconnected = False
 
     @abstractmethod
     def execute(self, statement: str) -> Any:

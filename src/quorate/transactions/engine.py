@@ -552,15 +552,19 @@ class TransactionState:
         self, participant: Participant, session: Session | None, modes: BranchOptions = DEFAULT_OPTIONS
     ) -> EnlistedBranch | None:
         """Return the participant's branch, if it has one. Raises UsageError if that has another session or options."""
-        enlisted = next((one for one in self.branches if one.participant is participant), None)
-        if enlisted is None:
+        for enlisted in self.branches:
+            if enlisted.participant is participant:
+                break
+        else:
             return None
         if session is not None:
             known = participant.session_of(enlisted.branch) if isinstance(participant, DatabaseParticipant) else None
             if known is None or known.connection is not session.connection:
                 raise UsageError(f"{participant.name} is already enlisted with another connection")
         if modes.isolation not in ("", enlisted.isolation) or (modes.read_only and not enlisted.reads):
-            raise UsageError(f"{participant.name} is already enlisted without {modes}; pass that to the first enlist")
+            raise UsageError(
+                f"{participant.name} is already enlisted without {modes.sql}; pass that to the first enlist"
+            )
         return enlisted
 
     def begin(
@@ -579,42 +583,33 @@ class TransactionState:
         """
         name = participant.name
         with self._ending:
-            if name in self._beginning or any(enlisted.name == name for enlisted in self.branches):
+            if name in self._beginning or self.branch_of(participant, None):
                 raise UsageError(f"another task or thread is enlisting {name}; enlist it before you start them")
             self._beginning.add(name)
-        try:
-            return (yield from self._add_branch(participant, session, connection, modes))
-        finally:
-            self._beginning.discard(name)
-
-    def _add_branch(
-        self, participant: Participant, session: Session | None, connection: Any, modes: BranchOptions
-    ) -> Flow[EnlistedBranch]:
-        branch = Branch(self.gtid, participant.name)
-        enlisted = EnlistedBranch(branch, participant)
+        enlisted = EnlistedBranch(Branch(self.gtid, name), participant)
         try:
             found = yield from with_timeout(self.left(), self._begin(enlisted, session, modes))
+            enlisted.isolation = modes.isolation
+            enlisted.handle = found if connection is None else connection
+            with self._ending:
+                is_late = self.state != ACTIVE
+                if not is_late:
+                    self.branches.append(enlisted)
         except StepTimeoutError as error:
-            raise AbortedError(self.gtid.text, f"{participant.name}: {error}") from error
-        enlisted.isolation = modes.isolation
-        enlisted.handle = found if connection is None else connection
-        with self._ending:
-            late = self.state != ACTIVE
-            if not late:
-                self.branches.append(enlisted)
-        if late:
+            raise AbortedError(self.gtid.text, f"{name}: {error}") from error
+        finally:
+            self._beginning.discard(name)
+        if is_late:
             # Another task or thread has ended the transaction without this branch.
             try:
                 yield from abort([enlisted])
             finally:
-                participant.let_go(branch)
+                participant.let_go(enlisted.branch)
                 self.return_sessions()
             yield from self.restore_sessions()
-            raise UsageError(f"transaction {self.gtid.text} is {self.state}: {participant.name} was enlisted too late")
+            raise UsageError(f"transaction {self.gtid.text} is {self.state}: {name} was enlisted too late")
         if enlisted.reads:
             self._readers.append(enlisted)
-        if isinstance(participant, DatabaseParticipant):
-            log_warnings(participant)
         return enlisted
 
     def _begin(self, enlisted: EnlistedBranch, session: Session | None, modes: BranchOptions) -> Flow[Any]:
@@ -624,8 +619,8 @@ class TransactionState:
         pool = self.engine.pools.get(participant.name)
         if pool is not None:
             return self._begin_on_own(enlisted, pool, modes)
-        if str(modes):
-            raise UsageError(f"{participant.name} is not a database: it does not support {modes}")
+        if modes.sql:
+            raise UsageError(f"{participant.name} is not a database: it does not support {modes.sql}")
         return invoke(f"{participant.name}: begin", participant, participant.begin, enlisted.branch)
 
     def _begin_on_lent(self, enlisted: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[Any]:
@@ -653,6 +648,7 @@ class TransactionState:
             yield from self.engine.check_log_in(database)
             yield from database.begin_on(enlisted.branch, session, self.left(), modes)
             enlisted.reads = database.reads(enlisted.branch)
+            log_warnings(database)
         except BaseException:
             if session.state() == BROKEN:
                 # Close the connection, or its next statement would get the pending response.

@@ -13,6 +13,7 @@ limit of X/Open XA for a global transaction id.
 """
 
 import re
+from functools import lru_cache
 
 from quorate.common.time_units import DAY, MILLISECOND, SECOND
 from quorate.errors import UsageError
@@ -33,12 +34,14 @@ RANDOM_BITS = 80
 ENROLLMENT_BITS = 40
 
 
-def _encode(number: int, width: int = 1) -> str:
-    text = ""
-    while number:
-        text = _PAIRS[number & 1023] + text
-        number >>= 10
-    return text.lstrip("0").rjust(width, "0")
+def _encode(number: int, width: int) -> str:
+    """Return the lowest ``width`` digits, which must be an even number."""
+    return "".join([_PAIRS[number >> shift & 1023] for shift in range(5 * width - 10, -1, -10)])
+
+
+@lru_cache
+def _timeout_text(milliseconds: int) -> str:
+    return _encode(milliseconds, 8).lstrip("0")
 
 
 def _decode(text: str) -> int:
@@ -95,7 +98,7 @@ class Gtid:
 
 def new_enrollment(random: int) -> str:
     """Create an enrollment from 40 random bits."""
-    return _encode(random % (1 << ENROLLMENT_BITS), 8)
+    return _encode(random, 8)
 
 
 def new(space: str, now: float, timeout: float, random: int, enrollment: str = "") -> Gtid:
@@ -107,7 +110,7 @@ def new(space: str, now: float, timeout: float, random: int, enrollment: str = "
         raise UsageError(f"a timeout of {timeout:g} s, expected 0.001 to {TIMEOUT_MAX / SECOND:g}")
     began = int(now * 1000)
     lasting = int(timeout * 1000)
-    text = f"q.{space}.{_encode(began, 10)}{_encode(random, 16)}{enrollment}.{_encode(lasting)}"
+    text = f"q.{space}.{_encode(began, 10)}{_encode(random, 16)}{enrollment}.{_timeout_text(lasting)}"
     return Gtid(text, space, began / 1000, (began + lasting) / 1000, enrollment)
 
 

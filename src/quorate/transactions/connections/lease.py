@@ -15,7 +15,8 @@ class Lease:
 
     def __init__(self) -> None:
         self.is_changed = False
-        self._is_active: Callable[[], bool] = lambda: True
+        self._is_active: Callable[[], bool] | None = None
+        """None for a connection that has never been lent, such as those of recovery."""
         self._block: current.Distributed | None = None
 
     def begin(self, is_active: Callable[[], bool]) -> None:
@@ -31,6 +32,8 @@ class Lease:
 
         The statement would otherwise commit by itself, or with the next transaction that uses the connection.
         """
+        if self._is_active is None:
+            return
         block = current.distributed()
         is_left_behind = block is not self._block and block is not None and not block.is_active()
         if is_left_behind or not self._is_active():

@@ -18,14 +18,14 @@ from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.sql.session import Session, StatementResult
 from quorate.transactions.participants.database import LOCK_TIMEOUT, DatabaseParticipant
-from quorate.transactions.participants.postgres import DURABLE, VOTE_IN_FUNCTION, PostgresParticipant
+from quorate.transactions.participants.postgres import DURABLE, VOTE_IN_PROCEDURE, PostgresParticipant
 from quorate.transactions.participants.postgres_witnesses import CREATE_SCHEMA, GRANT_SCHEMA, SCHEMA, SCHEMA_LOCK
 from quorate.transactions.participants.xa import XaParticipant
 from quorate.transactions.protocol.flow import Flow
 from quorate.transactions.protocol.participant import Branch
 
 DECISIONS, REGISTERS, HORIZON = "quorate_decisions", "quorate_registers", "quorate_horizon"
-FUNCTION = "quorate_decide"
+PROCEDURE = "quorate_decide"
 _HORIZON_LOCK = SCHEMA_LOCK
 
 
@@ -110,8 +110,8 @@ class PostgresDialect(Dialect):
 
     def __init__(self, database: PostgresParticipant) -> None:
         self._database = database
-        self.decisions, self.registers, self._horizon, self._function = (
-            f"{SCHEMA}.{name}" for name in (DECISIONS, REGISTERS, HORIZON, FUNCTION)
+        self.decisions, self.registers, self._horizon, self._procedure = (
+            f"{SCHEMA}.{name}" for name in (DECISIONS, REGISTERS, HORIZON, PROCEDURE)
         )
         database.never_prepares()
 
@@ -137,7 +137,7 @@ class PostgresDialect(Dialect):
             session,
             "check the log",
             f"select num_nonnulls(to_regclass('{self.decisions}'), to_regclass('{self.registers}'), "
-            f"to_regclass('{self._horizon}'), to_regproc('{self._function}')) = 4",
+            f"to_regclass('{self._horizon}'), to_regproc('{self._procedure}')) = 4",
         )
         return bool(result.rows[0][0] == "t")
 
@@ -150,11 +150,11 @@ class PostgresDialect(Dialect):
             f'create table if not exists {self.registers} (name text collate "C" primary key, '
             "version bigint not null, value bytea not null)",
             f"create sequence if not exists {self._horizon}",
-            # Use a function, because the server caches its query plans with every driver and behind a pooler.
-            f"create or replace function {self._function}(bigint, text, text, int, int, text, bigint) returns void "
-            f"language plpgsql as $$ begin {VOTE_IN_FUNCTION}, pg_advisory_xact_lock_shared({_HORIZON_LOCK}), "
-            f"{DURABLE}; insert into {self.decisions} values ($3, $4, $5, "
-            f"(select $6 from {self._horizon} where last_value <= $7)); end $$",
+            # Use a procedure, because the server caches its query plans with every driver and behind a pooler.
+            f"create or replace procedure {self._procedure}(bigint, text, text, int, int, text, bigint) "
+            f"language plpgsql as $$ declare effects text := concat({VOTE_IN_PROCEDURE}, "
+            f"pg_advisory_xact_lock_shared({_HORIZON_LOCK}), {DURABLE}); begin insert into {self.decisions} values "
+            f"($3, $4, $5, (select $6 from {self._horizon} where last_value <= $7)); end $$",
         ]
 
     def create(self, session: Session) -> Flow[None]:
@@ -175,7 +175,7 @@ class PostgresDialect(Dialect):
         )
 
     def commit_with(self, branch: Branch, key: str, record: str, horizon: str, until: int) -> Flow[None]:
-        return self._database.commit_with(branch, self._function, f"{key}, {record}, {until}")
+        return self._database.commit_with(branch, self._procedure, f"{key}, {record}, {until}")
 
     def before_raising(self, horizon: int) -> Sequence[str]:
         return (

@@ -61,7 +61,8 @@ class _Task(Task):
         self._executor.watch("before", point)
         found = (yield from _call_in_thread(function, interrupt, self.until).__await__()) if blocks else function()
         while hasattr(found, "__await__"):
-            found = yield from _wait_for(found, self.until).__await__()
+            wait = _wait_for if interrupt is None else _wait_for_statement
+            found = yield from wait(found, self.until).__await__()
         if type(found) is GeneratorType:
             found = yield from found
         elif hasattr(found, "advance"):
@@ -92,6 +93,15 @@ async def _call_in_thread(function: Callable[[], Any], interrupt: Callable[[], N
         if interrupt is not None:
             interrupt()
         raise
+
+
+async def _wait_for_statement(awaitable: Any, until: float) -> Any:
+    """Do the same as ``_wait_for``, without the cost of a task. A session's statement ends when it is cancelled."""
+    try:
+        async with asyncio.timeout_at(None if until == math.inf else until):
+            return await awaitable
+    except TimeoutError:
+        raise StepTimeoutError("no response in time") from None
 
 
 async def _wait_for(awaitable: Any, until: float) -> Any:

@@ -40,19 +40,17 @@ class BranchOptions:
         self.read_only = read_only
         if isolation and self.isolation not in ISOLATION:
             raise UsageError(f"isolation is {isolation!r}, expected one of {', '.join(ISOLATION)}")
+        level = [f"isolation level {self.isolation}"] if isolation else []
+        self.sql = ", ".join([*level, "read only"] if read_only else level)
+        """The options in the syntax of both databases, or "" if none is set."""
 
     def check_none(self) -> None:
         """Raise UsageError if an option is set. SQLAlchemy's connections use its own settings."""
-        if str(self):
+        if self.sql:
             raise UsageError(
                 "isolation and read_only are not for SQLAlchemy, which has settings of its own, such as "
                 "execution_options(isolation_level=…, postgresql_readonly=True)"
             )
-
-    def __str__(self) -> str:
-        """Return the options in the SQL syntax of both databases."""
-        modes = [f"isolation level {self.isolation}"] if self.isolation else []
-        return ", ".join([*modes, "read only"] if self.read_only else modes)
 
 
 DEFAULT_OPTIONS = BranchOptions()

@@ -53,6 +53,10 @@ locks and removes the connection from the process list (``unlink_thd``), and onl
 release, but they need PROCESS and name no xid.
 """
 _SEMI_SYNC = "@@rpl_semi_sync_master_enabled"
+_IS_SEMI_SYNC = "semi-synchronous replication is enabled"
+_ROW_UNLESS_PREPARE_WAITS = (
+    f"IF {_SEMI_SYNC} AND @@rpl_semi_sync_master_wait_point = 'AFTER_COMMIT' THEN SELECT 1; END IF"
+)
 _STATUS = (
     "(SELECT VARIABLE_VALUE FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME = ''RPL_SEMI_SYNC_MASTER_{}'')"
 )
@@ -90,11 +94,12 @@ class MariaDBParticipant(XaParticipant):
     # Skip the read-only check on a branch's own connection, because it would add a sixth to the server's CPU time for a
     # small transaction. A read-only server itself rejects a branch's steps, unless the user has READ_ONLY ADMIN.
     _guards_own_steps = False
-    _after_prepare = (f"IF {_SEMI_SYNC} AND @@rpl_semi_sync_master_wait_point = 'AFTER_COMMIT' THEN SELECT 1; END IF",)
     _setup_class = MariaDBSetup
 
     def __init__(self, name: str, pool: Pool, database: str, ignore_tables: Sequence[str] = ()) -> None:
         super().__init__(name, pool, database, ignore_tables)
+        self._was_semi_sync = False
+        """True once the server has had semi-synchronous replication enabled."""
         self._listed_at = 0.0
         self._ownerless: frozenset[Gtid] = frozenset()
         """The transactions whose branches had no owner at ``_listed_at``.
@@ -119,6 +124,22 @@ class MariaDBParticipant(XaParticipant):
             *statements,
             f"IF {_WAITS} THEN {_COMPARE_UNCONFIRMED}; {check}; END IF",
         )
+
+    def _end_work(
+        self, session: Session, what: str, steps: Sequence[str], after: Sequence[str] = ()
+    ) -> Flow[StatementResult]:
+        # Parsing the checks of the replication is a tenth of the server's work for a small transaction. So leave them
+        # out until the server says that they are needed.
+        if not self._was_semi_sync:
+            try:
+                short = (self._fail_if(_SEMI_SYNC, _IS_SEMI_SYNC), *steps)
+                return (yield from super()._end_work(session, what, short, after))
+            except SqlError as error:
+                if _IS_SEMI_SYNC not in str(error):
+                    raise
+                self._was_semi_sync = True
+        checked = (*self._replicated(*steps), _ROW_UNLESS_PREPARE_WAITS)
+        return (yield from super()._end_work(session, what, checked, after))
 
     def _ending(self, branch: Branch, verb: str) -> str:
         ending = super()._ending(branch, verb)

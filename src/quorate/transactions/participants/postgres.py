@@ -95,7 +95,6 @@ _FORBID_COMMIT = (
     "because it takes part in a distributed transaction')"
 )
 _ALLOW_COMMIT = "close quorate_branch; "
-_KEEPS_SNAPSHOT = "select where current_setting('transaction_isolation') not like 'read %'"
 _ENDED = "the transaction was ended on the connection itself"
 LOST = "the connection was lost or closed before the vote"
 _NOT_OURS = "quorate.ended"
@@ -116,14 +115,19 @@ _WROTE, _EMPTY = "wrote", "empty"
 _OUTCOMES = {"committed": Outcome.COMMITTED, "aborted": Outcome.ABORTED}
 _UNASSIGNED = "unassigned"
 """Stands for the status of an xid that the server has not reached."""
-_BEGIN_QUERY = (
-    f"select pg_advisory_unlock_all(), pg_advisory_lock_shared({{key}}), set_config('{_MARK}', {{name}} || ' rolled "
-    "back', false)"
+_FIRST_QUERY = (
+    "select where concat(case when {is_own} then pg_advisory_unlock_all() end, pg_advisory_lock_shared({key}), "
+    f"set_config('{_MARK}', {{name}} || ' rolled back', false), "
+    f"case when {{forbids_writes}} then set_config('{_REPORTED}', 'on', false) end) is null"
 )
-"""The first query of a branch on a pooled connection. It also releases locks that a trigger may have left.
-
-An application's own connection keeps such locks.
-"""
+"""Precedes a branch's transaction. On a pooled connection, it also releases locks that a trigger may have left."""
+_SECOND_QUERY = (
+    f"select where concat(case when {{allows_writes}} then set_config('{_REPORTED}', 'off', false) end, "
+    f"set_config('{_REPORTED}', 'on', true), set_config('lock_timeout', {{milliseconds}}::text, true), "
+    f"set_config('{_MARK}', {{name}} || ' committed', false), set_config('{_MARK}', {{name}}, true), "
+    "current_setting('transaction_isolation')) not like '%read %committed'"
+)
+"""Changes the settings of a branch's transaction. It returns a row if the level is above READ COMMITTED."""
 WARNINGS_ON = (
     "case current_setting('client_min_messages') when 'error' then set_config('client_min_messages', 'warning', true) "
     "end"
@@ -134,13 +138,16 @@ See ``session.REPLICATION_WAIT``.
 """
 DURABLE = "case current_setting('synchronous_commit') when 'off' then set_config('synchronous_commit', 'on', true) end"
 """Makes a commit durable, even if the application does not ask for that. Other branches rely on this commit."""
+_BEFORE_VOTE = (
+    f"pg_advisory_xact_lock_shared({{key}}), {WARNINGS_ON}, case when current_setting('synchronous_commit') in "
+    "('off', 'local') then set_config('synchronous_commit', null, true) end"
+)
+_IF_OURS = (
+    f"case when current_setting('{_MARK}', true) = {{name}} and pg_advisory_unlock_shared({{key}}) "
+    f"then pg_current_xact_id_if_assigned()::text else current_setting('{_NOT_OURS}') end"
+)
 _VOTE_QUERY = (
-    f"select concat(pg_advisory_xact_lock_shared({{key}}), {WARNINGS_ON}, "
-    "case when current_setting('synchronous_commit') in "
-    "('off', 'local') then set_config('synchronous_commit', null, true) end), "
-    f"case when current_setting('{_MARK}', true) = {{name}} and "
-    f"pg_advisory_unlock_shared({{key}}) then pg_current_xact_id_if_assigned()::text else "
-    f"current_setting('{_NOT_OURS}') end, "
+    f"select concat({_BEFORE_VOTE}), {_IF_OURS}, "
     f"pg_current_xact_id()::text || ' ' || {POSITION.format(lsn='pg_current_wal_insert_lsn()')}"
 )
 """Turns the branch's lock into a transaction lock, and selects the xid before and after forcing its assignment.
@@ -157,13 +164,16 @@ _CONFIRM = (
 
 The server keeps waiting even after the client has given up. The lock prevents such waiting sessions from piling up.
 """
-VOTE_IN_FUNCTION = _VOTE_QUERY.format(key="$1", name="$2").replace("select", "perform", 1)
-"""``_VOTE_QUERY`` in PL/pgSQL, for a function whose first two arguments are the branch's lock key and name."""
+VOTE_IN_PROCEDURE = f"{_BEFORE_VOTE}, {_IF_OURS}".format(key="$1", name="$2")
+"""The expressions of ``_VOTE_QUERY`` that have effects, for a procedure that takes the branch's lock key and name."""
 _PREPARE_QUERIES = (
-    f"prepare quorate_first(bigint, text) as {_BEGIN_QUERY.format(key='$1', name='$2')}; "
+    f"prepare quorate_first(bigint, text, bool) as "
+    f"{_FIRST_QUERY.format(key='$1', name='$2', forbids_writes='$3', is_own=True)}; "
+    f"prepare quorate_second(text, bigint, bool) as "
+    f"{_SECOND_QUERY.format(name='$1', milliseconds='$2', allows_writes='$3')}; "
     f"prepare quorate_last(bigint, text) as {_VOTE_QUERY.format(key='$1', name='$2')}"
 )
-"""Prepares both queries once per pooled connection, because planning them takes longer than executing them."""
+"""Prepares the queries once per pooled connection, because planning them takes longer than executing them."""
 STATEMENT_MAX = 200
 """The number of characters of a waiting session's statement that are shown."""
 _LOCK_TAG = (
@@ -284,7 +294,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         if self._witnesses is not None:
             yield from self._witnesses.check()
         session = cast(PostgresSession, session)
-        options = f"{session.begin_options()} {modes}".rstrip()
+        options = f"{session.begin_options()} {modes.sql}".rstrip()
         # The branch also counts as declared read-only if the connection itself is set to read-only.
         begun = PostgresBranch(session, "read only" in options)
         session.attach()
@@ -306,37 +316,33 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
 
     def _begin(self, branch: Branch, begun: PostgresBranch, options: str, seconds: float) -> Flow[None]:
         """Begin the branch. Only at READ COMMITTED may a statement inside the transaction take a snapshot."""
-        session, name = begun.session, gid(branch)
-        settings = f"set local lock_timeout = '{max(1, int(seconds * 1000))}'; set local {_REPORTED} = on"
-        before = self._first_query(branch, session)
+        session, key, name = begun.session, lock_key(branch), gid(branch)
+        milliseconds = max(1, int(seconds * 1000))
         # A driver that begins each transaction with READ WRITE would override the session's default.
         follows_default = "read write" not in options and session.reported(_REPORTED) == "off"
-        begun.forbids_writes = self._setup.is_direct(session) and follows_default
-        if begun.forbids_writes:
-            before += f"; set {_REPORTED} = on"
-        if begun.forbids_writes and not begun.read_only:
-            options += " read write"
-            settings = f"set {_REPORTED} = off; {settings}"
-        begin = f"begin{options}; {settings}; set {_MARK} = '{name} committed'; set local {_MARK} = '{name}'"
-        statement = f"begin isolation level read committed; {before}; commit; {begin}"
-        if "repeatable" in options or "serializable" in options:
-            yield from self._execute(session, statement, "begin")
-            return
-        result = yield from self._execute(session, f"{statement}; {_FORBID_COMMIT}; {_KEEPS_SNAPSHOT}", "begin")
-        if result.tag == "SELECT 1":
-            # The session's default is a higher level.
-            yield from self._execute(session, f"rollback; {begin}", "begin again")
-        else:
-            begun.allow_commit = _ALLOW_COMMIT
-
-    def _first_query(self, branch: Branch, session: Session) -> str:
-        """Return the query that takes the branch's lock, before its transaction begins."""
-        name = gid(branch)
+        forbids = begun.forbids_writes = self._setup.is_direct(session) and follows_default
+        allows = forbids and not begun.read_only
         if session in self._with_queries:
-            return f"execute quorate_first({lock_key(branch)}, '{name}')"
-        if session.is_own:
-            return _format_query(_BEGIN_QUERY, branch)
-        return f"select pg_advisory_lock_shared({lock_key(branch)}), set_config('{_MARK}', '{name} rolled back', false)"
+            first = f"execute quorate_first({key}, '{name}', {forbids})"
+            second = f"execute quorate_second('{name}', {milliseconds}, {allows})"
+        else:
+            first = _FIRST_QUERY.format(key=key, name=f"'{name}'", forbids_writes=forbids, is_own=session.is_own)
+            second = _SECOND_QUERY.format(name=f"'{name}'", milliseconds=milliseconds, allows_writes=allows)
+        before = f"begin isolation level read committed; {first}; commit"
+        begin = f"begin{options} read write" if allows else f"begin{options}"
+        if "repeatable" not in options and "serializable" not in options:
+            result = yield from self._execute(session, f"{before}; {begin}; {_FORBID_COMMIT}; {second}", "begin")
+            if result.tag != "SELECT 1":
+                begun.allow_commit = _ALLOW_COMMIT
+                return
+            before = "rollback"  # The session's default is a higher level.
+        # These statements do the same as the second query, without a snapshot.
+        settings = f"set {_REPORTED} = off; " if allows else ""
+        settings += (
+            f"set local {_REPORTED} = on; set local lock_timeout = {milliseconds}; "
+            f"set {_MARK} = '{name} committed'; set local {_MARK} = '{name}'"
+        )
+        yield from self._execute(session, f"{before}; {begin}; {settings}", "begin")
 
     @property
     def slots(self) -> Slots | None:
@@ -454,12 +460,12 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         """Accept a server without slots for prepared transactions, because the decision log is in this database."""
         self._setup.prepares = False
 
-    def commit_with(self, branch: Branch, function: str, arguments: str) -> Flow[None]:
-        """Call a function that inserts a decision, and commit, in one request.
+    def commit_with(self, branch: Branch, procedure: str, arguments: str) -> Flow[None]:
+        """Call a procedure that inserts a decision, and commit, in one request.
 
         Args:
             branch: The branch.
-            function: The name of the function. It begins with ``VOTE_IN_FUNCTION``.
+            procedure: The name of the procedure. It begins with ``VOTE_IN_PROCEDURE``.
             arguments: Its arguments after those of the vote.
 
         Raises:
@@ -468,7 +474,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         begun = self._begun[branch.gtid.text]
         self._still_open(begun)
         begun.stage = Stage.SENT
-        statement = f"select {function}({lock_key(branch)}, '{gid(branch)}', {arguments}); {begun.allow_commit}commit"
+        statement = f"call {procedure}({lock_key(branch)}, '{gid(branch)}', {arguments}); {begun.allow_commit}commit"
         try:
             result = yield from self._execute(begun.session, statement, "commit with the decision")
         except SqlError as error:

@@ -148,8 +148,6 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     """The qualified name of the table of decisions, if this participant holds the log."""
     _guards_own_steps: bool
     """True if the steps on a branch's own connection check that the server is writable."""
-    _after_prepare: tuple[str, ...] = ()
-    """The statements that return a row if commits wait for a replica, but XA PREPARE did not wait."""
     _setup_class: type[XaSetup]
     _setup: XaSetup
 
@@ -188,6 +186,15 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         """Wrap statements for ``_script``, so that the connection breaks if the wait for a replica is cancelled."""
         return statements
 
+    def _end_work(
+        self, session: Session, what: str, steps: Sequence[str], after: Sequence[str] = ()
+    ) -> Flow[StatementResult]:
+        """Execute the ``steps`` that prepare or commit a branch on its own session, and then the statements ``after``.
+
+        The result has a row if commits wait for a replica, but XA PREPARE does not.
+        """
+        return self._execute(session, self._script(*steps, *after), what)
+
     def _ending(self, branch: Branch, verb: str) -> str:
         """Return the SQL that durably ends a prepared branch on a pooled session."""
         return f"XA {verb} {xid(branch)}"
@@ -198,23 +205,25 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         self, branch: Branch, session: Session, seconds: float, modes: BranchOptions = DEFAULT_OPTIONS
     ) -> Flow[None]:
         check_idle(session, self.name)
-        yield from self._setup.check(session, lock_name(branch), self._execute_pooled)
+        name, lock = xid(branch), lock_name(branch)
+        yield from self._setup.check(session, lock, self._execute_pooled)
         session.attach()
         wait = max(1, round(seconds))
         time = round(now())
+        # Only the application's own session gets its timeouts back. The first variable also reveals a reconnect.
+        saved = "@quorate_wait = @@innodb_lock_wait_timeout"
+        if not session.is_own:
+            saved += ", @quorate_table_wait = @@lock_wait_timeout"
         statement = self._script(
             *self._guard,
             self._fail_if(
                 f"ABS(UNIX_TIMESTAMP() - {time}) > {CLOCK_SKEW_MAX // SECOND}",
                 "the clocks of server and coordinator differ by more than a minute",
             ),
-            self._fail_if(
-                f"GET_LOCK({lock_name(branch)}, 0) IS NOT TRUE", "another connection holds the lock of this branch"
-            ),
-            *([f"SET TRANSACTION {modes}"] if str(modes) else []),
-            f"XA START {xid(branch)}",
-            f"SET @quorate_wait = @@innodb_lock_wait_timeout, SESSION innodb_lock_wait_timeout = {wait}, "
-            f"@quorate_table_wait = @@lock_wait_timeout, SESSION lock_wait_timeout = {wait}",
+            self._fail_if(f"GET_LOCK({lock}, 0) IS NOT TRUE", "another connection holds the lock of this branch"),
+            *([f"SET TRANSACTION {modes.sql}"] if modes.sql else []),
+            f"XA START {name}",
+            f"SET {saved}, SESSION innodb_lock_wait_timeout = {wait}, SESSION lock_wait_timeout = {wait}",
         )
         try:
             yield from self._execute(session, statement, "begin")
@@ -228,7 +237,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
                 # Make the pool connect again. After a failover, a new connection leads to the new source.
                 session.disconnect()
                 raise ConnectionBrokenError(str(error), error.code) from error
-            yield from self._execute(session, f"DO RELEASE_LOCK({lock_name(branch)})", "begin, undone")
+            yield from self._execute(session, f"DO RELEASE_LOCK({lock})", "begin, undone")
             if error.code in _IN_TRANSACTION:
                 raise UsageError(f"{self.name}: the connection is in a transaction already ({error})") from error
             raise
@@ -269,14 +278,14 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
 
     def prepare(self, branch: Branch) -> Flow[Vote]:
         begun, name = self._begun[branch.gtid.text], xid(branch)
-        # A read-only branch keeps its locks, and is rolled back after the others have ended. A deadlock may already
-        # have rolled it back.
-        vote = f"XA END {name}"
-        if not begun.read_only:
-            steps = self._replicated(self._witness(branch, BRANCH_ROW), vote, f"XA PREPARE {name}")
-            vote = self._script(*self._guard, *steps, *self._after_prepare)
         try:
-            result = yield from self._execute(begun.session, vote, "prepare")
+            if begun.read_only:
+                # The branch keeps its locks, and is rolled back after the others have ended. A deadlock may already
+                # have rolled it back.
+                result = yield from self._execute(begun.session, f"XA END {name}", "prepare")
+            else:
+                steps = (*self._guard, self._witness(branch, BRANCH_ROW), f"XA END {name}", f"XA PREPARE {name}")
+                result = yield from self._end_work(begun.session, "prepare", steps)
         except SqlError as error:
             raise self._voted_no(branch, error) from error
         begun.voted = True
@@ -301,11 +310,10 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         self.check_active(branch)
         session, name = self._begun[branch.gtid.text].session, xid(branch)
         witness = () if self.reads(branch) else (*self._guard, self._witness(branch, ALONE_ROW))
-        steps = self._replicated(*witness, f"XA END {name}", f"XA COMMIT {name} ONE PHASE")
-        statement = self._script(*steps, *self._after(branch))
+        steps = (*witness, f"XA END {name}", f"XA COMMIT {name} ONE PHASE")
         self._begun[branch.gtid.text].committing = True
         try:
-            yield from self._execute(session, statement, "commit one phase")
+            yield from self._end_work(session, "commit one phase", steps, self._after(branch))
         except SqlError as error:
             raise self._voted_no(branch, error) from error
         self._release(branch)
@@ -313,10 +321,9 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     def commit_with(self, branch: Branch, insert: str) -> Flow[None]:
         """Insert a decision and commit, in one request. VotedNoError means that this session inserted no decision."""
         session, name = self._begun[branch.gtid.text].session, xid(branch)
-        steps = self._replicated(insert, f"XA END {name}", f"XA COMMIT {name} ONE PHASE")
-        statement = self._script(*self._guard, *steps, *self._after(branch))
+        steps = (*self._guard, insert, f"XA END {name}", f"XA COMMIT {name} ONE PHASE")
         try:
-            yield from self._execute(session, statement, "commit with the decision")
+            yield from self._end_work(session, "commit with the decision", steps, self._after(branch))
         except SqlError as error:
             if _exists(branch, error) or (error.code == _NULL_VALUE and "'record'" in str(error)):
                 raise VotedNoError(OVERTAKEN, error.code) from error

@@ -80,10 +80,7 @@ class EnlistedBranch:
         self.stray_end: BranchEndedError | None = None
         self.branch = branch
         self.participant = participant
-
-    @property
-    def name(self) -> str:
-        return self.branch.participant
+        self.name = branch.participant
 
 
 def commit(
@@ -224,11 +221,10 @@ def _split_last(
     parts: Sequence[EnlistedBranch], log: DecisionLog
 ) -> tuple[list[EnlistedBranch], Sequence[EnlistedBranch]]:
     """Return the branch that commits with the decision instead of being prepared, if there is one, and the others."""
-    database = log.last_resource
-    if database is None:
-        return [], parts
-    last = [part for part in parts if part.participant is database and not part.reads]
-    return last, [part for part in parts if part not in last]
+    for at, part in enumerate(parts):
+        if part.participant is log.last_resource and not part.reads:
+            return [part], [*parts[:at], *parts[at + 1 :]]
+    return [], parts
 
 
 def _can_decide(gtid: Gtid, part: EnlistedBranch) -> Flow[bool]:
@@ -327,7 +323,7 @@ def prepare(
         message = failure or "the time was up before it was prepared"
         yield from abort_transaction(gtid, parts, log, by, message, parts)
         raise AbortedError(gtid.text, message)
-    yield from _reserve(gtid, parts, log, by)
+    yield from _reserve(gtid, parts, voting, log, by)
     left = gtid.deadline - now()
     votes = yield from gather(
         [invoke(f"{part.name}: prepare", part.participant, part.participant.prepare, part.branch) for part in voting],
@@ -374,13 +370,15 @@ def _extend_enrollment(gtid: Gtid, enrollments: Enrollments) -> Flow[str | None]
         pause = min(pause * 2, RETRY_BACKOFF_MAX / SECOND)
 
 
-def _reserve(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: str) -> Flow[None]:
-    """Reserve slots on the servers that limit their prepared branches. Raises AbortedError.
+def _reserve(
+    gtid: Gtid, parts: Sequence[EnlistedBranch], voting: Sequence[EnlistedBranch], log: DecisionLog, by: str
+) -> Flow[None]:
+    """Reserve slots for ``voting`` on the servers that limit their prepared branches. Raises AbortedError.
 
     All slots of a server are acquired at once, and the servers in a fixed order, so that transactions cannot deadlock.
     """
     servers: dict[Any, list[EnlistedBranch]] = {}
-    for part in _split_last(parts, log)[1]:
+    for part in voting:
         slots = None if part.reads else part.participant.slots
         if slots is not None:
             servers.setdefault(slots, []).append(part)
@@ -502,19 +500,18 @@ def apply(record: DecisionRecord, parts: Sequence[EnlistedBranch], log: Decision
     gtid = record.gtid
     until = max(gtid.deadline, now()) + APPLY_TIMEOUT / SECOND
     # Branches that only guard the others' work commit last, once that work is visible.
-    parts = sorted(parts, key=lambda part: part.guards)
-    writers = [part for part in parts if not part.guards]
-    found: list[Done[Any] | Failed] = []
-    for wave in (writers, parts[len(writers) :]):
-        if wave:
-            found += yield from gather([finish(record.decision, part, until) for part in wave])
+    waves: dict[bool, list[EnlistedBranch]] = {False: [], True: []}
+    for part in parts:
+        waves[part.guards].append(part)
     waiting: dict[str, str] = {}
     others: dict[str, str] = {}
-    for part, result in zip(parts, found, strict=True):
-        if isinstance(result, Failed):
-            waiting[part.name] = describe(result.error)
-        elif result.value is not Outcome.COMMITTED:
-            others[part.name] = result.value.value
+    for wave in filter(None, waves.values()):
+        found = yield from gather([finish(record.decision, part, until) for part in wave])
+        for part, result in zip(wave, found, strict=True):
+            if isinstance(result, Failed):
+                waiting[part.name] = describe(result.error)
+            elif result.value is not Outcome.COMMITTED:
+                others[part.name] = result.value.value
     if others:
         try:
             others = yield from against(record, others, log)

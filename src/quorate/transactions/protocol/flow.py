@@ -50,12 +50,9 @@ class Task(ABC):
         observer: The observer of the steps that ``invoke`` starts, or None.
     """
 
-    until = math.inf
-    observer: Observer | None = None
-
     def __init__(self, parent: "Task | None") -> None:
-        if parent is not None:
-            self.until, self.observer = parent.until, parent.observer
+        self.until: float = math.inf if parent is None else parent.until
+        self.observer: Observer | None = None if parent is None else parent.observer
 
     @abstractmethod
     def now(self) -> float:
@@ -76,7 +73,8 @@ class Task(ABC):
             function: Returns its result, or something to wait for: an awaitable, a flow, or a
                 ``quorate.sql.session.Request``.
             blocks: True if the function may block its thread.
-            interrupt: Makes such a function fail at once, or None. It is called from another thread after a timeout.
+            interrupt: For the statement of a session, the function that makes it fail at once. It is called from
+                another thread after a timeout.
         """
 
     @abstractmethod

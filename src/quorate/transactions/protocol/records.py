@@ -16,6 +16,8 @@ from quorate.transactions.protocol.participant import Branch
 VERSION = 1
 RESTORED = "restored from a witness"
 """The reason of a COMMIT that a sweep has written again, with the branches at its own participants."""
+DONE_SUFFIX = ',"done":true}'
+"""What replaces the last character of a packed record without heuristic outcomes, when it becomes ``done``."""
 _JSON = json.JSONEncoder(separators=(",", ":"))
 
 

@@ -256,7 +256,7 @@ def test_application_may_deallocate_all_statements(bank: Bank, decisions: Memory
                 connection.execute("deallocate all")
                 with tx.enlist("stock").cursor() as cursor:
                     cursor.execute("update accounts set balance = balance + 1 where id = 1")
-            assert (ours, tx.state) == (2, "committed")
+            assert (ours, tx.state) == (3, "committed")
     bank.check(moved=2)
 
 

@@ -389,6 +389,7 @@ class Bound(Memory):
     def __init__(self, store: Store) -> None:
         super().__init__(store)
         self.held: dict[str, Session] = {}
+        self.warnings: list[str] = []
 
     def begin_on(self, branch: Branch, session: Session, seconds: float, modes: BranchOptions) -> Flow[None]:
         yield from call("begin", lambda: None)

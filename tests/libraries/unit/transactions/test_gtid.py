@@ -63,7 +63,7 @@ GOOD = new("shop", NOW, 5.0, 1).text
         "q.shop.٠" + "0" * 25 + ".4w8",
         # Invalid timeouts: years, just over the maximum, and zero.
         "q.shop." + "0" * 26 + ".zzzzzzzz",
-        f"q.shop.{'0' * 26}.{gtids._encode(86_400_001)}",
+        f"q.shop.{'0' * 26}.{gtids._timeout_text(86_400_001)}",
         "q.shop." + "0" * 26 + ".0",
     ],
 )

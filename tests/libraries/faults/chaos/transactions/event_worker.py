@@ -275,7 +275,7 @@ def run(task: Task, reach: Callable[[Point], None]) -> dict[str, str]:
 
 def preload() -> None:
     """Do what each forked process would otherwise repeat: import the drivers, and compile a transfer's codecs."""
-    for module in ("kafka", "databases", "drivers.psycopg", "drivers.pymysql"):
+    for module in ("kafka", "databases", "connections.postgres", "connections.mysql"):
         importlib.import_module(f"quorate.transactions.{module}")
     for api, version in _KAFKA_VERSIONS.items():
         compile_ahead(f"{api}Request", version, ())
