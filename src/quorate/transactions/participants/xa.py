@@ -23,7 +23,7 @@ import hashlib
 from abc import abstractmethod
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
@@ -459,7 +459,16 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         """Ensure that no connection works for the branch, and that no later one can prepare it."""
         yield from self._owner_gone(branch)
         # The row exists or is locked if the branch is fenced, committed or prepared.
-        yield from self._on_source("fence", NO_WAIT, self._witness(branch, FENCE_ROW), ignore=(_DUPLICATE, LOCK_WAIT))
+        insert = partial(
+            self._on_source, "fence", NO_WAIT, self._witness(branch, FENCE_ROW), ignore=(_DUPLICATE, LOCK_WAIT)
+        )
+        try:
+            yield from insert()
+        except SqlError as error:
+            if error.code != NO_SUCH_TABLE:
+                raise
+            yield from self.check_server()  # This creates the table, if no transaction has used the database yet.
+            yield from insert()
 
     def outcome(self, branch: Branch) -> Flow[Outcome]:
         if (yield from self._has_witness(branch)):
