@@ -95,11 +95,17 @@ class SweepReport:
 
 
 class _Context(NamedTuple):
-    """The state that a sweep shares among its participants. ``known`` has the records that it has read or written."""
+    """The state that a sweep shares among its participants.
 
+    ``known`` has the records that it has read or written. ``listed`` has the transactions that are still prepared at
+    each participant that it has swept.
+    """
+
+    participants: Mapping[str, Participant]
     log: DecisionLog
     by: str
     known: dict[Gtid, DecisionRecord]
+    listed: dict[str, set[Gtid]]
     released: Container[str]
     orphans: OrphanCheck
     report: SweepReport
@@ -125,21 +131,20 @@ def sweep(
         record.gtid: record for record in (yield from invoke("sweep log: records", log, log.records))
     }
     report.unreadable = list(log.unreadable)
-    context = _Context(log, by, known, released, OrphanCheck(participants, log), report)
+    context = _Context(participants, log, by, known, {}, released, OrphanCheck(participants, log), report)
     results = yield from gather(
         [_sweep_one(one, space, context) for one in participants.values()], SWEEP_TIMEOUT / SECOND
     )
-    listed: dict[str, set[Gtid]] = {}
     for name, result in zip(participants, results, strict=True):
         if isinstance(result, Failed):
             report.unreachable[name] = describe(result.error)
         else:
-            listed[name] = result.value
+            context.listed[name] = result.value
     report.rechecked = yield from incarnations.recheck(participants.values(), log, report.unreachable)
     for record, name in report.rechecked.lost:
         known[record.gtid] = amended(known.get(record.gtid, record), heuristic=record.heuristic)
         report.add_heuristic(record.gtid, name, record.heuristic[name])
-    yield from _verify_decisions(participants, log, known, listed, report)
+    yield from _verify_decisions(context)
     report.unresolved = [
         (record.gtid.text, participant, what)
         for record in known.values()
@@ -222,7 +227,7 @@ def _end(part: EnlistedBranch, prepared: Prepared, time: float, context: _Contex
         return False
     if record.excludes(part.name):
         what = "prepared, though the decision does not name it"
-        yield from _report_heuristic(record, part.name, what, context.known, context.log, context.report)
+        yield from _report_heuristic(record, part.name, what, context)
         return False
 
     forgotten = record.reason == TOO_LATE
@@ -309,62 +314,41 @@ def _report_outcome(part: EnlistedBranch, record: DecisionRecord, outcome: Outco
     """Report an ended branch as committed, rolled back or heuristic."""
     report = context.report
     if outcome is not (Outcome.COMMITTED if record.decision is Decision.COMMIT else Outcome.ABORTED):
-        yield from _report_heuristic(record, part.name, outcome.value, context.known, context.log, report)
+        yield from _report_heuristic(record, part.name, outcome.value, context)
     elif not part.ended_before:
         # Otherwise the list was stale: under load, coordinators end branches while a sweep runs.
         (report.committed if outcome is Outcome.COMMITTED else report.aborted).append((record.gtid.text, part.name))
 
 
-def _report_heuristic(
-    record: DecisionRecord,
-    participant: str,
-    what: str,
-    known: dict[Gtid, DecisionRecord],
-    log: DecisionLog,
-    report: SweepReport,
-) -> Flow[None]:
+def _report_heuristic(record: DecisionRecord, participant: str, what: str, context: _Context) -> Flow[None]:
     """Report a heuristic outcome, and record it if it is new."""
-    if not (yield from against(record, {participant: what}, log)):
+    if not (yield from against(record, {participant: what}, context.log)):
         return
-    report.add_heuristic(record.gtid, participant, what)
-    stored = known[record.gtid]
+    context.report.add_heuristic(record.gtid, participant, what)
+    stored = context.known[record.gtid]
     if stored.heuristic.get(participant) != what:
         change = amended(stored, heuristic={participant: what})
-        yield from invoke("sweep log: amend", log, log.amend, [change])
-        known[record.gtid] = change
+        yield from invoke("sweep log: amend", context.log, context.log.amend, [change])
+        context.known[record.gtid] = change
 
 
-def _verify_decisions(
-    participants: Mapping[str, Participant],
-    log: DecisionLog,
-    known: dict[Gtid, DecisionRecord],
-    listed: Mapping[str, set[Gtid]],
-    report: SweepReport,
-) -> Flow[None]:
+def _verify_decisions(context: _Context) -> Flow[None]:
     """Mark the decisions that all branches have applied as done, and detect those that a branch has not."""
-    time = now()
+    known, time = context.known, now()
     closed: list[DecisionRecord] = []
     for record in list(known.values()):
         if record.done or record.reason == TOO_LATE or not _is_late(record.gtid, time):
             continue
-        followed = yield from (_all_committed if record.decision is Decision.COMMIT else _none_committed)(
-            record, participants, log, known, listed, report
-        )
-        if followed:
+        is_followed = _all_committed if record.decision is Decision.COMMIT else _none_committed
+        if (yield from is_followed(record, context)):
             known[record.gtid] = amended(known[record.gtid], done=True)
             closed.append(known[record.gtid])
     if closed:
-        yield from invoke("sweep log: amend", log, log.amend, closed)
+        yield from invoke("sweep log: amend", context.log, context.log.amend, closed)
 
 
-def _all_committed(
-    record: DecisionRecord,
-    participants: Mapping[str, Participant],
-    log: DecisionLog,
-    known: dict[Gtid, DecisionRecord],
-    listed: Mapping[str, set[Gtid]],
-    report: SweepReport,
-) -> Flow[bool]:
+def _all_committed(record: DecisionRecord, context: _Context) -> Flow[bool]:
+    participants, listed, report = context.participants, context.listed, context.report
     followed = True
     for branch in record.branches:
         participant = participants.get(branch.participant)
@@ -379,26 +363,20 @@ def _all_committed(
             continue
         outcome = yield from _outcome(participant, branch)
         if outcome is Outcome.ABORTED:
-            yield from _report_heuristic(record, branch.participant, outcome.value, known, log, report)
+            yield from _report_heuristic(record, branch.participant, outcome.value, context)
         elif outcome is not Outcome.COMMITTED:
             followed = False
             _report_unknown(record, branch.participant, outcome, report)
     return followed
 
 
-def _none_committed(
-    record: DecisionRecord,
-    participants: Mapping[str, Participant],
-    log: DecisionLog,
-    known: dict[Gtid, DecisionRecord],
-    listed: Mapping[str, set[Gtid]],
-    report: SweepReport,
-) -> Flow[bool]:
+def _none_committed(record: DecisionRecord, context: _Context) -> Flow[bool]:
     """Return True if no participant has committed a branch of an aborted transaction.
 
     All participants are queried, because an abort record does not list all branches. UNKNOWN is accepted from a
     participant that has no token in the record, because no sweep has seen its branch prepared.
     """
+    participants, listed, report = context.participants, context.listed, context.report
     if len(listed) != len(participants) or any(record.gtid in left for left in listed.values()):
         return False
     # A coordinator that has these participants must check them.
@@ -413,7 +391,7 @@ def _none_committed(
         kept = record.branch(name)
         outcome = yield from _outcome(participant, kept or Branch(record.gtid, name))
         if outcome is Outcome.COMMITTED:
-            yield from _report_heuristic(record, name, outcome.value, known, log, report)
+            yield from _report_heuristic(record, name, outcome.value, context)
         elif outcome is None or (outcome is not Outcome.ABORTED and kept is not None and kept.token):
             followed = False
             _report_unknown(record, name, outcome, report)

@@ -172,17 +172,11 @@ def _forget_without_horizon(self: KvLog, gtids: Sequence[Gtid], horizon: float) 
     yield from self._call("forget", self._store.commit, [], [delete(self._settled_key(gtid)) for gtid in gtids])
 
 
-def _all_followed(
-    participants: Mapping[str, Any],
-    log: DecisionLog,
-    known: Mapping[Gtid, DecisionRecord],
-    listed: Mapping[str, set[Gtid]],
-    report: recovery.SweepReport,
-) -> Flow[None]:
+def _all_followed(context: recovery._Context) -> Flow[None]:
     """Mark all decisions as done without querying the participants."""
-    for record in known.values():
+    for record in context.known.values():
         record.done = True
-    yield from invoke("sweep log: amend", log, log.amend, list(known.values()))
+    yield from invoke("sweep log: amend", context.log, context.log.amend, list(context.known.values()))
 
 
 def _outcome_guessed(enlisted: EnlistedBranch, until: float) -> Flow[Outcome]:
@@ -226,14 +220,7 @@ def _all_heuristic_outcomes(record: DecisionRecord, others: dict[str, str], log:
     return others
 
 
-def _skip_abort_verification(
-    record: DecisionRecord,
-    participants: Mapping[str, Any],
-    log: DecisionLog,
-    known: dict[Gtid, DecisionRecord],
-    listed: Mapping[str, set[Gtid]],
-    report: recovery.SweepReport,
-) -> Flow[bool]:
+def _skip_abort_verification(record: DecisionRecord, context: recovery._Context) -> Flow[bool]:
     yield from ()
     return True
 
