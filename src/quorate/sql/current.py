@@ -85,14 +85,6 @@ def refuse_inside_distributed(name: object) -> None:
             )
 
 
-def distributed() -> Distributed | None:
-    """Return the innermost block of a two-phase commit around the running code, even if a task has outlived it."""
-    scope = _innermost.get()
-    while scope is not None and not isinstance(scope, Distributed):
-        scope = scope._parent
-    return scope
-
-
 def blocks() -> list[Block]:
     """Return the open transactions around the running code, the innermost first."""
     return [scope for scope in _open_scopes() if isinstance(scope, Block)]

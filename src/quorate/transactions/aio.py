@@ -374,7 +374,10 @@ class Transaction(BaseTransaction):
             await self._rollback()
 
     async def _return_sessions(self) -> None:
-        self._txn.return_sessions()
+        try:
+            await self.coordinator.executor.run(self._txn.close_borrowed())
+        finally:
+            self._txn.return_sessions()
         await self.coordinator.executor.run(self._txn.restore_sessions())
 
     async def _call_hooks(self) -> None:

@@ -22,7 +22,7 @@ from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.sql import current
 from quorate.sql.drivers import is_async, session_for
-from quorate.sql.session import BROKEN, Session
+from quorate.sql.session import BROKEN, IDLE, Session
 from quorate.transactions import gtid as gtids
 from quorate.transactions.admin.survey import why_foreign
 from quorate.transactions.database_log.log import DatabaseLog
@@ -603,6 +603,7 @@ class TransactionState:
             # Another task or thread has ended the transaction without this branch.
             try:
                 yield from abort([enlisted])
+                yield from self.close_borrowed()
             finally:
                 participant.let_go(enlisted.branch)
                 self.return_sessions()
@@ -680,6 +681,22 @@ class TransactionState:
             for enlisted in self.branches
             if isinstance(enlisted.participant, DatabaseParticipant)
         ]
+
+    def close_borrowed(self) -> Flow[None]:
+        """With asyncio, close the pooled connections of a transaction that has ended without a commit.
+
+        After an error, ``asyncio.gather`` leaves its other tasks running. They still have the connections, and must not
+        write into the next transaction that borrows one.
+        """
+        while self._borrowed and self.engine.asynchronous and self.state != COMMITTED and not self.busy:
+            pool, session = self._borrowed.pop()
+            try:
+                if session.state() == IDLE:
+                    leave = call("close the connection", getattr(session, "quit", session.close))
+                    yield from attempt(leave, ROLLBACK_TIMEOUT / SECOND)
+            finally:
+                session.disconnect()
+                pool.give_back(session)
 
     def return_sessions(self) -> None:
         """Put the connections back in their pools, unless another task or thread uses them to end the transaction."""

@@ -77,7 +77,9 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
         """Create the thread pool. Its threads start on demand."""
         self.threads = self.executor.threads = ThreadPoolExecutor(_THREADS, "quorate-transactions")
         self._completed: list[DecisionRecord] = []
-        self._work_to_do = threading.Condition()
+        self._lock = threading.RLock()
+        """The lock of ``_work_to_do``. Entering the condition instead could leave it locked after Ctrl-C."""
+        self._work_to_do = threading.Condition(self._lock)
         self._helper: threading.Thread | None = None
 
     def forked(self) -> None:
@@ -108,13 +110,13 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
             ConfigurationError: A participant is misconfigured.
         """
         self.executor.run(self.engine.check())
-        with self._work_to_do:
+        with self._lock:
             self._sweeping = self.engine.sweep_every is not None
             self._wake_helper()
 
     def close(self) -> None:
         """Stop the sweeps and close all connections."""
-        with self._work_to_do:
+        with self._lock:
             if self._closing:
                 return
             self._closing = True
@@ -148,7 +150,7 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
 
     def mark_completed(self, record: DecisionRecord) -> None:
         """Record in the background that all participants have applied the decision, so recovery need not check them."""
-        with self._work_to_do:
+        with self._lock:
             self._completed.append(amended(record, done=True))
             if len(self._completed) == 1:
                 self._wake_helper()
@@ -166,7 +168,7 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
     def _run_background(self) -> None:
         sweep_at = 0.0
         while True:
-            with self._work_to_do:
+            with self._lock:
                 while not (self._completed or self._closing):
                     wait = None if not self._sweeping else sweep_at - time.monotonic()
                     if wait is not None and wait <= 0:

@@ -28,7 +28,9 @@ class _Connection(WatchedConnection, aiomysql.Connection):  # type: ignore[misc]
 
 
 class _Session(PooledMySqlSession, AiomysqlSession):
-    pass
+    async def quit(self) -> None:
+        """Say goodbye before the connection is closed. Otherwise the server would log an aborted connection."""
+        await self.connection.ensure_closed()
 
 
 async def connect(parameters: Mapping[str, Any], seconds: float) -> PooledMySqlSession:

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 
 from quorate.errors import UsageError
-from quorate.sql import current
 
 
 class Lease:
@@ -15,28 +14,19 @@ class Lease:
 
     def __init__(self) -> None:
         self.is_changed = False
-        self._is_active: Callable[[], bool] | None = None
-        """None for a connection that has never been lent, such as those of recovery."""
-        self._block: current.Distributed | None = None
+        self._is_active: Callable[[], bool] = lambda: True
 
     def begin(self, is_active: Callable[[], bool]) -> None:
-        """Lend the connection to the running code, for as long as ``is_active`` returns True."""
-        self._is_active, self._block = is_active, current.distributed()
+        """Lend the connection for as long as ``is_active`` returns True."""
+        self._is_active = is_active
 
     def end(self) -> None:
         """Refuse all statements until the next ``begin``."""
-        self._is_active, self._block = lambda: False, None
+        self._is_active = lambda: False
 
     def check(self) -> None:
-        """Raise UsageError if the running code's transaction has ended, as that of a task that has outlived its block.
-
-        The statement would otherwise commit by itself, or with the next transaction that uses the connection.
-        """
-        if self._is_active is None:
-            return
-        block = current.distributed()
-        is_left_behind = block is not self._block and block is not None and not block.is_active()
-        if is_left_behind or not self._is_active():
+        """Raise UsageError if the connection's transaction has ended, because a statement would commit by itself."""
+        if not self._is_active():
             raise UsageError(
                 "the statement is refused, because its transaction has ended; use the connection only inside the "
                 "block, and let tasks end there, as asyncio.TaskGroup does"

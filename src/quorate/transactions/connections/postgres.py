@@ -1,7 +1,6 @@
 """The coordinator's own connections to PostgreSQL, with psycopg."""
 
 import re
-import weakref
 from collections.abc import Mapping
 from functools import lru_cache
 from operator import attrgetter
@@ -44,7 +43,27 @@ _HARMLESS = frozenset((
     "varchar", "when", "where",
 ))  # fmt: skip
 """The keywords and functions that may precede a parenthesis in a plain statement."""
-_leases: "weakref.WeakKeyDictionary[Any, Lease]" = weakref.WeakKeyDictionary()
+
+
+class _WatchedConnection:
+    """A mixin for pooled connections, blocking or async."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        self.lease = Lease()
+        super().__init__(*arguments, **options)
+
+    def wait(self, *arguments: Any, **options: Any) -> Any:
+        """Check the lease. psycopg calls this for every request of the application, just before it is sent."""
+        self.lease.check()
+        return super().wait(*arguments, **options)  # type: ignore[misc]  # the next class in the MRO has it
+
+
+class _Connection(_WatchedConnection, psycopg.Connection[Any]):
+    pass
+
+
+class _AsyncConnection(_WatchedConnection, psycopg.AsyncConnection[Any]):
+    pass
 
 
 class PooledPsycopgSession(PsycopgSession):
@@ -52,7 +71,7 @@ class PooledPsycopgSession(PsycopgSession):
 
     def __init__(self, connection: Any) -> None:
         super().__init__(connection)
-        self.lease = _leases[connection] = Lease()
+        self.lease: Lease = connection.lease
         connection.cursor_factory = _watched_class(connection.cursor_factory)
         self._transaction_settings = _transaction_settings_of(connection)
         self._cursor_settings = _cursor_settings_of(connection)
@@ -98,7 +117,7 @@ class PooledPsycopgSession(PsycopgSession):
 
 
 class _WatchedCursor:
-    """A mixin for the cursors of pooled connections, blocking or async. It shows each statement to the lease."""
+    """A mixin for the cursors of pooled connections, blocking or async. It notes when they need a full reset."""
 
     def execute(self, query: Any, *arguments: Any, **options: Any) -> Any:
         _note(self, query)
@@ -123,11 +142,9 @@ def _watched_class(factory: Any) -> Any:
 
 
 def _note(cursor: Any, query: Any) -> None:
-    if (lease := _leases.get(cursor.connection)) is None:
-        return  # The application has given the cursor's class to a connection of its own.
-    lease.check()
-    if not (isinstance(query, str) and len(query) <= _READ_MAX and _is_plain(query)):
-        lease.is_changed = True
+    is_plain = isinstance(query, str) and len(query) <= _READ_MAX and _is_plain(query)
+    if not is_plain and isinstance(cursor.connection, _WatchedConnection):
+        cursor.connection.lease.is_changed = True
 
 
 @lru_cache(512)
@@ -144,7 +161,7 @@ def _is_plain(text: str) -> bool:
 def connect(conninfo: str, seconds: float, **options: Any) -> PooledPsycopgSession:
     """Open a session in autocommit mode. Raises ConnectionBrokenError."""
     try:
-        return PooledPsycopgSession(psycopg.connect(conninfo, **_arguments(seconds, options)))
+        return PooledPsycopgSession(_Connection.connect(conninfo, **_arguments(seconds, options)))
     except psycopg.Error as error:
         raise broken(error) from error
 
@@ -152,7 +169,7 @@ def connect(conninfo: str, seconds: float, **options: Any) -> PooledPsycopgSessi
 async def aconnect(conninfo: str, seconds: float, **options: Any) -> PooledPsycopgSession:
     """Do the same as ``connect``, for asyncio."""
     try:
-        return PooledPsycopgSession(await psycopg.AsyncConnection.connect(conninfo, **_arguments(seconds, options)))
+        return PooledPsycopgSession(await _AsyncConnection.connect(conninfo, **_arguments(seconds, options)))
     except psycopg.Error as error:
         raise broken(error) from error
 

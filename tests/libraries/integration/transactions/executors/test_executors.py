@@ -15,7 +15,7 @@ from tests.support.limits import TIMEOUT_S
 from quorate.errors import UsageError
 from quorate.transactions.errors import ConnectionBrokenError, StepTimeoutError
 from quorate.transactions.executors import aio, blocking
-from quorate.transactions.protocol.flow import Done, Failed, Flow, call, gather, now, sleep
+from quorate.transactions.protocol.flow import RUNNING, Done, Failed, Flow, call, gather, now, sleep, with_timeout
 
 pytestmark = pytest.mark.slow
 
@@ -391,6 +391,26 @@ def test_task_cancellation_runs_flow_cleanup() -> None:
 
     asyncio.run(all_of_them())
     request.close()
+
+
+def test_statement_times_out_in_a_task_that_has_caught_a_cancellation() -> None:
+    def statement() -> Flow[None]:
+        yield from RUNNING.get().call("statement", asyncio.Event().wait, False, lambda: None)
+
+    async def clean_up() -> None:
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError:
+            await aio.AsyncExecutor().run(with_timeout(0.01, statement()))
+
+    async def main() -> None:
+        task = asyncio.create_task(clean_up())
+        await asyncio.sleep(0)
+        task.cancel()
+        await task
+
+    with pytest.raises(StepTimeoutError):
+        asyncio.run(main())
 
 
 def test_descriptor_closed_by_driver_is_reusable_immediately() -> None:
