@@ -3,6 +3,7 @@
 The drivers do not reliably know whether a transaction is open. The server refuses XA START in that case.
 """
 
+import itertools
 from abc import abstractmethod
 from typing import Any
 
@@ -13,6 +14,7 @@ _DISCONNECT_CODES = (0, 1053, 1317, 1927, 2006, 2013, 2014, 2027, 2055)
 """The errors that end the connection: client errors, a server shutdown, or a KILL."""
 _MULTI_STATEMENTS = 1 << 16
 """The capability flag CLIENT_MULTI_STATEMENTS of the protocol."""
+_request_numbers = itertools.count(1)
 
 
 class MySqlSession(Session):
@@ -84,17 +86,26 @@ class BlockingMySqlSession(MySqlSession):
 
 
 class AsyncMySqlSession(MySqlSession):
-    """The session of a driver for asyncio."""
+    """The session of a driver for asyncio.
+
+    The drivers do not notice that another task has a request in flight, and may return the response to that one. So
+    each request ends with a query for a column of a unique name, which proves that the response is its own.
+    """
+
+    _proves_responses = True
 
     async def execute(self, statement: str) -> StatementResult:
         self._begin_request()
+        proof = f"quorate_{next(_request_numbers)}" if self._proves_responses else ""
+        text = f"{statement}; SELECT 1 AS {proof} LIMIT 0" if proof else statement
         rows: list[Any] = []
         try:
             async with self.connection.cursor(self._cursor_class) as cursor:
-                await cursor.execute(self._statement_class(statement))
+                await cursor.execute(self._statement_class(text))
                 rows += await cursor.fetchall()
                 while await cursor.nextset():
                     rows += await cursor.fetchall()
+                columns = [column[0] for column in cursor.description or ()]
         except (self.connection.Error, OSError, RuntimeError) as error:
             raise self._failure(error) from error
         except Exception as error:
@@ -102,6 +113,8 @@ class AsyncMySqlSession(MySqlSession):
                 raise
             # The drivers do not expect to be closed in the middle of a response.
             raise ConnectionBrokenError("the connection was closed before the response arrived") from error
+        if proof and columns != [proof]:
+            raise ConnectionBrokenError("another task is still using the connection")
         self._in_flight = False
         return StatementResult("", rows)
 

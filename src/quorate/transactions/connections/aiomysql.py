@@ -1,7 +1,7 @@
 """The coordinator's own connections to MariaDB and MySQL for asyncio, with aiomysql."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
@@ -17,6 +17,14 @@ from quorate.transactions.errors import ConfigurationError, ConnectionBrokenErro
 class _Connection(WatchedConnection, aiomysql.Connection):  # type: ignore[misc]  # see the import
     requires_tls = False
 
+    async def _request(self, send: Callable[[], Any]) -> Any:
+        self.lease.check()
+        self.requests += 1
+        try:
+            return await send()
+        finally:
+            self.requests -= 1
+
     async def _request_authentication(self) -> None:
         # aiomysql would send the password to a server that offers no TLS, and has no public way to prevent that.
         if not self.server_capabilities & CLIENT.SSL:
@@ -28,6 +36,8 @@ class _Connection(WatchedConnection, aiomysql.Connection):  # type: ignore[misc]
 
 
 class _Session(PooledMySqlSession, AiomysqlSession):
+    _proves_responses = False  # The connection counts the application's requests, which is cheaper.
+
     async def quit(self) -> None:
         """Say goodbye before the connection is closed. Otherwise the server would log an aborted connection."""
         await self.connection.ensure_closed()

@@ -10,19 +10,21 @@ class Lease:
 
     Attributes:
         is_changed: True if a statement may have left state in the server session that affects the next transaction.
+        is_lent: True from ``begin`` until ``end``, and so also while the transaction is being ended.
     """
 
     def __init__(self) -> None:
         self.is_changed = False
+        self.is_lent = False
         self._is_active: Callable[[], bool] = lambda: True
 
     def begin(self, is_active: Callable[[], bool]) -> None:
         """Lend the connection for as long as ``is_active`` returns True."""
-        self._is_active = is_active
+        self.is_lent, self._is_active = True, is_active
 
     def end(self) -> None:
         """Refuse all statements until the next ``begin``."""
-        self._is_active = lambda: False
+        self.is_lent, self._is_active = False, lambda: False
 
     def check(self) -> None:
         """Raise UsageError if the connection's transaction has ended, because a statement would commit by itself."""

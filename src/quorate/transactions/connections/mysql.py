@@ -3,7 +3,8 @@
 import configparser
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import pymysql
@@ -31,22 +32,33 @@ class WatchedConnection:
 
     def __init__(self, **options: Any) -> None:
         self.lease = Lease()
+        self.requests = 0
+        """The number of the application's requests in flight."""
         super().__init__(**options)
 
     def query(self, sql: Any, *arguments: Any, **options: Any) -> Any:
-        if type(sql) is not _OwnStatement:
-            self.lease.check()
-            self.lease.is_changed |= _changes_session(sql)
-        return super().query(sql, *arguments, **options)  # type: ignore[misc]  # the next class in the MRO has it
+        send = super().query  # type: ignore[misc]  # the next class in the MRO has it
+        if type(sql) is _OwnStatement:
+            return send(sql, *arguments, **options)
+        self.lease.is_changed |= _changes_session(sql)
+        return self._request(partial(send, sql, *arguments, **options))
 
     def select_db(self, db: Any) -> Any:
-        self.lease.check()
         self.lease.is_changed = True
-        return super().select_db(db)  # type: ignore[misc]  # see query
+        return self._request(partial(super().select_db, db))  # type: ignore[misc]  # see query
 
     def ping(self, reconnect: bool | None = False) -> Any:
         """Never reconnect, because later statements would then commit by themselves."""
-        return super().ping(False)  # type: ignore[misc]  # see query
+        return self._request(partial(super().ping, False))  # type: ignore[misc]  # see query
+
+    def _request(self, send: Callable[[], Any]) -> Any:
+        """Send a request of the application, and return the driver's result."""
+        self.lease.check()
+        self.requests += 1
+        try:
+            return send()
+        finally:
+            self.requests -= 1
 
 
 def _changes_session(statement: str | bytes) -> bool:
@@ -73,6 +85,13 @@ class PooledMySqlSession(MySqlSession):
     def _settings(self) -> tuple[object, ...]:
         connection = self.connection
         return connection.charset, connection.cursorclass, connection.autocommit_mode, connection.thread_id()
+
+    def _begin_request(self) -> None:
+        if self.connection.requests:
+            # The driver would return the response to the application's request as the response to this one.
+            self.disconnect()
+            raise ConnectionBrokenError("another task or thread is still using the connection")
+        super()._begin_request()
 
     def reset(self) -> None:
         if self.lease.is_changed or self._settings() != self._as_opened:

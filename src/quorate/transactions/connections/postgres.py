@@ -53,8 +53,13 @@ class _WatchedConnection:
         super().__init__(*arguments, **options)
 
     def wait(self, *arguments: Any, **options: Any) -> Any:
-        """Check the lease. psycopg calls this for every request of the application, just before it is sent."""
-        self.lease.check()
+        """Refuse a statement that has waited for the connection's lock while its transaction began to end.
+
+        psycopg calls this before every request, but also for cleanups that send nothing. Those must still work after
+        the transaction, so from then on only the cursors check the lease.
+        """
+        if self.lease.is_lent:
+            self.lease.check()
         return super().wait(*arguments, **options)  # type: ignore[misc]  # the next class in the MRO has it
 
 
@@ -117,7 +122,7 @@ class PooledPsycopgSession(PsycopgSession):
 
 
 class _WatchedCursor:
-    """A mixin for the cursors of pooled connections, blocking or async. It notes when they need a full reset."""
+    """A mixin for the cursors of pooled connections, blocking or async. It shows each statement to the lease."""
 
     def execute(self, query: Any, *arguments: Any, **options: Any) -> Any:
         _note(self, query)
@@ -142,9 +147,12 @@ def _watched_class(factory: Any) -> Any:
 
 
 def _note(cursor: Any, query: Any) -> None:
-    is_plain = isinstance(query, str) and len(query) <= _READ_MAX and _is_plain(query)
-    if not is_plain and isinstance(cursor.connection, _WatchedConnection):
-        cursor.connection.lease.is_changed = True
+    if not isinstance(cursor.connection, _WatchedConnection):
+        return  # The application has given the cursor's class to a connection of its own.
+    lease = cursor.connection.lease
+    lease.check()
+    if not (isinstance(query, str) and len(query) <= _READ_MAX and _is_plain(query)):
+        lease.is_changed = True
 
 
 @lru_cache(512)

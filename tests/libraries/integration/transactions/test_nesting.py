@@ -16,11 +16,11 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 from tests.libraries.integration.transactions.test_sqlalchemy_usage import Account, url_of
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
-from tests.libraries.unit.transactions.memory import MemoryLog
+from tests.libraries.unit.transactions.memory import Memory, MemoryLog, Store
 
 from quorate import optimistic, transactions
 from quorate.errors import UsageError
-from quorate.transactions import AbortedError
+from quorate.transactions import AbortedError, Branch
 from quorate.transactions.participants.kv import WriteSet
 from quorate.transactions.savepoints import Savepoint, Savepoints
 from quorate.transactions.sqlalchemy import enlisted
@@ -316,22 +316,45 @@ def test_connection_is_refused_after_its_block(bank: Bank, coordinator: Coordina
     bank.check(moved=0)
 
 
-def test_statement_that_waits_for_its_connection_is_refused_after_the_block(bank: Bank, decisions: MemoryLog) -> None:
+def test_statement_that_waits_for_its_connection_is_refused_after_the_rollback(
+    bank: Bank, decisions: MemoryLog
+) -> None:
     """psycopg queues the statements of several tasks. This one has a cursor class of the application's choice."""
 
     async def main() -> None:
-        async with transactions.Coordinator(decisions, bank.participants(), sweep_every=None) as made:
-            async with made.transaction(TRANSACTION_TIMEOUT) as tx:
-                connection = await tx.enlist("orders")
-                await connection.lock.acquire()
-                late = asyncio.create_task(psycopg.AsyncClientCursor(connection).execute(IN))
-                await asyncio.sleep(0)
-            connection.lock.release()
+        class Slow(Memory):
+            async def rollback(self, branch: Branch) -> None:  # type: ignore[override]
+                await rolled_back.wait()
+                connection.lock.release()
+                await asyncio.wait([late])
+
+        def watch(moment: str, point: str) -> None:
+            if (moment, point) == ("after", "orders: rollback"):
+                rolled_back.set()
+
+        rolled_back = asyncio.Event()
+        participants = [*bank.participants(), Slow(Store("slow"))]
+        async with transactions.Coordinator(decisions, participants, sweep_every=None, watch=watch) as made:
+            tx = made.transaction(TRANSACTION_TIMEOUT)
+            connection = await tx.enlist("orders")
+            await tx.enlist("slow")
+            await connection.lock.acquire()
+            late = asyncio.create_task(psycopg.AsyncClientCursor(connection).execute(IN))
+            await tx.rollback()
             with pytest.raises(UsageError, match="its transaction has ended"):
                 await late
 
     asyncio.run(main())
     bank.check(moved=0)
+
+
+def test_cleanup_after_the_commit_is_not_refused(coordinator: Coordinator) -> None:
+    with coordinator.transaction() as tx:
+        connection = tx.enlist("orders")
+        with connection.cursor("named") as cursor:
+            cursor.execute("select * from accounts")
+            tx.commit()
+    connection.rollback()
 
 
 def test_worker_that_one_block_has_started_serves_later_ones(bank: Bank, decisions: MemoryLog) -> None:

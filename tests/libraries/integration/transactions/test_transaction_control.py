@@ -339,3 +339,46 @@ def test_a_connection_in_another_transaction_votes_no_and_is_closed(
         with pytest.raises(psycopg.OperationalError):
             own.execute("commit")
     bank.check(moved=0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("driver", ["pooled", "aiomysql", "asyncmy"])
+def test_response_to_another_task_is_not_taken_for_a_vote(bank: Bank, decisions: MemoryLog, driver: str) -> None:
+    """A task's OK has arrived, but the task has not run yet when the coordinator sends a prepare that fails."""
+
+    class Delayed:
+        """Awaits a coroutine, but does not resume it after its first wait until ``voted`` is set."""
+
+        def __init__(self, statement: Any) -> None:
+            self._steps = statement.__await__()
+
+        def __await__(self) -> Any:
+            yield next(self._steps)
+            arrived.set()
+            yield from voted.wait().__await__()
+            yield from self._steps
+
+    async def leftover(connection: Any) -> None:
+        with contextlib.suppress(Exception):
+            await Delayed(connection.query("do sleep(0.01)"))
+
+    def watch(when: str, point: str) -> None:
+        if when == "before" and point in ("log: decide", "stock: rollback"):
+            voted.set()
+
+    async def main() -> None:
+        async with AsyncCoordinator(decisions, bank.participants(), sweep_every=None, watch=watch) as made:
+            tx = made.transaction(TRANSACTION_TIMEOUT)
+            await (await tx.enlist("orders")).execute(PG_OUT)
+            connection = await tx.enlist("stock" if driver == "pooled" else await _connect_async(bank, driver))
+            # Without this variable the prepare fails, as it does after a deadlock.
+            await connection.query("do @quorate_wait := null")
+            late = asyncio.create_task(leftover(connection))
+            await arrived.wait()
+            with pytest.raises(AbortedError):
+                await tx.commit()
+            await late
+
+    arrived, voted = asyncio.Event(), asyncio.Event()
+    asyncio.run(main())
+    bank.check(moved=0)
