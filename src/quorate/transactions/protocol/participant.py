@@ -1,7 +1,7 @@
 """The participant interface (an XA resource manager). Implement it to enlist a system of your own.
 
 Each method may be a plain function, a coroutine function (for the asyncio coordinator), or a generator function that
-yields steps (``flow``). If plain methods block, set ``blocks = True`` in the class. They are then called in threads,
+is a flow (``flow``). If plain methods block, set ``blocks = True`` in the class. They are then called in threads,
 several at a time, whenever they would delay other work. In the repository, ``lab.checkers.conformance`` tests a
 participant, and ``examples/folder.py`` is a complete one.
 
