@@ -74,6 +74,20 @@ def test_two_routes_share_a_finding_only_if_one_line_sends_their_statement(lines
     assert len(result.findings) == count
 
 
+@pytest.mark.parametrize(("read_lines", "count"), [((5, 0), 1), ((0, 5), 1), ((5, 6), 2)])
+def test_a_read_without_a_line_does_not_split_a_finding(read_lines: tuple[int, int], count: int) -> None:
+    def event(verb: str, line: int) -> Event:
+        site = CallSite((Frame("pay.py", line, "pay"),)) if line else None
+        operation = Operation(Point("web", "postgres", verb, "orders"), Request(verb, {}), site=site)
+        return replace(COMMIT, request="A", operation=operation)
+
+    result = Result("shop")
+    for route, line in zip("ab", read_lines, strict=True):
+        events = [replace(event("SELECT", line), role=Role.READ, is_blamed=False), event("UPDATE", 7)]
+        result.add(replace(wrong(STALE), cause=CAUSE._replace(id=route), events=events))
+    assert len(result.findings) == count
+
+
 def test_a_finding_shows_its_line_and_the_fix_for_its_framework() -> None:
     result = Result("shop", findings=[Finding(1, wrong(STALE))])
     report = text.finding(result.findings[0])

@@ -162,6 +162,16 @@ class ExperimentOutcome:
         is_background = not any(event.request for event in events)
         return lines or ({self.point} if events and is_background else set())
 
+    def fits_code_of(self, other: "ExperimentOutcome") -> bool:
+        """Return whether the faulty code is known, and is that of another outcome as far as it is known.
+
+        A read gets no line if the search could not tell which thread has sent it. That is no evidence of other code.
+        """
+        own, others = self.faulty_code, other.faulty_code
+        lacks_line = any(event.role is Role.READ and not event.frames for event in self.events)
+        is_part = lacks_line and self.cause.anomaly is other.cause.anomaly and own < others
+        return bool(own) and (own == others or is_part)
+
     def __str__(self) -> str:
         occurrence = f" #{self.occurrence}" if self.occurrence > 1 else ""
         during = f" ({tr(' and ').join(action.name for action in self.actions)})" if self.actions else ""
@@ -192,7 +202,8 @@ class Finding:
         """Return whether a confirmed outcome is explained, or is no worse and comes from the same code."""
         own = self.outcome
         is_alike = outcome.cause.statement == own.cause.statement and outcome.severity >= own.severity
-        return self.explains(outcome) or (is_alike and bool(own.faulty_code) and outcome.faulty_code == own.faulty_code)
+        is_same_code = own.fits_code_of(outcome) or outcome.fits_code_of(own)
+        return self.explains(outcome) or (is_alike and is_same_code)
 
 
 @dataclass
