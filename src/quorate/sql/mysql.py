@@ -18,7 +18,7 @@ _request_numbers = itertools.count(1)
 
 
 class MySqlSession(Session):
-    """What the blocking and the asynchronous session have in common."""
+    """The base class of the blocking and the asynchronous MySQL session."""
 
     kind = session.MYSQL
     _cursor_class: Any

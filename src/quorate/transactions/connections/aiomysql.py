@@ -39,7 +39,7 @@ class _Session(PooledMySqlSession, AiomysqlSession):
     _proves_responses = False  # The connection counts the application's requests, which is cheaper.
 
     async def quit(self) -> None:
-        """Say goodbye before the connection is closed. Otherwise the server would log an aborted connection."""
+        """Send COM_QUIT before the connection is closed. Otherwise the server would log an aborted connection."""
         await self.connection.ensure_closed()
 
 

@@ -28,7 +28,7 @@ class _OwnStatement(str):
 
 
 class WatchedConnection:
-    """A mixin for pooled connections, blocking or async. It shows each of the application's statements to the lease."""
+    """A mixin for pooled connections, blocking or async. The lease checks each of the application's statements."""
 
     def __init__(self, **options: Any) -> None:
         self.lease = Lease()

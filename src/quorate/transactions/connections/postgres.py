@@ -122,7 +122,7 @@ class PooledPsycopgSession(PsycopgSession):
 
 
 class _WatchedCursor:
-    """A mixin for the cursors of pooled connections, blocking or async. It shows each statement to the lease."""
+    """A mixin for the cursors of pooled connections, blocking or async. The lease checks each statement."""
 
     def execute(self, query: Any, *arguments: Any, **options: Any) -> Any:
         _note(self, query)

@@ -18,7 +18,7 @@ Value = TypeVar("Value")
 
 
 class PooledSession(Protocol):
-    """What a session needs, in addition, if applications borrow it."""
+    """The additional interface of a session that the pool lends to applications."""
 
     lease: Lease
 

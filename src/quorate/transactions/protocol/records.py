@@ -17,7 +17,7 @@ VERSION = 1
 RESTORED = "restored from a witness"
 """The reason of a COMMIT that a sweep has written again, with the branches at its own participants."""
 DONE_SUFFIX = ',"done":true}'
-"""What replaces the last character of a packed record without heuristic outcomes, when it becomes ``done``."""
+"""This suffix replaces a packed record's closing brace to mark it as done, if it has no heuristic outcomes."""
 _JSON = json.JSONEncoder(separators=(",", ":"))
 
 
