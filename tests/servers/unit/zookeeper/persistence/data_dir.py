@@ -121,7 +121,7 @@ class Session:
     def settle(self) -> None:
         """Run the loop until the disks are idle and no new operations start."""
         quiet = 0
-        for _ in range(200):
+        while quiet < 5:
             used = self.power.used
             futures: list[asyncio.Future[None]] = []
             for disk in self.disks:
@@ -131,9 +131,8 @@ class Session:
                 disk.submit([], lambda error, future=future: future.set_result(None))  # type: ignore[misc]
             self.loop.run_until_complete(asyncio.wait_for(asyncio.gather(*futures), 30))
             self.loop.run_until_complete(asyncio.sleep(0))
-            quiet = quiet + 1 if self.power.used == used and not self.store.snapshotting else 0
-            if quiet == 5:
-                return
+            is_writing = self.store.snapshotting and self.power.left != 0
+            quiet = quiet + 1 if self.power.used == used and not is_writing else 0
 
     def close(self) -> None:
         for disk in self.disks:

@@ -212,10 +212,13 @@ class TestSnapshots:
             during: list[ZabEntry] = []
             while not ends:
                 entry = set_data(zxid, f"/n{zxid * 7 % 1500 + 1:x}", b"new %d" % zxid, 1)
-                session.append(entry)
+                session.store.append([entry], lambda _: None)
                 apply(tree, [entry])
                 during.append(entry)
                 zxid += 1
+                session.loop.stop()
+                session.loop.run_forever()  # One iteration writes at most one slice, however slow the log's disk is.
+            session.settle()
             assert ends == [None]
             assert len(during) > 5
         found = recover(tmp_path)
@@ -405,12 +408,12 @@ class TestSnapshots:
             assert store.should_snapshot(500)
             end: list[StorageError | None] = []
             store.take_snapshot(tree, end.append)
-            session.append(*entries(501, 502))
+            store.append(entries(501, 502), end.append)  # The loop does not run, so the snapshot cannot end yet.
             apply(tree, entries(501, 502))
             store.make_snapshot_due()
             assert not store.should_snapshot(502)
             session.settle()
-            assert end == [None]
+            assert end == [None, None]
             assert store.should_snapshot(502)
             snapshot(session, tree)
             assert store.snapshot_zxid == 502
