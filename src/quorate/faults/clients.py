@@ -40,7 +40,8 @@ class Sender:
     ) -> None:
         self._identity = identity
         self.adapter = adapter
-        self._addresses = connection.peer, connection.local
+        self.addresses = connection.peer, connection.local
+        """The client's address and the server's."""
         self._by_process = by_process
         self._sessions: Sessions = {}
         """The sessions that this connection has used."""
@@ -48,7 +49,7 @@ class Sender:
     @cached_property
     def process(self) -> Process:
         """The client's process. The first use is expensive, and must happen while the client is connected."""
-        pid = processes.pid_of(*self._addresses)
+        pid = processes.pid_of(*self.addresses)
         return Process(pid, processes.identity(pid))
 
     @cached_property
@@ -84,7 +85,7 @@ class Sender:
         return processes.may_kill(self.process.pid, rule.ancestor, rule.owner)
 
     def kill(self, rule: Rule) -> None:
-        processes.kill(self.process.pid, *self._addresses, rule.ancestor, rule.owner)
+        processes.kill(self.process.pid, *self.addresses, rule.ancestor, rule.owner)
 
     @property
     def attached_sessions(self) -> Sessions:

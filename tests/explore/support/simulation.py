@@ -20,7 +20,7 @@ from quorate.explore.application.idle import IdleClock, now
 from quorate.explore.application.interface import Application, Copy, Snapshot
 from quorate.explore.application.reverse_proxy import WebExchange
 from quorate.explore.application.sessions import ClientSessions
-from quorate.explore.application.traffic import Injection, Tap, Traffic
+from quorate.explore.application.traffic import Injection, Locate, Tap, Traffic
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.data import DataEntry, EntryKind
 from quorate.explore.footprints import Catalog
@@ -29,7 +29,6 @@ from quorate.explore.runner import RunnerSettings
 from quorate.explore.scenario import App, Scenario
 from quorate.explore.search import Options, Search
 from quorate.explore.services.messages import MessageStore
-from quorate.explore.verdict.causes import Operation
 from quorate.explore.verdict.findings import Result
 from quorate.faults.protocols.redis import RedisRequest
 from quorate.faults.request import RequestOutcome
@@ -404,7 +403,7 @@ class SimulatedApplication:
     def has_live_clock(self, copy: Copy) -> bool:
         return self.clocks is not None and copy.process.follows_clock()
 
-    def locators(self) -> dict[Tap, Callable[[Operation], None]]:
+    def locators(self) -> dict[Tap, Locate]:
         return {}
 
     def sample(self, interval: float, *, checks_bypasses: bool) -> None:

@@ -4,22 +4,20 @@
 code outside this package must take the time from the event loop.
 """
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from quorate.explore.application.reverse_proxy import WebExchange
 from quorate.explore.application.sessions import ClientSessions
-from quorate.explore.application.traffic import Tap, Traffic
+from quorate.explore.application.traffic import Locate, Tap, Traffic
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.data import DataEntry
 from quorate.explore.footprints import Catalog
 from quorate.explore.scenario import App
 from quorate.explore.services.store import Contents
 from quorate.explore.services.store_set import PlacedStore
-from quorate.explore.stacks.frames import CallSite
-from quorate.explore.verdict.causes import Operation
 
 
 class Snapshot(NamedTuple):
@@ -225,7 +223,7 @@ class Application(Protocol):
     def has_live_clock(self, copy: Copy) -> bool:
         """Return whether ``clocks`` reach all processes of a running copy."""
 
-    def locators(self) -> Mapping[Tap, Callable[[Operation], CallSite | None]]:
+    def locators(self) -> Mapping[Tap, Locate]:
         """Return for each copy a function that finds the origin of a statement on its arrival, for one run."""
 
     def sample(self, interval: float, *, checks_bypasses: bool) -> None:

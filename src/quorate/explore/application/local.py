@@ -4,7 +4,7 @@ import asyncio
 import logging
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
 from pathlib import Path
 
@@ -21,16 +21,14 @@ from quorate.explore.application.locator import Locator
 from quorate.explore.application.reverse_proxy import ReverseProxy, WebExchange
 from quorate.explore.application.servers import LocalServers
 from quorate.explore.application.sqlite_files import ADVICE, SqliteFiles, project_root
-from quorate.explore.application.traffic import Tap, Traffic
+from quorate.explore.application.traffic import Locate, Tap, Traffic
 from quorate.explore.application.web_client import WebRequest, send
 from quorate.explore.application.wiring import SharedResources, Wiring, inherited_variables
 from quorate.explore.network.names import Names
 from quorate.explore.network.namespaces import Namespaces
 from quorate.explore.network.networks import HOST, Endpoint, Network
 from quorate.explore.scenario import Scenario
-from quorate.explore.stacks.frames import CallSite
 from quorate.explore.stacks.project import SourceFiles
-from quorate.explore.verdict.causes import Operation
 from quorate.runtime.process import faketime
 
 log = logging.getLogger(__name__)
@@ -220,8 +218,8 @@ class LocalApplication:
         network = self.wiring.machine if on_machine else network
         return _LocalCommand(command, environment, self._scenario.folder, network, self._commands, None)
 
-    def locators(self) -> dict[Tap, Callable[[Operation], CallSite | None]]:
-        locators: dict[Tap, Callable[[Operation], CallSite | None]] = {}
+    def locators(self) -> dict[Tap, Locate]:
+        locators: dict[Tap, Locate] = {}
         for copy in (*self.first_copies.values(), *self.second_copies.values()):
             locator = Locator(self.wiring.processes[copy.tap].pids, self._shared.stack_sockets, self._shared.sources)
             if copy.is_running:

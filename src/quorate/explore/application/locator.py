@@ -1,7 +1,9 @@
 """Decides which thread of a process has sent a statement.
 
-The sender is inside a driver of the statement's service, and was not already waiting there when the previous statement
-arrived. If that is true of several threads, or of none, the statement gets no line, because a wrong line would mislead.
+The sender is the thread or task that is waiting for the statement's connection. Some drivers, such as Lettuce and
+Kafka's, leave that wait to a thread of their own. The sender is then inside a driver of the statement's service, and
+was not already waiting there when the previous statement arrived. If that is true of several threads, or of none, the
+statement gets no line, because a wrong line would mislead.
 """
 
 import re
@@ -11,8 +13,9 @@ from pathlib import Path
 from typing import Final
 
 from quorate.explore.application.idle import cpu_time, is_idle
+from quorate.explore.application.sockets import Ports, SocketWaits
 from quorate.explore.services import SQL_SERVICES
-from quorate.explore.stacks.frames import CallSite, Stack
+from quorate.explore.stacks.frames import CallSite, Stack, Thread
 from quorate.explore.stacks.processes import stacks_of
 from quorate.explore.stacks.project import SourceFiles
 from quorate.explore.verdict.causes import Operation
@@ -55,31 +58,50 @@ class Locator:
     def __init__(self, pids: Callable[[], Iterable[int]], sockets: Path, sources: SourceFiles) -> None:
         self._pids, self._sockets, self._sources = pids, sockets, sources
         self._previous: set[Stack] = set()
-        self._senders: dict[str, Operation] = {}
+        self._senders: dict[Thread, Operation] = {}
         """The latest statement that each thread may have sent."""
         self._is_responsive = True
+        self._waits = SocketWaits()
 
     def note_waiting_threads(self) -> None:
         """Learn which threads are inside a driver before the run, such as one that waits for a notification."""
         self._previous = self._stacks()
 
-    def locate(self, operation: Operation) -> CallSite | None:
-        """Return the origin of a statement that has just arrived, and that no server has seen yet."""
-        self._wait_for_sender()
+    def locate(self, operation: Operation, ports: Ports | None) -> CallSite | None:
+        """Return the origin of a statement that has just arrived, and that no server has seen yet.
+
+        ``ports`` are those of the statement's connection, if they are known.
+        """
+        waits = self._wait_for_sender(ports)
         service, stacks = operation.point.service, self._stacks()
-        candidates = [stack for stack in stacks if self._is_in_driver(stack, service) and self._has_moved(stack)]
+        waits |= self._waits.of_tasks(stacks)
+        candidates = [stack for stack in stacks if stack.thread in waits and waits[stack.thread] == ports]
+        if not self._call_sites(candidates, service):
+            possible = [stack for stack in stacks if not _is_other_client(waits.get(stack.thread), ports)]
+            candidates = [stack for stack in possible if self._is_in_driver(stack, service) and self._has_moved(stack)]
         self._previous = stacks
         self._senders |= {stack.thread: operation for stack in candidates}
-        sites = {self._sources.call_site(stack) for stack in candidates}
-        if service not in SQL_SERVICES:  # These drivers also have threads of their own.
-            sites = {site for site in sites if site.frames}
+        sites = self._call_sites(candidates, service)
         return sites.pop() if len(sites) == 1 else None
 
-    def _wait_for_sender(self) -> None:
-        """Let the sender reach the line at which it waits. It may have lost its processor just after it has sent."""
+    def _call_sites(self, stacks: Iterable[Stack], service: str) -> set[CallSite]:
+        sites = {self._sources.call_site(stack) for stack in stacks}
+        if service in SQL_SERVICES:
+            return sites
+        return {site for site in sites if site.frames}  # These drivers also have threads of their own.
+
+    def _wait_for_sender(self, ports: Ports | None) -> dict[Thread, Ports]:
+        """Let the sender reach the line at which it waits, and return the connections for which threads are waiting.
+
+        The sender may have lost its processor just after it has sent.
+        """
         pids = list(self._pids())
         busy_at, deadline = cpu_time(pids) + _CPU_TIME_MAX, time.monotonic() + _WAIT_MAX
-        while not all(map(is_idle, pids)) and cpu_time(pids) < busy_at and time.monotonic() < deadline:
+        while True:
+            is_last_look = all(map(is_idle, pids)) or cpu_time(pids) >= busy_at or time.monotonic() >= deadline
+            waits = self._waits.of_threads(pids)
+            if is_last_look or ports in waits.values():
+                return waits
             time.sleep(_WAIT_INTERVAL)
 
     def _stacks(self) -> set[Stack]:
@@ -106,3 +128,8 @@ class Locator:
         innermost, call = stack.frames[0], _CALLS_INTO_C.get(service)
         is_python = innermost.file.endswith(".py")
         return bool(call and is_python and call.search(self._sources.line(Path(innermost.file), innermost.line)))
+
+
+def _is_other_client(one: Ports | None, other: Ports | None) -> bool:
+    """Return whether two connections are known, and are different connections to the same server."""
+    return one is not None and other is not None and one.server == other.server and one.client != other.client

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from quorate.explore.application.idle import IdleClock
 from quorate.explore.application.request_labels import RequestLabels
 from quorate.explore.application.sessions import ClientSessions
+from quorate.explore.application.sockets import Ports
 from quorate.explore.data import ActionResult
 from quorate.explore.footprints import Catalog, Footprint, has_written_without_commit
 from quorate.explore.language import tr
@@ -33,6 +34,9 @@ from quorate.faults.request import Request, RequestOutcome
 
 _READS_MAX: Final = OCCURRENCES + 1
 """A read that repeats more often than this with no effect in between counts as a poll, even if it was not learned."""
+
+Locate = Callable[[Operation, Ports | None], CallSite | None]
+"""See ``Locator.locate``."""
 
 
 class Injection(NamedTuple):
@@ -93,6 +97,10 @@ class Call:
     def operation(self) -> Operation:
         return Operation(self.point, self.request)
 
+    @property
+    def ports(self) -> Ports | None:
+        return Ports(*(port for _, port in self.connection.addresses)) if self.connection else None
+
     def event(self, *, fault: str = "", error: str = "") -> Event:
         request, service = self.request, self.point.service
         text, capture = request.text, request.capture
@@ -133,7 +141,7 @@ class Trace:
     """Whether any task has had a step outside a request."""
     deaths: Counter[str] = field(default_factory=Counter)
     labels: RequestLabels = field(default_factory=RequestLabels)
-    locators: Mapping["Tap", Callable[[Operation], CallSite | None]] = field(default_factory=dict)
+    locators: Mapping["Tap", Locate] = field(default_factory=dict)
     """For the copies whose statements get source lines in this run, the function that finds them."""
 
 
@@ -285,7 +293,7 @@ class Traffic:
             run.direct.append(call.footprint)
             return None
         if call.footprint and call.tap in run.locators:
-            call.operation.site = run.locators[call.tap](call.operation)
+            call.operation.site = run.locators[call.tap](call.operation, call.ports)
         if run.defers_background and call.footprint and (not call.in_request or self._is_poll(call)):
             return PAUSE
         return self._injection(call, run.occurrences[point] + in_flight + 1, at_response=False)

@@ -16,11 +16,21 @@ class RawFrame(NamedTuple):
     function: str
 
 
+class Thread(NamedTuple):
+    """A thread or an asyncio task."""
+
+    pid: int
+    id: int
+    """The kernel's id of the thread if that is known, or else an address in the process."""
+
+
 class Stack(NamedTuple):
     """The frames of a thread or of an asyncio task, innermost first."""
 
-    thread: str
+    thread: Thread
     frames: tuple[RawFrame, ...]
+    descriptor: int | None = None
+    """The socket for which a task is waiting, if its driver shows that."""
 
 
 class Framework(Enum):

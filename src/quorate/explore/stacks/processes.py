@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from quorate.explore.stacks.frames import RawFrame, Stack
+from quorate.explore.stacks.frames import RawFrame, Stack, Thread
 from quorate.runtime.process.syscalls import process_status, read_procfs
 
 _HOOK: Final = Path(__file__).with_name("hook")
@@ -56,11 +56,12 @@ def _ask(path: Path, question: bytes) -> str:
 
 def _python_stacks(pid: int, text: str) -> list[Stack]:
     stacks = []
-    for block in text.split("\n\n"):
-        thread, *lines = block.split("\n")
+    for block in filter(None, text.split("\n\n")):
+        header, *lines = block.split("\n")
+        thread, *descriptor = map(int, header.split())
         rows = [fields for fields in (line.split("\t") for line in lines) if len(fields) == len(RawFrame._fields)]
         frames = tuple(RawFrame(module, file, int(line), function) for module, file, line, function in rows)
-        stacks.append(Stack(f"{pid} {thread}", frames))
+        stacks.append(Stack(Thread(pid, thread), frames, *descriptor))
     return stacks
 
 
@@ -86,10 +87,10 @@ def _java_stacks(pid: int) -> list[Stack]:
     dump = _ask(_attach_socket(pid), b"1\0threaddump\0\0\0\0")
     stacks = []
     for block in dump.split("\n\n"):
-        if thread := re.search(r"\bnid=(\w+)", block):
+        if thread := re.search(r"\bnid=(0x[0-9a-f]+|\d+)", block):
             rows = _JAVA_FRAME.findall(block)
             frames = tuple(RawFrame(owner, file, int(line or 0), method) for owner, method, file, line in rows)
-            stacks.append(Stack(f"{pid} {thread[1]}", frames))
+            stacks.append(Stack(Thread(pid, int(thread[1], 0)), frames))
     return stacks
 
 

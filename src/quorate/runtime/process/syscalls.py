@@ -31,6 +31,10 @@ _MS_SLAVE: Final = 0x80000
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _AIO_NUMBERS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2), "riscv64": (0, 1, 4, 2)}
+_RECEIVE_NUMBERS: Final = {"x86_64": (0, 45, 47), "aarch64": (63, 207, 212), "riscv64": (63, 207, 212)}
+"""The numbers of read, recvfrom and recvmsg."""
+_POLL_NUMBERS: Final = {"x86_64": (7, 271), "aarch64": (73,), "riscv64": (73,)}
+"""The numbers of poll and ppoll."""
 _INHERITED: Final = ("Umask", "Uid", "Gid", "Groups", "SigIgn", "Cap", "NoNewPrivs", "Seccomp", "Cpus_allowed")
 """The prefixes of the lines in proc_pid_status(5) that exec preserves."""
 _NETLINK_SOCK_DIAG: Final = 4
@@ -588,13 +592,36 @@ def unlink_shared_memory(name: str) -> None:
 
 def socket_inodes(pid: int) -> Iterator[int]:
     """Yield the inodes of a process's sockets, roughly the newest first."""
-    folder = f"/proc/{pid}/fd"
     with contextlib.suppress(OSError):
-        for name in reversed(os.listdir(folder)):
-            with contextlib.suppress(FileNotFoundError):
-                kind, _, inode = os.readlink(f"{folder}/{name}").partition(":")
-                if kind == "socket":
-                    yield int(inode.strip("[]"))
+        for name in reversed(os.listdir(f"/proc/{pid}/fd")):
+            if inode := socket_inode_of(pid, int(name)):
+                yield inode
+
+
+def socket_inode_of(pid: int, descriptor: int) -> int:
+    """Return the inode of a process's descriptor, or 0 if that is closed or is no socket."""
+    try:
+        kind, _, inode = os.readlink(f"/proc/{pid}/fd/{descriptor}").partition(":")
+    except OSError:
+        return 0
+    return int(inode.strip("[]")) if kind == "socket" else 0
+
+
+def awaited_descriptor(pid: int, thread: int) -> int | None:
+    """Return the descriptor for which a thread is blocked, if it is exactly one (proc_pid_syscall(5)).
+
+    The result is also None if the system does not tell, or if it does not let this process trace the other one.
+    """
+    fields, machine = read_procfs(f"{pid}/task/{thread}/syscall").split(), os.uname().machine
+    with contextlib.suppress(OSError, ValueError):  # The file of a running thread has one word.
+        number, first, second = (int(field, 0) for field in fields[:3])
+        if number in _RECEIVE_NUMBERS.get(machine, ()):
+            return first
+        if number in _POLL_NUMBERS.get(machine, ()) and second == 1:
+            with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+                # The descriptor is the first member of struct pollfd.
+                return int.from_bytes(os.pread(memory.fileno(), 4, first), sys.byteorder)
+    return None
 
 
 def has_socket(pid: int, inode: int) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import _signal  # type: ignore[import-not-found]
 import _socket
 import _thread
+import gc
 import os
 import sys
 
@@ -19,23 +20,72 @@ if TYPE_CHECKING:
     from types import FrameType
 
 _RUNNERS = (("asyncio.base_events", "run_forever"), ("asyncio.runners", "run"))
+_AWAITABLES = (("cr_frame", "cr_await"), ("gi_frame", "gi_yieldfrom"), ("ag_frame", "ag_await"))
+_WRAPPERS = ("coroutine_wrapper", "async_generator_asend", "async_generator_athrow")
+"""The types that ``__await__`` and ``__anext__`` return. They have no attribute for the code that they run."""
+_TRANSPORTS = {
+    "asyncio.streams": "_transport",
+    "anyio._backends._asyncio": "_transport",
+    "aiohttp.client_reqrep": "_protocol.transport",
+    "asyncpg.connection": "_transport",
+    "asyncpg.prepared_stmt": "_connection._transport",
+}
+"""The modules in whose methods a task waits for a response, each with the path from ``self`` to the transport."""
 _start_thread = _thread.start_new_thread
+_first_thread = 0
 
 
-def _stacks() -> Iterator[tuple[int, list[FrameType]]]:
+def _native_id(ident: int) -> int:
+    """Return the kernel's id of a thread, or ``ident`` if that is unknown."""
+    if ident == _first_thread:  # After a fork, ``threading`` may still have the id of the parent's thread.
+        return os.getpid()
+    threads = getattr(sys.modules.get("threading"), "_active", {})  # ``enumerate`` takes a lock that gevent patches.
+    return getattr(threads.get(ident), "native_id", None) or ident
+
+
+def _descriptor(frames: list[FrameType]) -> str:
+    """Return the number of the socket for which a task is waiting, or "" if that is unknown."""
+    for frame in frames:
+        module = frame.f_globals.get("__name__")
+        try:
+            if module == "psycopg.connection_async" and frame.f_code.co_name == "wait":
+                return str(frame.f_locals["self"].fileno())
+            if module in _TRANSPORTS:
+                transport = frame.f_locals["self"]
+                for name in _TRANSPORTS[module].split("."):
+                    transport = getattr(transport, name)
+                return str(transport.get_extra_info("socket").fileno())
+        except Exception:
+            return ""  # The connection is closed, or the driver has other attributes in this version.
+    return ""
+
+
+def _stacks() -> Iterator[tuple[str, list[FrameType]]]:
+    """Yield a header and the frames of each thread and task."""
     loops: set[AbstractEventLoop] = set()
     for thread, innermost in sys._current_frames().items():
         frames = [innermost]
         while caller := frames[-1].f_back:
             frames.append(caller)
         loops.update(_loops(frames))
-        yield thread, frames
+        yield str(_native_id(thread)), frames
     for task in (task for loop in loops for task in sys.modules["asyncio"].all_tasks(loop)):
-        frames, awaited = [], task.get_coro()
-        while frame := getattr(awaited, "cr_frame", None) or getattr(awaited, "gi_frame", None):
-            frames.append(frame)
-            awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "gi_yieldfrom", None)
-        yield id(task), frames[::-1]
+        frames = list(_awaiting(task.get_coro()))[::-1]
+        yield f"{id(task)} {_descriptor(frames)}", frames
+
+
+def _awaiting(awaited: object) -> Iterator[FrameType]:
+    """Yield the frames of a coroutine and of everything that it awaits, outermost first."""
+    while True:
+        if type(awaited).__name__ in _WRAPPERS:
+            awaited = gc.get_referents(awaited)[0]
+        for frame_name, next_name in _AWAITABLES:
+            if frame := getattr(awaited, frame_name, None):
+                yield frame
+                awaited = getattr(awaited, next_name, None)
+                break
+        else:
+            return
 
 
 def _loops(frames: list[FrameType]) -> Iterator[AbstractEventLoop]:
@@ -60,7 +110,7 @@ def _described(frames: list[FrameType]) -> Iterator[str]:
 
 
 def _dump() -> str:
-    return "\n\n".join("\n".join([str(thread), *_described(frames)]) for thread, frames in _stacks())
+    return "\n\n".join("\n".join([header, *_described(frames)]) for header, frames in _stacks())
 
 
 def _serve(path: str) -> None:
@@ -88,6 +138,8 @@ def _serve(path: str) -> None:
 
 
 def _start() -> None:
+    global _first_thread
+    _first_thread = _thread.get_ident()
     _start_thread(_serve, (os.path.join(_FOLDER, str(os.getpid())),))
 
 
