@@ -22,7 +22,7 @@ from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.sql import current
 from quorate.sql.drivers import is_async, session_for
-from quorate.sql.session import BROKEN, IDLE, Session
+from quorate.sql.session import BROKEN, IDLE, Session, SqlError
 from quorate.transactions import gtid as gtids
 from quorate.transactions.admin.survey import why_foreign
 from quorate.transactions.database_log.log import DatabaseLog
@@ -657,14 +657,20 @@ class TransactionState:
             raise
 
     def _begin_on_own(self, enlisted: EnlistedBranch, pool: Pool, modes: BranchOptions) -> Flow[Any]:
-        """Start the branch on a pooled connection. If the server has closed an idle one, try the next."""
+        """Start the branch on a pooled connection. If that fails on an idle one, close it and try the next."""
         while True:
-            session, kept = yield from pool.take()
+            try:
+                session, kept = yield from pool.take()
+            except ConnectionBrokenError as error:
+                raise ConnectionBrokenError(f"{pool.name}: {error}", error.code) from error
             try:
                 yield from self._begin_on(enlisted, session, modes)
             except BaseException as error:
+                may_be_stale = kept and isinstance(error, ConnectionBrokenError | SqlError)
+                if may_be_stale:
+                    session.disconnect()
                 pool.give_back(session)
-                if not (kept and isinstance(error, ConnectionBrokenError)):
+                if not may_be_stale:
                     raise
             else:
                 self._borrowed.append((pool, session))

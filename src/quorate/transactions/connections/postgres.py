@@ -11,7 +11,7 @@ from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from quorate.sql.psycopg import PsycopgRequest, PsycopgSession, broken
-from quorate.sql.session import IDLE, SqlError, StatementResult
+from quorate.sql.session import IDLE, StatementResult
 from quorate.transactions.connections.lease import Lease, may_select_into
 from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.protocol.flow import Flow, call
@@ -97,12 +97,9 @@ class PooledPsycopgSession(PsycopgSession):
         return super().execute(prefix + statement)
 
     def _execute_after(self, resetting: PsycopgRequest, statement: str) -> Flow[StatementResult]:
-        try:
-            rows = (yield from call("reset the session", lambda: resetting)).rows
-            if names := [row[0].replace('"', '""') for row in rows if row[0]]:
-                yield from call("deallocate", self.execute, "; ".join(f'deallocate "{name}"' for name in names))
-        except SqlError as error:
-            raise ConnectionBrokenError(str(error), error.code) from error
+        rows = (yield from call("reset the session", lambda: resetting)).rows
+        if names := [row[0].replace('"', '""') for row in rows if row[0]]:
+            yield from call("deallocate", self.execute, "; ".join(f'deallocate "{name}"' for name in names))
         result: StatementResult = yield from call("execute after the reset", self.execute, statement)
         return result
 

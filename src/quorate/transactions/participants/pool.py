@@ -25,8 +25,8 @@ class PooledSession(Protocol):
     def reset(self) -> None:
         """Restore the server session to its initial state before the next statement.
 
-        Locks that others may wait for are released immediately. If the session cannot be reset, this call or the next
-        statement raises ConnectionBrokenError.
+        Locks that others may wait for are released immediately. If the session cannot be reset, this call raises
+        ConnectionBrokenError, or the next statement fails.
         """
 
 

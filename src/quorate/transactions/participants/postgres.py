@@ -304,12 +304,9 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
                 yield from self._execute(session, _PREPARE_QUERIES, "prepare statements")
                 self._with_queries.add(session)
             yield from self._begin(branch, begun, options, seconds)
-        except BaseException as error:
+        except BaseException:
             # The branch may be half begun.
             session.disconnect()
-            if isinstance(error, SqlError) and error.code == _NO_SUCH_STATEMENT:
-                # The application or its driver has deallocated our statement. Another connection will work.
-                raise ConnectionBrokenError(str(error), error.code) from error
             raise
         begun.is_reported = session.reported(_REPORTED) == "on"
         self._begun[branch.gtid.text] = begun

@@ -411,6 +411,15 @@ def test_only_non_locking_readers_see_a_partial_commit(bank: Bank, decisions: Me
     bank.check(moved=7)
 
 
+def test_fence_creates_the_witness_table(bank: Bank) -> None:
+    """Recovery can reach a database before any transaction has used it."""
+    bank.my_run("drop table if exists quorate_txn")
+    (_, stock) = bank.participants()
+    run(stock, "fence", Branch(new("facts", time.time(), 5.0, 9), "stock"))
+    assert bank.my_run("select count(*) from quorate_txn") == [(1,)]
+    stock.close()
+
+
 def test_fence_terminates_only_the_session_of_its_branch(bank: Bank) -> None:
     """The fence finds the session by the lock that it holds for the branch."""
     (orders, _) = bank.participants()

@@ -12,7 +12,7 @@ from typing import Any
 import psycopg
 import pytest
 from psycopg.rows import dict_row
-from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.databases import ON_MYSQL, why_no_postgres
 from tests.support.databases import Postgres as Server
@@ -22,7 +22,7 @@ from tests.support.processes import free_ports
 from quorate.common.time_units import MINUTE
 from quorate.errors import UsageError
 from quorate.transactions import AbortedError, MariaDB, Postgres, aio
-from quorate.transactions.errors import ConfigurationError
+from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
 from quorate.transactions.sync import Coordinator
 
 pytestmark = pytest.mark.slow
@@ -258,6 +258,67 @@ def test_application_may_deallocate_all_statements(bank: Bank, decisions: Memory
                     cursor.execute("update accounts set balance = balance + 1 where id = 1")
             assert (ours, tx.state) == (3, "committed")
     bank.check(moved=2)
+
+
+def test_idle_connection_that_cannot_begin_is_replaced(bank: Bank, decisions: MemoryLog) -> None:
+    """The first request after a transaction also resets the session, and the server may reject any part of it."""
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        with coordinator.transaction() as tx:
+            tx.enlist("orders").execute("deallocate quorate_first; prepare quorate_first as select 1 / 0")
+        transfer(coordinator, 1)
+    bank.check(moved=1)
+
+
+def test_rollback_does_not_abort_its_mysql_connection(bank: Bank, decisions: MemoryLog) -> None:
+    """With asyncio, a rollback closes the pooled connection. Without COM_QUIT, the server would log a warning."""
+
+    async def main() -> int:
+        async with aio.Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+            tx = coordinator.transaction(TRANSACTION_TIMEOUT)
+            thread = int((await tx.enlist("stock")).thread_id())
+            await tx.rollback()
+            return thread
+
+    thread = asyncio.run(main())
+    until(lambda: not bank.my_run(f"select 1 from information_schema.processlist where id = {thread}"), "its end")
+    assert f"Aborted connection {thread} " not in bank.mariadb.log.read_text()
+
+
+def test_commit_does_not_read_the_response_of_another_thread(bank: Bank, decisions: MemoryLog) -> None:
+    with (
+        Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator,
+        ThreadPoolExecutor(1) as threads,
+        bank.my() as holder,
+    ):
+        holder.cursor().execute("do get_lock('held', 0)")
+        tx = coordinator.transaction(TRANSACTION_TIMEOUT)
+        tx.enlist("orders").execute("update accounts set balance = balance - 1 where id = 1")
+        threads.submit(tx.enlist("stock").query, "do get_lock('held', 600)")
+        waiting = "select id from information_schema.processlist where state = 'User lock'"
+        until(lambda: bank.my_run(waiting), "the other thread's statement")
+        with pytest.raises(AbortedError, match="another task or thread is still using the connection"):
+            tx.commit()
+    bank.check(moved=0)
+
+
+@pytest.mark.parametrize("name", ["orders", "stock"])
+@pytest.mark.parametrize("kind", [Coordinator, aio.Coordinator])
+def test_failed_connection_names_its_participant(kind: Any, name: str) -> None:
+    (port,) = free_ports(1)
+    participants = [
+        Postgres("orders", f"host=127.0.0.1 port={port}"),
+        MariaDB("stock", host="127.0.0.1", port=port, database="shop"),
+    ]
+
+    async def main() -> None:
+        coordinator = kind(MemoryLog(), participants, sweep_every=None)
+        tx = coordinator.transaction(TRANSACTION_TIMEOUT)
+        with pytest.raises(ConnectionBrokenError, match=f"^{name}: "):
+            await maybe_await(tx.enlist(name))
+        await maybe_await(tx.rollback())
+        await maybe_await(coordinator.close())
+
+    asyncio.run(main())
 
 
 def test_savepoint_rollback_after_a_prepared_statement(bank: Bank, decisions: MemoryLog) -> None:

@@ -442,3 +442,17 @@ def test_descriptor_closed_by_driver_is_reusable_immediately() -> None:
     errors: list[OSError] = []
     asyncio.run(main())
     assert errors == []
+
+
+def test_blocking_executor_rejects_a_flow_that_yields_by_itself() -> None:
+    closed = []
+
+    def flow() -> Flow[None]:
+        try:
+            yield "a step"
+        finally:
+            closed.append(True)
+
+    with pytest.raises(UsageError, match="a flow has yielded 'a step'"):
+        in_a_thread(flow())
+    assert closed
