@@ -23,8 +23,6 @@ class MySqlSession(Session):
     kind = session.MYSQL
     _cursor_class: Any
     """The driver's class of cursors whose rows are tuples."""
-    _statement_class: type[str] = str
-    """The class with which the session's statements are passed to the driver."""
 
     def __init__(self, connection: Any) -> None:
         super().__init__(connection)
@@ -70,7 +68,7 @@ class BlockingMySqlSession(MySqlSession):
         rows: list[Any] = []
         try:
             for text in statement.separately() if splits else (statement,):  # type: ignore[attr-defined]  # a Script
-                cursor.execute(self._statement_class(text))
+                cursor.execute(text)
                 rows += cursor.fetchall()
                 while cursor.nextset():
                     rows += cursor.fetchall()
@@ -101,7 +99,7 @@ class AsyncMySqlSession(MySqlSession):
         rows: list[Any] = []
         try:
             async with self.connection.cursor(self._cursor_class) as cursor:
-                await cursor.execute(self._statement_class(text))
+                await cursor.execute(text)
                 rows += await cursor.fetchall()
                 while await cursor.nextset():
                     rows += await cursor.fetchall()

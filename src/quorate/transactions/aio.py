@@ -374,10 +374,7 @@ class Transaction(BaseTransaction):
             await self._rollback()
 
     async def _return_sessions(self) -> None:
-        try:
-            await self.coordinator.executor.run(self._txn.close_borrowed())
-        finally:
-            self._txn.return_sessions()
+        self._txn.return_sessions()
         await self.coordinator.executor.run(self._txn.restore_sessions())
 
     async def _call_hooks(self) -> None:

@@ -22,9 +22,10 @@ from quorate.common.time_units import SECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.sql import current
 from quorate.sql.drivers import is_async, session_for
-from quorate.sql.session import BROKEN, IDLE, Session, SqlError
+from quorate.sql.session import BROKEN, Session, SqlError
 from quorate.transactions import gtid as gtids
 from quorate.transactions.admin.survey import why_foreign
+from quorate.transactions.connections.lease import Lease, Lendable
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.database_log.losses import LossCheck
 from quorate.transactions.errors import (
@@ -184,6 +185,8 @@ class Engine:
         if isinstance(what, Participant):
             raise _unregistered_error(what)
         session = session_for(what)
+        if isinstance(session.connection, Lendable) and session.connection.lease:
+            session.connection.lease.check()
         if not self.asynchronous:
             # Only the blocking coordinator needs this check. The asyncio one accepts a blocking connection, because its
             # own statements never block the event loop.
@@ -559,7 +562,7 @@ class TransactionState:
             return None
         if session is not None:
             known = participant.session_of(enlisted.branch) if isinstance(participant, DatabaseParticipant) else None
-            if known is None or known.connection is not session.connection:
+            if known is None or not (session.connection is known.connection or session.connection is enlisted.handle):
                 raise UsageError(f"{participant.name} is already enlisted with another connection")
         if modes.isolation not in ("", enlisted.isolation) or (modes.read_only and not enlisted.reads):
             raise UsageError(
@@ -603,7 +606,6 @@ class TransactionState:
             # Another task or thread has ended the transaction without this branch.
             try:
                 yield from abort([enlisted])
-                yield from self.close_borrowed()
             finally:
                 participant.let_go(enlisted.branch)
                 self.return_sessions()
@@ -674,8 +676,8 @@ class TransactionState:
                     raise
             else:
                 self._borrowed.append((pool, session))
-                cast(PooledSession, session).lease.begin(self._is_active)
-                return session.connection
+                lease = cast(PooledSession, session).lease = Lease(self._is_active)
+                return session.connection.lent(lease)
 
     def _is_active(self) -> bool:
         return self.state == ACTIVE
@@ -687,22 +689,6 @@ class TransactionState:
             for enlisted in self.branches
             if isinstance(enlisted.participant, DatabaseParticipant)
         ]
-
-    def close_borrowed(self) -> Flow[None]:
-        """With asyncio, close the pooled connections of a transaction that has ended without a commit.
-
-        After an error, ``asyncio.gather`` leaves its other tasks running. They still have the connections, and must not
-        write into the next transaction that borrows one.
-        """
-        while self._borrowed and self.engine.asynchronous and self.state != COMMITTED and not self.busy:
-            pool, session = self._borrowed.pop()
-            try:
-                if session.state() == IDLE:
-                    leave = call("close the connection", getattr(session, "quit", session.close))
-                    yield from attempt(leave, ROLLBACK_TIMEOUT / SECOND)
-            finally:
-                session.disconnect()
-                pool.give_back(session)
 
     def return_sessions(self) -> None:
         """Put the connections back in their pools, unless another task or thread uses them to end the transaction."""

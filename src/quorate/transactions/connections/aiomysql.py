@@ -1,7 +1,8 @@
 """The coordinator's own connections to MariaDB and MySQL for asyncio, with aiomysql."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
+from contextlib import nullcontext
 from typing import Any
 
 import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
@@ -10,20 +11,24 @@ from pymysql.constants import CLIENT, CR
 
 from quorate.sql.aiomysql import AiomysqlSession
 from quorate.sql.mysql import translated
-from quorate.transactions.connections.mysql import PooledMySqlSession, WatchedConnection, unopened
+from quorate.transactions.connections.mysql import PooledConnection, PooledMySqlSession, unopened
 from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
 
 
-class _Connection(WatchedConnection, aiomysql.Connection):  # type: ignore[misc]  # see the import
+class _Connection(PooledConnection, aiomysql.Connection):  # type: ignore[misc]  # see the import
     requires_tls = False
 
-    async def _request(self, send: Callable[[], Any]) -> Any:
-        self.lease.check()
-        self.requests += 1
-        try:
-            return await send()
-        finally:
-            self.requests -= 1
+    async def _request(self, method: str, *arguments: Any, **options: Any) -> Any:
+        with self.lease or nullcontext():
+            return await getattr(aiomysql.Connection, method)(self, *arguments, **options)
+
+    async def rollback(self) -> None:
+        if not self.has_expired:
+            await self._request("rollback")
+
+    async def ensure_closed(self) -> None:
+        if not self.has_expired:
+            await self._request("ensure_closed")
 
     async def _request_authentication(self) -> None:
         # aiomysql would send the password to a server that offers no TLS, and has no public way to prevent that.
@@ -36,11 +41,7 @@ class _Connection(WatchedConnection, aiomysql.Connection):  # type: ignore[misc]
 
 
 class _Session(PooledMySqlSession, AiomysqlSession):
-    _proves_responses = False  # The connection counts the application's requests, which is cheaper.
-
-    async def quit(self) -> None:
-        """Send COM_QUIT before the connection is closed. Otherwise the server would log an aborted connection."""
-        await self.connection.ensure_closed()
+    _proves_responses = False  # The lease counts the application's requests, which is cheaper.
 
 
 async def connect(parameters: Mapping[str, Any], seconds: float) -> PooledMySqlSession:

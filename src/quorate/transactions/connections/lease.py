@@ -1,38 +1,84 @@
-"""Watches the application's statements on a pooled connection."""
+"""Limits the use of a pooled connection to the transaction that has borrowed it.
+
+A task or thread can keep a connection for longer than its transaction, as after an error in ``asyncio.gather``. So each
+transaction gets its own object for the connection, which stops working when that transaction ends.
+"""
 
 from collections.abc import Callable
+from typing import Any, Self
 
 from quorate.errors import UsageError
 
 
 class Lease:
-    """The use of a pooled connection by one transaction after another.
+    """One transaction's use of a connection. Enter it for each request, which raises UsageError if it has ended.
 
     Attributes:
-        is_changed: True if a statement may have left state in the server session that affects the next transaction.
-        is_lent: True from ``begin`` until ``end``, and so also while the transaction is being ended.
+        is_active: Returns whether the transaction accepts statements.
+        requests: The number of the application's requests in flight.
     """
 
-    def __init__(self) -> None:
-        self.is_changed = False
-        self.is_lent = False
-        self._is_active: Callable[[], bool] = lambda: True
-
-    def begin(self, is_active: Callable[[], bool]) -> None:
-        """Lend the connection for as long as ``is_active`` returns True."""
-        self.is_lent, self._is_active = True, is_active
+    def __init__(self, is_active: Callable[[], bool]) -> None:
+        self.is_active = is_active
+        self.requests = 0
 
     def end(self) -> None:
-        """Refuse all statements until the next ``begin``."""
-        self.is_lent, self._is_active = False, lambda: False
+        """Drop the reference to the transaction."""
+        self.is_active = lambda: False
 
     def check(self) -> None:
-        """Raise UsageError if the connection's transaction has ended, because a statement would commit by itself."""
-        if not self._is_active():
+        if not self.is_active():
             raise UsageError(
-                "the statement is refused, because its transaction has ended; use the connection only inside the "
-                "block, and let tasks end there, as asyncio.TaskGroup does"
+                "the connection is refused, because its transaction has ended; use it only inside the block, and let "
+                "tasks end there, as asyncio.TaskGroup does"
             )
+
+    def __enter__(self) -> None:
+        # Count first. The coordinator does the reverse, so that one of two threads always notices the other.
+        self.requests += 1
+        try:
+            self.check()
+        except BaseException:
+            self.requests -= 1
+            raise
+
+    def __exit__(self, *_: object) -> None:
+        self.requests -= 1
+
+
+class Lendable:
+    """A mixin for the classes of pooled connections.
+
+    Attributes:
+        lease: The lease of this object, or None for the pool's own object. It is the only attribute that the objects
+            for one connection do not share.
+        is_changed: True if a statement may have left state in the server session that affects the next transaction.
+    """
+
+    __slots__ = ("__dict__", "lease")
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        self.lease: Lease | None = None
+        self.is_changed = False
+        super().__init__(*arguments, **options)
+
+    def lent(self, lease: Lease) -> Self:
+        """Return another object for this connection.
+
+        Unlike a proxy, it is accepted wherever the driver's class is, and its cursors refer to it.
+        """
+        other = object.__new__(type(self))
+        other.__dict__, other.lease = self.__dict__, lease
+        return other
+
+    @property
+    def has_expired(self) -> bool:
+        return self.lease is not None and not self.lease.is_active()
+
+    def __del__(self, *_: object) -> None:
+        """Close the connection only with the pool's own object."""
+        if self.lease is None:
+            super().__del__()  # type: ignore[misc]  # each driver has it
 
 
 def may_select_into(statement: bytes) -> bool:

@@ -4,7 +4,7 @@ import configparser
 import re
 import time
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from contextlib import nullcontext
 from typing import Any
 
 import pymysql
@@ -13,7 +13,7 @@ from quorate.runtime.watchdog import WATCHDOG
 from quorate.sql.mysql import MySqlSession, translated
 from quorate.sql.pymysql import PyMySqlSession
 from quorate.transactions.connections import mysql_tls
-from quorate.transactions.connections.lease import Lease, may_select_into
+from quorate.transactions.connections.lease import Lease, Lendable, may_select_into
 from quorate.transactions.errors import ConnectionBrokenError
 
 _ROWS = re.compile(
@@ -23,42 +23,43 @@ _ROWS = re.compile(
 _STATE = re.compile(rb":=|;\s*(?:set|use|create|prepare|call|handler)\b", re.IGNORECASE)
 
 
-class _OwnStatement(str):
-    """A statement of the coordinator. It leaves nothing behind, and may run after the application's block."""
+def _leased(method: str) -> Callable[..., Any]:
+    return lambda self, *arguments, **options: self._request(method, *arguments, **options)
 
 
-class WatchedConnection:
-    """A mixin for pooled connections, blocking or async. The lease checks each of the application's statements."""
-
-    def __init__(self, **options: Any) -> None:
-        self.lease = Lease()
-        self.requests = 0
-        """The number of the application's requests in flight."""
-        super().__init__(**options)
+class PooledConnection(Lendable):
+    """A mixin for blocking and asynchronous connections. It has each public method that sends a request."""
 
     def query(self, sql: Any, *arguments: Any, **options: Any) -> Any:
-        send = super().query  # type: ignore[misc]  # the next class in the MRO has it
-        if type(sql) is _OwnStatement:
-            return send(sql, *arguments, **options)
-        self.lease.is_changed |= _changes_session(sql)
-        return self._request(partial(send, sql, *arguments, **options))
+        if self.lease is not None:
+            self.is_changed |= _changes_session(sql)
+        return self._request("query", sql, *arguments, **options)
 
     def select_db(self, db: Any) -> Any:
-        self.lease.is_changed = True
-        return self._request(partial(super().select_db, db))  # type: ignore[misc]  # see query
+        self.is_changed = True
+        return self._request("select_db", db)
 
     def ping(self, reconnect: bool | None = False) -> Any:
         """Never reconnect, because later statements would then commit by themselves."""
-        return self._request(partial(super().ping, False))  # type: ignore[misc]  # see query
+        return self._request("ping", False)
 
-    def _request(self, send: Callable[[], Any]) -> Any:
-        """Send a request of the application, and return the driver's result."""
-        self.lease.check()
-        self.requests += 1
-        try:
-            return send()
-        finally:
-            self.requests -= 1
+    def _request(self, method: str, *arguments: Any, **options: Any) -> Any:
+        """Call a method of the driver within the lease."""
+        with self.lease or nullcontext():
+            return getattr(super(), method)(*arguments, **options)
+
+    autocommit = _leased("autocommit")
+    begin = _leased("begin")
+    commit = _leased("commit")
+    kill = _leased("kill")
+    next_result = _leased("next_result")
+    set_character_set = _leased("set_character_set")
+    set_charset = _leased("set_charset")
+    show_warnings = _leased("show_warnings")
+
+    def close(self) -> None:
+        if not self.has_expired:
+            super().close()  # type: ignore[misc]  # each driver has it
 
 
 def _changes_session(statement: str | bytes) -> bool:
@@ -73,13 +74,11 @@ def _changes_session(statement: str | bytes) -> bool:
 class PooledMySqlSession(MySqlSession):
     """A ``pool.PooledSession``, as a mixin. The drivers cannot reset a session, so the pool replaces a changed one."""
 
-    _statement_class = _OwnStatement
+    lease = Lease(lambda: False)
     _as_opened: tuple[object, ...]
 
     def opened(self) -> None:
         """Take the connection's current state as its initial one."""
-        self.lease: Lease = self.connection.lease
-        self.lease.is_changed = False
         self._as_opened = self._settings()
 
     def _settings(self) -> tuple[object, ...]:
@@ -87,19 +86,23 @@ class PooledMySqlSession(MySqlSession):
         return connection.charset, connection.cursorclass, connection.autocommit_mode, connection.thread_id()
 
     def _begin_request(self) -> None:
-        if self.connection.requests:
+        if self.lease.requests:
             # The driver would return the response to the application's request as the response to this one.
             self.disconnect()
             raise ConnectionBrokenError("another task or thread is still using the connection")
         super()._begin_request()
 
     def reset(self) -> None:
-        if self.lease.is_changed or self._settings() != self._as_opened:
+        if self.connection.is_changed or self._settings() != self._as_opened:
             raise ConnectionBrokenError("the application changed the connection's session")
 
 
-class _Connection(WatchedConnection, pymysql.Connection):
-    pass
+class _Connection(PooledConnection, pymysql.Connection):
+    connect = _leased("connect")
+
+    def rollback(self) -> None:
+        if not self.has_expired:
+            self._request("rollback")
 
 
 class _Session(PooledMySqlSession, PyMySqlSession):

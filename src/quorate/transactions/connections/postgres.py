@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Mapping
+from contextlib import nullcontext
 from functools import lru_cache
 from operator import attrgetter
 from typing import Any
@@ -11,8 +12,8 @@ from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from quorate.sql.psycopg import PsycopgRequest, PsycopgSession, broken
-from quorate.sql.session import IDLE, StatementResult
-from quorate.transactions.connections.lease import Lease, may_select_into
+from quorate.sql.session import BROKEN, IDLE, StatementResult
+from quorate.transactions.connections.lease import Lease, Lendable, may_select_into
 from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.protocol.flow import Flow, call
 
@@ -45,30 +46,35 @@ _HARMLESS = frozenset((
 """The keywords and functions that may precede a parenthesis in a plain statement."""
 
 
-class _WatchedConnection:
-    """A mixin for pooled connections, blocking or async."""
+class _PooledConnection(Lendable):
+    """A mixin for blocking and asynchronous connections. psycopg sends every request from ``wait``."""
 
-    def __init__(self, *arguments: Any, **options: Any) -> None:
-        self.lease = Lease()
-        super().__init__(*arguments, **options)
+    pgconn: pq.abc.PGconn
 
+    @property
+    def closed(self) -> bool:
+        """Whether the connection is closed or back in the pool. psycopg then skips ``close`` and other cleanups."""
+        return self.has_expired or self.pgconn.status == pq.ConnStatus.BAD
+
+
+class _Connection(_PooledConnection, psycopg.Connection[Any]):
     def wait(self, *arguments: Any, **options: Any) -> Any:
-        """Refuse a statement that has waited for the connection's lock while its transaction began to end.
+        with self.lease or nullcontext():
+            return super().wait(*arguments, **options)
 
-        psycopg calls this before every request, but also for cleanups that send nothing. Those must still work after
-        the transaction, so from then on only the cursors check the lease.
-        """
-        if self.lease.is_lent:
-            self.lease.check()
-        return super().wait(*arguments, **options)  # type: ignore[misc]  # the next class in the MRO has it
+    def rollback(self) -> None:
+        if not self.has_expired:
+            super().rollback()
 
 
-class _Connection(_WatchedConnection, psycopg.Connection[Any]):
-    pass
+class _AsyncConnection(_PooledConnection, psycopg.AsyncConnection[Any]):
+    async def wait(self, *arguments: Any, **options: Any) -> Any:
+        with self.lease or nullcontext():
+            return await super().wait(*arguments, **options)
 
-
-class _AsyncConnection(_WatchedConnection, psycopg.AsyncConnection[Any]):
-    pass
+    async def rollback(self) -> None:
+        if not self.has_expired:
+            await super().rollback()
 
 
 class PooledPsycopgSession(PsycopgSession):
@@ -76,7 +82,7 @@ class PooledPsycopgSession(PsycopgSession):
 
     def __init__(self, connection: Any) -> None:
         super().__init__(connection)
-        self.lease: Lease = connection.lease
+        self.lease = Lease(lambda: False)
         connection.cursor_factory = _watched_class(connection.cursor_factory)
         self._transaction_settings = _transaction_settings_of(connection)
         self._cursor_settings = _cursor_settings_of(connection)
@@ -86,6 +92,8 @@ class PooledPsycopgSession(PsycopgSession):
         """The SQL to send before the next statement."""
 
     def state(self) -> str:
+        if self.lease.requests:
+            return BROKEN  # Another thread may be about to send its statement.
         if self._resetting is None or self._is_disconnected or self.connection.closed:
             return super().state()
         return IDLE
@@ -110,16 +118,16 @@ class PooledPsycopgSession(PsycopgSession):
         if _cursor_settings_of(connection) != self._cursor_settings:
             for name, value in zip(_CURSOR_SETTINGS, self._cursor_settings, strict=True):
                 setattr(connection, name, value)
-            self.lease.is_changed = True
-        if self.lease.is_changed:
-            self.lease.is_changed = False
+            connection.is_changed = True
+        if connection.is_changed:
+            connection.is_changed = False
             self._resetting = self._request = PsycopgRequest(connection, _RESET)
         else:
             self._prefix = _RESET_SETTINGS
 
 
 class _WatchedCursor:
-    """A mixin for the cursors of pooled connections, blocking or async. The lease checks each statement."""
+    """A mixin for the cursors of pooled connections, blocking or async. It notes when they need a full reset."""
 
     def execute(self, query: Any, *arguments: Any, **options: Any) -> Any:
         _note(self, query)
@@ -144,12 +152,11 @@ def _watched_class(factory: Any) -> Any:
 
 
 def _note(cursor: Any, query: Any) -> None:
-    if not isinstance(cursor.connection, _WatchedConnection):
-        return  # The application has given the cursor's class to a connection of its own.
-    lease = cursor.connection.lease
-    lease.check()
-    if not (isinstance(query, str) and len(query) <= _READ_MAX and _is_plain(query)):
-        lease.is_changed = True
+    connection = cursor.connection
+    is_plain = isinstance(query, str) and len(query) <= _READ_MAX and _is_plain(query)
+    # The application may have given the cursor's class to a connection of its own.
+    if not is_plain and isinstance(connection, Lendable):
+        connection.is_changed = True
 
 
 @lru_cache(512)

@@ -21,6 +21,7 @@ class PooledSession(Protocol):
     """The additional interface of a session that the pool lends to applications."""
 
     lease: Lease
+    """The lease of the latest transaction. The session's ``connection`` is ``Lendable``."""
 
     def reset(self) -> None:
         """Restore the server session to its initial state before the next statement.

@@ -1,11 +1,13 @@
 """Tests of the coordinator's connection pool: stale connections, session reset, limits and startup checks."""
 
 import asyncio
+import gc
 import logging
 import threading
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from inspect import isawaitable
 from typing import Any
 
@@ -269,19 +271,94 @@ def test_idle_connection_that_cannot_begin_is_replaced(bank: Bank, decisions: Me
     bank.check(moved=1)
 
 
-def test_rollback_does_not_abort_its_mysql_connection(bank: Bank, decisions: MemoryLog) -> None:
-    """With asyncio, a rollback closes the pooled connection. Without COM_QUIT, the server would log a warning."""
+@pytest.mark.parametrize(
+    ("name", "query"), [("orders", "select pg_backend_pid()"), ("stock", "select connection_id()")]
+)
+@pytest.mark.parametrize("kind", [Coordinator, aio.Coordinator])
+def test_connection_survives_a_rollback_and_its_former_objects(
+    bank: Bank, decisions: MemoryLog, kind: Any, name: str, query: str
+) -> None:
+    async def session_of_transaction(coordinator: Any) -> int:
+        tx = coordinator.transaction(TRANSACTION_TIMEOUT)
+        connection = await maybe_await(tx.enlist(name))
+        assert await maybe_await(tx.enlist(connection)) is connection
+        cursor = await maybe_await(connection.cursor())
+        await maybe_await(cursor.execute(query))
+        (session,) = await maybe_await(cursor.fetchone())
+        await maybe_await(tx.rollback())
+        return int(session)
 
-    async def main() -> int:
-        async with aio.Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
-            tx = coordinator.transaction(TRANSACTION_TIMEOUT)
-            thread = int((await tx.enlist("stock")).thread_id())
-            await tx.rollback()
-            return thread
+    async def main() -> None:
+        coordinator = kind(decisions, bank.participants(), sweep_every=None)
+        first = await session_of_transaction(coordinator)
+        gc.collect()
+        assert await session_of_transaction(coordinator) == first
+        await maybe_await(coordinator.close())
 
-    thread = asyncio.run(main())
-    until(lambda: not bank.my_run(f"select 1 from information_schema.processlist where id = {thread}"), "its end")
-    assert f"Aborted connection {thread} " not in bank.mariadb.log.read_text()
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("ending", ["commit", "rollback"])
+@pytest.mark.parametrize("name", ["orders", "stock"])
+@pytest.mark.parametrize("kind", [Coordinator, aio.Coordinator])
+def test_former_borrower_cannot_affect_the_next_transaction(
+    bank: Bank, decisions: MemoryLog, kind: Any, name: str, ending: str
+) -> None:
+    """A thread or a background job may keep the connection and its cursors after the block."""
+    own_cursor = psycopg.ClientCursor if kind is Coordinator else psycopg.AsyncClientCursor
+
+    async def misuse(connection: Any, cursors: list[Any], tx: Any) -> None:
+        calls = [partial(cursor.execute, "update accounts set balance = 0") for cursor in cursors]
+        calls += [connection.commit, partial(tx.enlist, connection)]
+        calls += [connection.begin, connection.show_warnings] if name == "stock" else []
+        for refused in calls:
+            with pytest.raises(UsageError, match="its transaction has ended"):
+                await maybe_await(refused())
+        for cleanup in (connection.rollback, connection.close):
+            await maybe_await(cleanup())
+
+    async def main() -> None:
+        coordinator = kind(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT)
+        first = coordinator.transaction()
+        kept = await maybe_await(first.enlist(name))
+        cursors = [await maybe_await(kept.cursor()), *([own_cursor(kept)] if name == "orders" else [])]
+        await maybe_await(getattr(first, ending)())
+        second = coordinator.transaction()
+        await misuse(kept, cursors, second)
+        for participant, change in (("orders", "- 1"), ("stock", "+ 1")):
+            cursor = await maybe_await((await maybe_await(second.enlist(participant))).cursor())
+            await maybe_await(cursor.execute(f"update accounts set balance = balance {change} where id = 1"))
+        await misuse(kept, cursors, second)
+        await maybe_await(second.commit())
+        await maybe_await(coordinator.close())
+
+    asyncio.run(main())
+    bank.check(moved=1)
+
+
+def test_commit_does_not_overtake_a_thread_that_is_about_to_send(bank: Bank, decisions: MemoryLog) -> None:
+    """Otherwise the statement would reach the server after the commit, outside any transaction."""
+    has_passed_check, may_send = threading.Event(), threading.Event()
+
+    def delayed(steps: Any) -> Any:
+        has_passed_check.set()
+        may_send.wait(TIMEOUT_S)
+        return (yield from steps)
+
+    with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator, ThreadPoolExecutor(1) as threads:
+        tx = coordinator.transaction(TRANSACTION_TIMEOUT)
+        connection = tx.enlist("orders")
+        wait = connection.wait
+        connection.wait = lambda steps: wait(delayed(steps))
+        late = threads.submit(connection.execute, "update accounts set balance = 0")
+        assert has_passed_check.wait(TIMEOUT_S)
+        try:
+            with pytest.raises(AbortedError):
+                tx.commit()
+        finally:
+            may_send.set()
+        assert isinstance(late.exception(), psycopg.OperationalError)
+    bank.check(moved=0)
 
 
 def test_commit_does_not_read_the_response_of_another_thread(bank: Bank, decisions: MemoryLog) -> None:

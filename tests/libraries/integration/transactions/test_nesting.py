@@ -9,7 +9,6 @@ from functools import partial
 from typing import Any
 
 import psycopg
-import pymysql
 import pytest
 from sqlalchemy import Engine, create_engine, event, text
 from sqlalchemy.exc import IntegrityError
@@ -300,7 +299,7 @@ def test_task_that_outlives_its_block_cannot_write(bank: Bank, decisions: Memory
                 if when == "in the next transaction":
                     await tx.enlist(name)
                 may_write.set()
-                with pytest.raises((UsageError, psycopg.OperationalError, pymysql.InterfaceError)):
+                with pytest.raises(UsageError, match="its transaction has ended"):
                     await late
 
     asyncio.run(main())
