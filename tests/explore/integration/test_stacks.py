@@ -58,6 +58,8 @@ asyncio.run(main())
 POSTGRES_CALLS = {
     "psycopg": "await (await psycopg.AsyncConnection.connect('postgresql://{address}')).execute({sql})",
     "asyncpg": "await (await asyncpg.connect('postgresql://{address}')).fetch({sql})",
+    "asyncpg.cursor": "connection = await asyncpg.connect('postgresql://{address}');"
+    " await connection.transaction().start(); await (await connection.cursor({sql})).fetchrow()",
     "sqlalchemy.ext.asyncio": "engine = sqlalchemy.ext.asyncio.create_async_engine('postgresql+asyncpg://{address}');"
     " await (await engine.connect()).exec_driver_sql({sql})",
 }
@@ -101,8 +103,8 @@ def running(project: Path, command: list[str]) -> Iterator[Locator]:
         shutil.rmtree(sockets)
 
 
-def statement_of(service: str) -> Operation:
-    return Operation(Point("web", service, "GET", "a"), Request("GET", {}))
+def statement_of(service: str, operation: str = "GET") -> Operation:
+    return Operation(Point("web", service, operation, "a"), Request(operation, {}))
 
 
 @contextmanager
@@ -127,8 +129,9 @@ def blocked(
         ("os.wait() if os.fork() else get()", [4, 7]),
         ("import agent; get()", [4, 7]),
         ("threading.Thread(target=get).start(); sum(0 for _ in iter(int, 1))", [4]),
+        ("exec(compile('get()', 'a\\n\\nb', 'exec'))", [4, 7]),
     ],
-    ids=["main thread", "other thread", "asyncio", "fork", "another sitecustomize", "never idle"],
+    ids=["main thread", "other thread", "asyncio", "fork", "another sitecustomize", "never idle", "generated code"],
 )
 def test_python(tmp_path: Path, main: str, lines: list[int]) -> None:
     (tmp_path / "path").mkdir()
@@ -217,6 +220,7 @@ def test_two_tasks_in_a_driver_of_postgres_get_their_own_lines(tmp_path: Path) -
 
         def client_ports(library: str) -> dict[str, int]:
             query = "select split_part(query, ' ', 5), client_port from pg_stat_activity where query like %s"
+            query += " and wait_event = 'PgSleep'"
             return dict(observer.execute(query, [f"select pg_sleep(600) -- {library} %"]).fetchall())
 
         for library, template in POSTGRES_CALLS.items():
@@ -229,6 +233,37 @@ def test_two_tasks_in_a_driver_of_postgres_get_their_own_lines(tmp_path: Path) -
                     site = locator.locate(statement_of("postgres"), Ports(client_ports(library)[name], server.port))
                     assert site is not None, library
                     assert [frame.function for frame in site.frames] == ["call", function], library
+
+
+def test_a_sender_without_frames_of_the_project_is_not_replaced_by_a_guess(tmp_path: Path) -> None:
+    """The call runs in a task of its own, while another task is inside the driver without a request."""
+    main = """from redis.backoff import ConstantBackoff
+async def standby():
+    await redis.asyncio.Redis(port=1, retry=redis.asyncio.retry.Retry(ConstantBackoff(600), 1)).get("a")
+async def main():
+    other = asyncio.create_task(standby())
+    await asyncio.sleep(0.01)
+    await asyncio.gather(redis.asyncio.from_url(URL).get("a"))
+asyncio.run(main())
+"""
+    (tmp_path / "app.py").write_text(START + main)
+    with blocked(tmp_path, [sys.executable, "app.py"]) as site:
+        assert site is None
+
+
+def test_the_listener_of_a_subscription_is_not_the_sender_of_another(tmp_path: Path) -> None:
+    """SUBSCRIBE returns at once, and the thread that reads the messages gets its response."""
+    program = """import socket, sys
+connection = socket.create_connection(("127.0.0.1", sys.argv[1]))
+connection.recv(1)
+"""
+    (tmp_path / "app.py").write_text(program)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+        with running(tmp_path, [sys.executable, "app.py", str(port)]) as locator, server.accept()[0] as client:
+            ports = Ports(client.getpeername()[1], port)
+            assert locator.locate(statement_of("redis"), ports) is not None
+            assert locator.locate(statement_of("redis", "SUBSCRIBE"), ports) is None
 
 
 def test_two_threads_that_wait_for_the_drivers_own_thread_give_no_line(tmp_path: Path) -> None:

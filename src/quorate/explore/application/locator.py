@@ -72,23 +72,20 @@ class Locator:
 
         ``ports`` are those of the statement's connection, if they are known.
         """
+        ports = ports if _may_read_own_response(operation) else None
         waits = self._wait_for_sender(ports)
         service, stacks = operation.point.service, self._stacks()
         waits |= self._waits.of_tasks(stacks)
         candidates = [stack for stack in stacks if stack.thread in waits and waits[stack.thread] == ports]
-        if not self._call_sites(candidates, service):
+        if not candidates:
             possible = [stack for stack in stacks if not _is_other_client(waits.get(stack.thread), ports)]
             candidates = [stack for stack in possible if self._is_in_driver(stack, service) and self._has_moved(stack)]
         self._previous = stacks
         self._senders |= {stack.thread: operation for stack in candidates}
-        sites = self._call_sites(candidates, service)
+        sites = {self._sources.call_site(stack) for stack in candidates}
+        if service not in SQL_SERVICES:  # These drivers also have threads of their own.
+            sites = {site for site in sites if site.frames}
         return sites.pop() if len(sites) == 1 else None
-
-    def _call_sites(self, stacks: Iterable[Stack], service: str) -> set[CallSite]:
-        sites = {self._sources.call_site(stack) for stack in stacks}
-        if service in SQL_SERVICES:
-            return sites
-        return {site for site in sites if site.frames}  # These drivers also have threads of their own.
 
     def _wait_for_sender(self, ports: Ports | None) -> dict[Thread, Ports]:
         """Let the sender reach the line at which it waits, and return the connections for which threads are waiting.
@@ -128,6 +125,12 @@ class Locator:
         innermost, call = stack.frames[0], _CALLS_INTO_C.get(service)
         is_python = innermost.file.endswith(".py")
         return bool(call and is_python and call.search(self._sources.line(Path(innermost.file), innermost.line)))
+
+
+def _may_read_own_response(operation: Operation) -> bool:
+    """Return False if every driver leaves the response to another thread or task, such as a subscription's listener."""
+    point = operation.point
+    return point.service not in ("kafka", "zookeeper") and not point.operation.endswith("SUBSCRIBE")
 
 
 def _is_other_client(one: Ports | None, other: Ports | None) -> bool:

@@ -28,6 +28,7 @@ _TRANSPORTS = {
     "anyio._backends._asyncio": "_transport",
     "aiohttp.client_reqrep": "_protocol.transport",
     "asyncpg.connection": "_transport",
+    "asyncpg.cursor": "_connection._transport",
     "asyncpg.prepared_stmt": "_connection._transport",
 }
 """The modules in whose methods a task waits for a response, each with the path from ``self`` to the transport."""
@@ -110,18 +111,13 @@ def _described(frames: list[FrameType]) -> Iterator[str]:
 
 
 def _dump() -> str:
-    return "\n\n".join("\n".join([header, *_described(frames)]) for header, frames in _stacks())
+    stacks = [[header, *_described(frames)] for header, frames in _stacks()]
+    return "\n\n".join("\n".join(line.replace("\n", " ") for line in lines) for lines in stacks)
 
 
-def _serve(path: str) -> None:
+def _serve(server: _socket.socket, path: str) -> None:
     _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals())  # Signals must wake the application's threads.
-    server = _socket.socket(_socket.AF_UNIX)
     try:
-        server.setblocking(True)
-        if os.path.exists(path):  # This process has called exec.
-            os.unlink(path)
-        server.bind(path)
-        server.listen()
         # A process that becomes a daemon closes all descriptors, and may then reuse this one.
         while server.getsockname() == path:
             client = _socket.socket(fileno=server._accept()[0])  # type: ignore[attr-defined]
@@ -138,9 +134,20 @@ def _serve(path: str) -> None:
 
 
 def _start() -> None:
+    """Listen before the thread starts, because a forked worker may send a statement before that thread has run."""
     global _first_thread
     _first_thread = _thread.get_ident()
-    _start_thread(_serve, (os.path.join(_FOLDER, str(os.getpid())),))
+    path = os.path.join(_FOLDER, str(os.getpid()))
+    try:
+        server = _socket.socket(_socket.AF_UNIX)
+        server.setblocking(True)
+        if os.path.exists(path):  # This process has called exec.
+            os.unlink(path)
+        server.bind(path)
+        server.listen()
+    except OSError:
+        return  # The findings will have no source lines.
+    _start_thread(_serve, (server, path))
 
 
 def _run_hidden_module() -> None:
