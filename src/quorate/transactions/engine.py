@@ -676,8 +676,7 @@ class TransactionState:
                     raise
             else:
                 self._borrowed.append((pool, session))
-                lease = cast(PooledSession, session).lease = Lease(self._is_active)
-                return session.connection.lent(lease)
+                return cast(PooledSession, session).lend(Lease(self._is_active))
 
     def _is_active(self) -> bool:
         return self.state == ACTIVE

@@ -20,7 +20,11 @@ class _Connection(PooledConnection, aiomysql.Connection):  # type: ignore[misc] 
 
     async def _request(self, method: str, *arguments: Any, **options: Any) -> Any:
         with self.lease or nullcontext():
-            return await getattr(aiomysql.Connection, method)(self, *arguments, **options)
+            try:
+                return await getattr(aiomysql.Connection, method)(self, *arguments, **options)
+            except BaseException as error:
+                self._close_unless_answered(error)
+                raise
 
     async def rollback(self) -> None:
         if not self.has_expired:

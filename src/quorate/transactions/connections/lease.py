@@ -16,11 +16,13 @@ class Lease:
     Attributes:
         is_active: Returns whether the transaction accepts statements.
         requests: The number of the application's requests in flight.
+        is_changed: True if a statement may have left state in the server session that affects the next transaction.
     """
 
     def __init__(self, is_active: Callable[[], bool]) -> None:
         self.is_active = is_active
         self.requests = 0
+        self.is_changed = False
 
     def end(self) -> None:
         """Drop the reference to the transaction."""
@@ -47,28 +49,21 @@ class Lease:
 
 
 class Lendable:
-    """A mixin for the classes of pooled connections.
-
-    Attributes:
-        lease: The lease of this object, or None for the pool's own object. It is the only attribute that the objects
-            for one connection do not share.
-        is_changed: True if a statement may have left state in the server session that affects the next transaction.
-    """
+    """A mixin for the classes of pooled connections. ``lease`` is None for the pool's own object."""
 
     __slots__ = ("__dict__", "lease")
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self.lease: Lease | None = None
-        self.is_changed = False
         super().__init__(*arguments, **options)
 
-    def lent(self, lease: Lease) -> Self:
-        """Return another object for this connection.
+    def lent(self, lease: Lease, attributes: dict[str, Any]) -> Self:
+        """Return another object for this connection, with ``attributes`` as its ``__dict__``.
 
         Unlike a proxy, it is accepted wherever the driver's class is, and its cursors refer to it.
         """
         other = object.__new__(type(self))
-        other.__dict__, other.lease = self.__dict__, lease
+        other.__dict__, other.lease = attributes, lease
         return other
 
     @property

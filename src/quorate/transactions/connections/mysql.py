@@ -4,7 +4,7 @@ import configparser
 import re
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import Any
 
 import pymysql
@@ -12,6 +12,7 @@ import pymysql
 from quorate.runtime.watchdog import WATCHDOG
 from quorate.sql.mysql import MySqlSession, translated
 from quorate.sql.pymysql import PyMySqlSession
+from quorate.sql.session import SqlError
 from quorate.transactions.connections import mysql_tls
 from quorate.transactions.connections.lease import Lease, Lendable, may_select_into
 from quorate.transactions.errors import ConnectionBrokenError
@@ -32,11 +33,12 @@ class PooledConnection(Lendable):
 
     def query(self, sql: Any, *arguments: Any, **options: Any) -> Any:
         if self.lease is not None:
-            self.is_changed |= _changes_session(sql)
+            self.lease.is_changed |= _changes_session(sql)
         return self._request("query", sql, *arguments, **options)
 
     def select_db(self, db: Any) -> Any:
-        self.is_changed = True
+        if self.lease is not None:
+            self.lease.is_changed = True
         return self._request("select_db", db)
 
     def ping(self, reconnect: bool | None = False) -> Any:
@@ -46,7 +48,17 @@ class PooledConnection(Lendable):
     def _request(self, method: str, *arguments: Any, **options: Any) -> Any:
         """Call a method of the driver within the lease."""
         with self.lease or nullcontext():
-            return getattr(super(), method)(*arguments, **options)
+            try:
+                return getattr(super(), method)(*arguments, **options)
+            except BaseException as error:
+                self._close_unless_answered(error)
+                raise
+
+    def _close_unless_answered(self, error: BaseException) -> None:
+        """Close the connection unless the error is the server's response. The next request could get that instead."""
+        if not (isinstance(error, pymysql.Error) and isinstance(translated(error), SqlError)):
+            with suppress(pymysql.Error):
+                super().close()  # type: ignore[misc]  # each driver has it
 
     autocommit = _leased("autocommit")
     begin = _leased("begin")
@@ -81,19 +93,25 @@ class PooledMySqlSession(MySqlSession):
         """Take the connection's current state as its initial one."""
         self._as_opened = self._settings()
 
+    def lend(self, lease: Lease) -> Any:
+        """Return an object that shares all attributes, because they hold the state of the protocol."""
+        self.lease = lease
+        return self.connection.lent(lease, vars(self.connection))
+
     def _settings(self) -> tuple[object, ...]:
         connection = self.connection
         return connection.charset, connection.cursorclass, connection.autocommit_mode, connection.thread_id()
 
     def _begin_request(self) -> None:
-        if self.lease.requests:
+        has_unread_rows = getattr(self.connection._result, "unbuffered_active", False)
+        if self.lease.requests or has_unread_rows:
             # The driver would return the response to the application's request as the response to this one.
             self.disconnect()
-            raise ConnectionBrokenError("another task or thread is still using the connection")
+            raise ConnectionBrokenError("another task or thread is still using the connection, or rows are unread")
         super()._begin_request()
 
     def reset(self) -> None:
-        if self.connection.is_changed or self._settings() != self._as_opened:
+        if self.lease.is_changed or self._settings() != self._as_opened:
             raise ConnectionBrokenError("the application changed the connection's session")
 
 

@@ -1,10 +1,11 @@
 """The coordinator's own connections to PostgreSQL, with psycopg."""
 
+import asyncio
 import re
+import threading
 from collections.abc import Mapping
 from contextlib import nullcontext
 from functools import lru_cache
-from operator import attrgetter
 from typing import Any
 
 import psycopg
@@ -14,13 +15,8 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from quorate.sql.psycopg import PsycopgRequest, PsycopgSession, broken
 from quorate.sql.session import BROKEN, IDLE, StatementResult
 from quorate.transactions.connections.lease import Lease, Lendable, may_select_into
-from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.protocol.flow import Flow, call
 
-_TRANSACTION_SETTINGS = ("autocommit", "isolation_level", "read_only", "deferrable")
-_CURSOR_SETTINGS = ("row_factory", "cursor_factory", "server_cursor_factory", "prepare_threshold")
-"""The attributes of a connection that determine how transactions begin, and how cursors are created."""
-_transaction_settings_of, _cursor_settings_of = attrgetter(*_TRANSACTION_SETTINGS), attrgetter(*_CURSOR_SETTINGS)
 _RESET = (
     "close all; set session authorization default; reset role; reset all; unlisten *; select "
     "pg_advisory_unlock_all(); discard temp; discard sequences; "
@@ -84,12 +80,19 @@ class PooledPsycopgSession(PsycopgSession):
         super().__init__(connection)
         self.lease = Lease(lambda: False)
         connection.cursor_factory = _watched_class(connection.cursor_factory)
-        self._transaction_settings = _transaction_settings_of(connection)
-        self._cursor_settings = _cursor_settings_of(connection)
+        self._lent = connection
+        """The latest transaction's object for the connection."""
+        self._prepare_threshold = connection.prepare_threshold
         self._resetting: PsycopgRequest | None = None
         """The reset request whose response has not been read yet."""
         self._prefix = ""
         """The SQL to send before the next statement."""
+
+    def lend(self, lease: Lease) -> Any:
+        """Return a copy, so that the transaction's settings, adapters and open blocks end with it."""
+        lock = asyncio.Lock() if isinstance(self.connection, _AsyncConnection) else threading.Lock()
+        self.lease, self._lent = lease, self.connection.lent(lease, {**vars(self.connection), "lock": lock})
+        return self._lent
 
     def state(self) -> str:
         if self.lease.requests:
@@ -113,14 +116,9 @@ class PooledPsycopgSession(PsycopgSession):
 
     def reset(self) -> None:
         connection = self.connection
-        if _transaction_settings_of(connection) != self._transaction_settings:
-            raise ConnectionBrokenError("the application changed the connection's transaction settings")
-        if _cursor_settings_of(connection) != self._cursor_settings:
-            for name, value in zip(_CURSOR_SETTINGS, self._cursor_settings, strict=True):
-                setattr(connection, name, value)
-            connection.is_changed = True
-        if connection.is_changed:
-            connection.is_changed = False
+        connection.prepare_threshold = self._prepare_threshold  # All copies share the prepared statements.
+        has_unwatched_cursors = self._lent.cursor_factory is not connection.cursor_factory
+        if self.lease.is_changed or has_unwatched_cursors:
             self._resetting = self._request = PsycopgRequest(connection, _RESET)
         else:
             self._prefix = _RESET_SETTINGS
@@ -152,11 +150,10 @@ def _watched_class(factory: Any) -> Any:
 
 
 def _note(cursor: Any, query: Any) -> None:
-    connection = cursor.connection
     is_plain = isinstance(query, str) and len(query) <= _READ_MAX and _is_plain(query)
     # The application may have given the cursor's class to a connection of its own.
-    if not is_plain and isinstance(connection, Lendable):
-        connection.is_changed = True
+    if not is_plain and isinstance(cursor.connection, Lendable) and cursor.connection.lease:
+        cursor.connection.lease.is_changed = True
 
 
 @lru_cache(512)

@@ -21,7 +21,10 @@ class PooledSession(Protocol):
     """The additional interface of a session that the pool lends to applications."""
 
     lease: Lease
-    """The lease of the latest transaction. The session's ``connection`` is ``Lendable``."""
+    """The lease of the latest transaction."""
+
+    def lend(self, lease: Lease) -> Any:
+        """Return a transaction's own object for the connection."""
 
     def reset(self) -> None:
         """Restore the server session to its initial state before the next statement.

@@ -11,9 +11,11 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any
 
+import aiomysql  # type: ignore[import-untyped]
 import psycopg
 import pytest
 from psycopg.rows import dict_row
+from psycopg.types.string import TextLoader
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.libraries.unit.transactions.memory import MemoryLog
 from tests.support.databases import ON_MYSQL, why_no_postgres
@@ -359,6 +361,58 @@ def test_commit_does_not_overtake_a_thread_that_is_about_to_send(bank: Bank, dec
             may_send.set()
         assert isinstance(late.exception(), psycopg.OperationalError)
     bank.check(moved=0)
+
+
+@pytest.mark.parametrize("interruption", ["cancelled", "overlapped", "unbuffered"])
+def test_mysql_connection_with_an_unread_response_is_not_used(
+    bank: Bank, decisions: MemoryLog, interruption: str
+) -> None:
+    """The next request would get that response, so the OK of any statement could be taken for a vote."""
+    late: list[asyncio.Task[Any]] = []
+
+    async def leave_response(connection: Any) -> None:
+        if interruption == "unbuffered":
+            await (await connection.cursor(aiomysql.SSCursor)).execute("select id from accounts")
+            return
+        late.append(asyncio.create_task(connection.query("do sleep(0.01)")))
+        if interruption == "overlapped":
+            late.append(asyncio.create_task(connection.query("do sleep(0.01)")))
+            await asyncio.wait(late)
+        else:
+            await asyncio.sleep(0)
+            late[0].cancel()  # The task notices that only when the commit has begun.
+
+    async def main() -> None:
+        async with aio.Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+            tx = coordinator.transaction(TRANSACTION_TIMEOUT)
+            await tx.enlist("orders")
+            await leave_response(await tx.enlist("stock"))
+            with pytest.raises(AbortedError):
+                await tx.commit()
+            await asyncio.gather(*late, return_exceptions=True)
+            async with coordinator.transaction(TRANSACTION_TIMEOUT) as tx:
+                cursor = await (await tx.enlist("stock")).cursor()
+                await cursor.execute("select 7")
+                assert await cursor.fetchall() == ((7,),)
+
+    asyncio.run(main())
+
+
+def test_psycopg_state_of_a_former_borrower_stays_with_it(bank: Bank, decisions: MemoryLog) -> None:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        with coordinator.transaction() as tx:
+            kept = tx.enlist("orders")
+            kept.adapters.register_loader("int4", TextLoader)
+        with coordinator.transaction() as tx, kept.lock:  # A thread inside `copy()` holds the lock.
+            connection = tx.enlist("orders")
+            assert not connection.lock.locked()
+            kept.row_factory = dict_row
+            assert connection.execute("select 7").fetchall() == [(7,)]
+        with coordinator.transaction() as tx:
+            connection = tx.enlist("orders")
+            with pytest.raises(UsageError, match="its transaction has ended"), kept.pipeline():
+                pass
+            assert connection.execute("select 7").fetchall() == [(7,)]
 
 
 def test_commit_does_not_read_the_response_of_another_thread(bank: Bank, decisions: MemoryLog) -> None:
