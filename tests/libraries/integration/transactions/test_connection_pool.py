@@ -374,13 +374,12 @@ def test_mysql_connection_with_an_unread_response_is_not_used(
         if interruption == "unbuffered":
             await (await connection.cursor(aiomysql.SSCursor)).execute("select id from accounts")
             return
-        late.append(asyncio.create_task(connection.query("do sleep(0.01)")))
         if interruption == "overlapped":
-            late.append(asyncio.create_task(connection.query("do sleep(0.01)")))
-            await asyncio.wait(late)
-        else:
-            await asyncio.sleep(0)
-            late[0].cancel()  # The task notices that only when the commit has begun.
+            await asyncio.gather(*[connection.query("do sleep(0.01)") for _ in range(2)], return_exceptions=True)
+            return
+        late.append(asyncio.create_task(connection.query("do sleep(600)")))
+        await asyncio.sleep(0)
+        asyncio.get_running_loop().call_soon(late[0].cancel)  # The task notices that once the commit has begun.
 
     async def main() -> None:
         async with aio.Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
