@@ -17,12 +17,14 @@ class Lease:
         is_active: Returns whether the transaction accepts statements.
         requests: The number of the application's requests in flight.
         is_changed: True if a statement may have left state in the server session that affects the next transaction.
+        has_failed: True if a request has raised an error, or the application has asked to cancel one.
     """
 
     def __init__(self, is_active: Callable[[], bool]) -> None:
         self.is_active = is_active
         self.requests = 0
         self.is_changed = False
+        self.has_failed = False
 
     def end(self) -> None:
         """Drop the reference to the transaction."""
@@ -44,7 +46,8 @@ class Lease:
             self.requests -= 1
             raise
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, error_type: object, *_: object) -> None:
+        self.has_failed |= error_type is not None
         self.requests -= 1
 
 

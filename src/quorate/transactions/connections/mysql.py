@@ -12,11 +12,12 @@ import pymysql
 from quorate.runtime.watchdog import WATCHDOG
 from quorate.sql.mysql import MySqlSession, translated
 from quorate.sql.pymysql import PyMySqlSession
-from quorate.sql.session import SqlError
 from quorate.transactions.connections import mysql_tls
 from quorate.transactions.connections.lease import Lease, Lendable, may_select_into
 from quorate.transactions.errors import ConnectionBrokenError
 
+_CLIENT_ERRORS = range(2000, 3000)
+"""The numbers of the errors that a driver raises by itself."""
 _ROWS = re.compile(
     rb"(?:[\s(]|/\*[^!*]*\*/)*(?:select|insert|update|delete|replace|with|show|savepoint|release|rollback)\b",
     re.IGNORECASE,
@@ -56,7 +57,9 @@ class PooledConnection(Lendable):
 
     def _close_unless_answered(self, error: BaseException) -> None:
         """Close the connection unless the error is the server's response. The next request could get that instead."""
-        if not (isinstance(error, pymysql.Error) and isinstance(translated(error), SqlError)):
+        code = error.args[0] if isinstance(error, pymysql.Error) and error.args else None
+        is_answer = isinstance(code, int) and code > 0 and code not in _CLIENT_ERRORS
+        if not is_answer:
             with suppress(pymysql.Error):
                 super().close()  # type: ignore[misc]  # each driver has it
 

@@ -15,6 +15,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from quorate.sql.psycopg import PsycopgRequest, PsycopgSession, broken
 from quorate.sql.session import BROKEN, IDLE, StatementResult
 from quorate.transactions.connections.lease import Lease, Lendable, may_select_into
+from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.protocol.flow import Flow, call
 
 _RESET = (
@@ -51,6 +52,18 @@ class _PooledConnection(Lendable):
     def closed(self) -> bool:
         """Whether the connection is closed or back in the pool. psycopg then skips ``close`` and other cleanups."""
         return self.has_expired or self.pgconn.status == pq.ConnStatus.BAD
+
+    def cancel(self) -> None:
+        self._note_cancel()
+        super().cancel()  # type: ignore[misc]  # the next class in the MRO has it
+
+    def cancel_safe(self, **options: Any) -> Any:
+        self._note_cancel()
+        return super().cancel_safe(**options)  # type: ignore[misc]  # see cancel
+
+    def _note_cancel(self) -> None:
+        if self.lease is not None:
+            self.lease.has_failed = True
 
 
 class _Connection(_PooledConnection, psycopg.Connection[Any]):
@@ -116,6 +129,9 @@ class PooledPsycopgSession(PsycopgSession):
 
     def reset(self) -> None:
         connection = self.connection
+        if self.lease.has_failed:
+            # psycopg's list of prepared statements may be wrong now, and a cancel request may still be on its way.
+            raise ConnectionBrokenError("a statement has failed on the connection")
         connection.prepare_threshold = self._prepare_threshold  # All copies share the prepared statements.
         has_unwatched_cursors = self._lent.cursor_factory is not connection.cursor_factory
         if self.lease.is_changed or has_unwatched_cursors:

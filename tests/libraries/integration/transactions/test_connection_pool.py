@@ -397,6 +397,38 @@ def test_mysql_connection_with_an_unread_response_is_not_used(
     asyncio.run(main())
 
 
+def test_failed_pipeline_leaves_no_unknown_prepared_statement(bank: Bank, decisions: MemoryLog) -> None:
+    """psycopg notes a statement as prepared before the server has confirmed that. Only its own rollback undoes it."""
+
+    def update_many() -> None:
+        with coordinator.transaction() as tx:
+            tx.enlist("orders").cursor().executemany(statement, [(1,)])
+
+    statement = "update accounts set balance = balance where id = %s"
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        with coordinator.transaction() as tx:
+            tx.enlist("orders").execute(statement, (1,))
+        bank.pg_run("alter table accounts rename balance to away")
+        with pytest.raises(psycopg.errors.UndefinedColumn):
+            update_many()
+        bank.pg_run("alter table accounts rename away to balance")
+        update_many()
+
+
+@pytest.mark.parametrize("method", ["cancel", "cancel_safe"])
+def test_connection_is_not_reused_after_a_cancel_request(bank: Bank, decisions: MemoryLog, method: str) -> None:
+    """The request takes its own connection, and could arrive during the next transaction."""
+    backends = set()
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        for _ in range(2):
+            tx = coordinator.transaction()
+            connection = tx.enlist("orders")
+            backends.add(connection.info.backend_pid)
+            getattr(connection, method)()
+            tx.rollback()
+    assert len(backends) == 2
+
+
 def test_psycopg_state_of_a_former_borrower_stays_with_it(bank: Bank, decisions: MemoryLog) -> None:
     with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         with coordinator.transaction() as tx:
