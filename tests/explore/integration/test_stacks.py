@@ -5,6 +5,7 @@ import shutil
 import socket
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -148,6 +149,13 @@ def test_the_code_that_starts_an_event_loop_is_not_the_caller_of_its_tasks(tmp_p
     with blocked(tmp_path, [sys.executable, "app.py"]) as site:
         assert site is not None
         assert [frame.line for frame in site.frames] == [4, 7]
+
+
+def test_the_hook_reserves_no_descriptor(tmp_path: Path) -> None:
+    """A blocked accept(2) holds the lowest free number. A daemon's dup2(2) onto that would fail with EBUSY."""
+    (tmp_path / "app.py").write_text("import os, time\ntime.sleep(0.1)\nfor number in range(4, 10): os.dup2(1, number)")
+    with tempfile.TemporaryDirectory(dir="/tmp") as sockets:
+        subprocess.run([sys.executable, "app.py"], cwd=tmp_path, env=with_hook(os.environ, Path(sockets)), check=True)
 
 
 def test_a_statement_in_an_asynchronous_context_manager_gets_its_line(tmp_path: Path) -> None:

@@ -1,7 +1,7 @@
 """Reports the stacks of a Python process to ``quorate explore``, which puts this folder on the apps' PYTHONPATH.
 
 This module runs in the project's own Python, which may be as old as 3.8 and need not have Quorate. It starts a thread
-that sleeps on a Unix socket, and it imports only built-in modules, which gevent does not patch.
+that sleeps on a Unix socket, and it uses only functions of C modules that gevent does not replace.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import _thread
 import gc
 import os
 import sys
+from select import POLLIN, poll
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -118,8 +119,11 @@ def _dump() -> str:
 def _serve(server: _socket.socket, path: str) -> None:
     _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals())  # Signals must wake the application's threads.
     try:
+        # A blocked accept(2) would reserve a descriptor, and make the application's dup2(2) onto it fail.
+        readable = poll()
+        readable.register(server, POLLIN)
         # A process that becomes a daemon closes all descriptors, and may then reuse this one.
-        while server.getsockname() == path:
+        while readable.poll() and server.getsockname() == path:
             client = _socket.socket(fileno=server._accept()[0])  # type: ignore[attr-defined]
             try:
                 client.sendall(_dump().encode(errors="replace"), _socket.MSG_NOSIGNAL)
