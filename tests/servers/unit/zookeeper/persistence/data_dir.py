@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from tests.support.limits import TIMEOUT_S
+
 from quorate.common.disk import Disk, Done, Operation
 from quorate.errors import StorageError
 from quorate.runtime.disk.file_disk import FileDisk
@@ -120,8 +122,9 @@ class Session:
 
     def settle(self) -> None:
         """Run the loop until the disks are idle and no new operations start."""
-        quiet = 0
+        quiet, deadline = 0, self.loop.time() + TIMEOUT_S
         while quiet < 5:
+            assert self.loop.time() < deadline, "the disks did not become idle"
             used = self.power.used
             futures: list[asyncio.Future[None]] = []
             for disk in self.disks:

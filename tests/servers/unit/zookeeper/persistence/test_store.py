@@ -207,17 +207,24 @@ class TestSnapshots:
             session.append(*first)
             apply(tree, first)
             ends: list[StorageError | None] = []
-            session.store.take_snapshot(tree, ends.append)
-            zxid = 1501
+            acknowledged: list[StorageError | None] = []
+            held: list[tuple[Sequence[Operation], Done]] = []
             during: list[ZabEntry] = []
-            while not ends:
-                entry = set_data(zxid, f"/n{zxid * 7 % 1500 + 1:x}", b"new %d" % zxid, 1)
-                session.store.append([entry], lambda _: None)
-                apply(tree, [entry])
-                during.append(entry)
-                zxid += 1
-                session.loop.stop()
-                session.loop.run_forever()  # One iteration writes at most one slice, however slow the log's disk is.
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(session.data_disk, "submit", lambda *request: held.append(request))
+                session.store.take_snapshot(tree, ends.append)
+                while not isinstance(held[-1][0][-1], Sync):  # The last slice ends with a sync.
+                    zxid = 1501 + len(during)
+                    entry = set_data(zxid, f"/n{zxid * 7 % 1500 + 1:x}", b"new %d" % zxid, 1)
+                    session.store.append([entry], acknowledged.append)
+                    apply(tree, [entry])
+                    during.append(entry)
+                    session.loop.stop()
+                    session.loop.run_forever()  # One iteration of the loop writes at most one slice.
+                session.append()
+            assert (acknowledged, ends) == ([None] * len(during), []), "the log does not wait for the snapshot's disk"
+            for request in held:
+                session.data_disk.submit(*request)
             session.settle()
             assert ends == [None]
             assert len(during) > 5
