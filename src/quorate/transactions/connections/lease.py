@@ -33,12 +33,13 @@ class Lease:
     def check(self) -> None:
         if not self.is_active():
             raise UsageError(
-                "the connection is refused, because its transaction has ended; use it only inside the block, and let "
-                "tasks end there, as asyncio.TaskGroup does"
+                "the connection cannot be used, because its transaction has ended; use it only inside the block, and "
+                "let tasks end there, as asyncio.TaskGroup does"
             )
 
     def __enter__(self) -> None:
-        # Count first. The coordinator does the reverse, so that one of two threads always notices the other.
+        # Count before the check. The coordinator ends the transaction before it reads the count, so it either sees this
+        # request, or the check refuses the request.
         self.requests += 1
         try:
             self.check()

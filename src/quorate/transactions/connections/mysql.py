@@ -68,7 +68,6 @@ class PooledConnection(Lendable):
     commit = _leased("commit")
     kill = _leased("kill")
     next_result = _leased("next_result")
-    set_character_set = _leased("set_character_set")
     set_charset = _leased("set_charset")
     show_warnings = _leased("show_warnings")
 
@@ -120,6 +119,7 @@ class PooledMySqlSession(MySqlSession):
 
 class _Connection(PooledConnection, pymysql.Connection):
     connect = _leased("connect")
+    set_character_set = _leased("set_character_set")
 
     def rollback(self) -> None:
         if not self.has_expired:

@@ -13,6 +13,7 @@ from typing import Any
 
 import aiomysql  # type: ignore[import-untyped]
 import psycopg
+import pymysql
 import pytest
 from psycopg.rows import dict_row
 from psycopg.types.string import TextLoader
@@ -312,11 +313,16 @@ def test_former_borrower_cannot_affect_the_next_transaction(
     async def misuse(connection: Any, cursors: list[Any], tx: Any) -> None:
         calls = [partial(cursor.execute, "update accounts set balance = 0") for cursor in cursors]
         calls += [connection.commit, partial(tx.enlist, connection)]
-        calls += [connection.begin, connection.show_warnings] if name == "stock" else []
+        if name == "stock":
+            calls += [connection.begin, connection.next_result, connection.ping, connection.show_warnings]
+            with_argument = {"autocommit": False, "kill": 0, "select_db": "test", "set_charset": "latin1"}
+            calls += [partial(getattr(connection, method), value) for method, value in with_argument.items()]
+        if name == "stock" and kind is Coordinator:
+            calls += [connection.connect, partial(connection.set_character_set, "latin1")]
         for refused in calls:
             with pytest.raises(UsageError, match="its transaction has ended"):
                 await maybe_await(refused())
-        for cleanup in (connection.rollback, connection.close):
+        for cleanup in (connection.rollback, connection.close, getattr(connection, "ensure_closed", connection.close)):
             await maybe_await(cleanup())
 
     async def main() -> None:
@@ -444,6 +450,29 @@ def test_psycopg_state_of_a_former_borrower_stays_with_it(bank: Bank, decisions:
             with pytest.raises(UsageError, match="its transaction has ended"), kept.pipeline():
                 pass
             assert connection.execute("select 7").fetchall() == [(7,)]
+
+
+def test_session_is_reset_after_cursors_of_another_class(bank: Bank, decisions: MemoryLog) -> None:
+    """The pool does not see their statements."""
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        with coordinator.transaction() as tx:
+            connection = tx.enlist("orders")
+            threshold = connection.prepare_threshold
+            connection.cursor_factory, connection.prepare_threshold = psycopg.ClientCursor, None
+            connection.execute("create temporary table leftover (id int)")
+        with coordinator.transaction() as tx:
+            connection = tx.enlist("orders")
+            assert connection.execute("select to_regclass('pg_temp.leftover')").fetchall() == [(None,)]
+            assert connection.prepare_threshold == threshold
+
+
+def test_mysql_connection_stays_open_after_an_error_of_the_server(bank: Bank, decisions: MemoryLog) -> None:
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        with coordinator.transaction() as tx:
+            cursor = tx.enlist("stock").cursor()
+            with pytest.raises(pymysql.IntegrityError):
+                cursor.execute("insert into accounts values (1, 0)")
+        assert tx.state == "committed"
 
 
 def test_commit_does_not_read_the_response_of_another_thread(bank: Bank, decisions: MemoryLog) -> None:
