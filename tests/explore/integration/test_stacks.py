@@ -153,7 +153,19 @@ def test_the_code_that_starts_an_event_loop_is_not_the_caller_of_its_tasks(tmp_p
 
 def test_the_hook_reserves_no_descriptor(tmp_path: Path) -> None:
     """A blocked accept(2) holds the lowest free number. A daemon's dup2(2) onto that would fail with EBUSY."""
-    (tmp_path / "app.py").write_text("import os, time\ntime.sleep(0.1)\nfor number in range(4, 10): os.dup2(1, number)")
+    program = """import os, pathlib, time
+[hook] = set(os.listdir("/proc/self/task")) - {str(os.getpid())}
+syscall = pathlib.Path(f"/proc/self/task/{hook}/syscall")
+def is_blocked_on_its_own():
+    before = syscall.read_text()
+    time.sleep(0.001)  # A thread that only waits for the GIL gets it now.
+    return before == syscall.read_text() != "running\\n"
+while not is_blocked_on_its_own():
+    pass
+for number in range(4, 10):
+    os.dup2(1, number)
+"""
+    (tmp_path / "app.py").write_text(program)
     with tempfile.TemporaryDirectory(dir="/tmp") as sockets:
         subprocess.run([sys.executable, "app.py"], cwd=tmp_path, env=with_hook(os.environ, Path(sockets)), check=True)
 
@@ -250,7 +262,7 @@ async def standby():
     await redis.asyncio.Redis(port=1, retry=redis.asyncio.retry.Retry(ConstantBackoff(600), 1)).get("a")
 async def main():
     other = asyncio.create_task(standby())
-    await asyncio.sleep(0.01)
+    await asyncio.sleep(0)
     await asyncio.gather(redis.asyncio.from_url(URL).get("a"))
 asyncio.run(main())
 """
@@ -259,8 +271,9 @@ asyncio.run(main())
         assert site is None
 
 
-def test_the_listener_of_a_subscription_is_not_the_sender_of_another(tmp_path: Path) -> None:
-    """SUBSCRIBE returns at once, and the thread that reads the messages gets its response."""
+@pytest.mark.parametrize(("service", "operation"), [("redis", "SUBSCRIBE"), ("kafka", "Produce"), ("zookeeper", "set")])
+def test_a_reader_of_other_threads_responses_is_not_the_sender(tmp_path: Path, service: str, operation: str) -> None:
+    """A subscription's listener reads the response to SUBSCRIBE. Drivers of the other two services have a reader."""
     program = """import socket, sys
 connection = socket.create_connection(("127.0.0.1", sys.argv[1]))
 connection.recv(1)
@@ -271,7 +284,7 @@ connection.recv(1)
         with running(tmp_path, [sys.executable, "app.py", str(port)]) as locator, server.accept()[0] as client:
             ports = Ports(client.getpeername()[1], port)
             assert locator.locate(statement_of("redis"), ports) is not None
-            assert locator.locate(statement_of("redis", "SUBSCRIBE"), ports) is None
+            assert locator.locate(statement_of(service, operation), ports) is None
 
 
 def test_two_threads_that_wait_for_the_drivers_own_thread_give_no_line(tmp_path: Path) -> None:
