@@ -7,6 +7,7 @@ interpreted, and take turns to go first. A search that misses one of the known b
 
 Miniflux, with its own API tests as the traffic, is searched only if it is named. Its build needs Go. So are
 polling_worker and spring_shop, which are in the corpus of applications with known bugs. Build spring_shop there first.
+It needs MySQL's server and its client.
 """
 
 import argparse

@@ -88,6 +88,16 @@ def small_trust_store(request: pytest.FixtureRequest, tmp_path_factory: pytest.T
         yield
 
 
+@pytest.fixture
+def mysql_on_path(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let Quorate find a real MySQL, which the compat and faults tiers install."""
+    from tests.support.databases import INSTALLED, MYSQL_LTS, why_not_installed  # It imports the drivers.
+
+    if reason := why_not_installed(MYSQL_LTS):
+        pytest.skip(reason)
+    monkeypatch.setenv("PATH", str(INSTALLED / MYSQL_LTS / "bin"), prepend=os.pathsep)
+
+
 @pytest.fixture(scope="module", params=[0, 1], ids=["combined", "separate"])
 def controllers(request: pytest.FixtureRequest) -> int:
     """Run a test on both Kafka topologies. The value is the ``controllers`` argument of ``kafka.Cluster``."""

@@ -282,7 +282,7 @@ def postgres(request: pytest.FixtureRequest) -> Iterator["PostgresService"]:
 
 @pytest.fixture
 def mysql(request: pytest.FixtureRequest) -> Iterator["MySqlService"]:
-    """Return one real MySQL server, or MariaDB as a fallback. ``mysql.url`` is the URL of an empty database.
+    """Return one real MySQL server. ``mysql.url`` is the URL of an empty database.
 
     Examples:
         >>> from sqlalchemy import NullPool, create_engine, text

@@ -101,11 +101,9 @@ def _other_sources(document: str) -> str:
 def _provide_servers(scenario: Scenario, *, agreed: bool) -> None:
     """Offer to download the missing servers. If that fails, the trial says how to install them."""
     for service in scenario.services:
-        choices = downloads.missing([service], wants_mariadb=scenario.wants_mariadb)
-        if choices and _confirm(
-            f"{choices[-1].name} is missing. Download a server into ~/.cache/quorate?", agreed=agreed
-        ):
-            any(map(downloads.install, choices))
+        download = downloads.missing(service, wants_mariadb=scenario.wants_mariadb)
+        if download and _confirm(f"{download.name} is missing. Download it into ~/.cache/quorate?", agreed=agreed):
+            downloads.install(download)
 
 
 def _confirm(question: str, *, agreed: bool) -> bool:

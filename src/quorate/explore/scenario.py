@@ -126,7 +126,7 @@ class Scenario:
     path: Path
     services: Sequence[str]
     wants_mariadb: bool
-    """Whether the service ``mysql`` must be MariaDB."""
+    """Whether the service ``mysql`` is MariaDB."""
     service_ports: Mapping[int, str]
     """The service of each port that the application uses instead of the usual one."""
     compose: str

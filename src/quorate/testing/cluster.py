@@ -3,6 +3,7 @@
 import asyncio
 import math
 import os
+import warnings
 import weakref
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
@@ -12,6 +13,7 @@ from typing import Literal
 from quorate.cluster import messages
 from quorate.cluster.control_client import ClusterError
 from quorate.cluster.description import ClusterDescription, Producer
+from quorate.cluster.services.mysql import OTHER_PRODUCT
 from quorate.cluster.uniform.producer import UniformCluster
 from quorate.errors import UsageError
 from quorate.testing.consul import RegistryService
@@ -85,7 +87,7 @@ class Cluster:
             kafka: The Kafka nodes.
             redis: Real Redis or Valkey servers without sentinels.
             postgres: One real PostgreSQL server.
-            mysql: One real MySQL server, or MariaDB if MySQL is not installed.
+            mysql: One real MySQL server.
             mariadb: One real MariaDB server, in place of ``mysql``. The property ``mysql`` returns it.
             data_dir: A directory that is kept after ``close``. By default, a temporary one is used.
             log_level: The minimum level in the members' logs. With "debug", the logs include the messages of Paxos, Zab
@@ -151,6 +153,9 @@ class Cluster:
         self.data_dir = self._supervisor.data_dir
         try:
             self._service_set = self._supervisor.connect(self._specs)
+            for line in self._supervisor.warnings:
+                if OTHER_PRODUCT in line:
+                    warnings.warn(line.removeprefix("warning: "), stacklevel=2)
         except BaseException:
             self.close()
             raise

@@ -240,7 +240,7 @@ class Postgres(DatabaseSpec):
 
 @dataclass(frozen=True, kw_only=True)
 class MySql(DatabaseSpec):
-    """One real MySQL server without TLS, or MariaDB if MySQL is missing. ``config`` has the keys of my.cnf.
+    """One real MySQL server, without TLS. ``config`` has the keys of my.cnf.
 
     Examples:
         >>> from quorate.testing import Cluster, MySql

@@ -1,5 +1,7 @@
 """The search names each bug of the corpus and of the Spring recipes, and finds nothing in their fixes."""
 
+import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -7,13 +9,24 @@ from pathlib import Path
 
 import pytest
 from tests.explore.support.scenarios import EXPECTED_FINDINGS, explore, findings_of
+from tests.support.databases import MariaDB
 from tests.support.processes import PACKAGES, ROOT
 
 CORPUS = ROOT.parent / "shared/corpus"
 PROGRAMS = {("corpus", name): CORPUS for name in EXPECTED_FINDINGS["corpus"]}
 PROGRAMS |= {("recipes", name): ROOT / "examples/recipes" for name in EXPECTED_FINDINGS["recipes"] if "/" in name}
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(1800), pytest.mark.usefixtures("mysql_on_path")]
+
+
+@pytest.fixture(autouse=True)
+def mysql_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Provide the command ``mysql`` for the schemas. The tests' MySQL has no client, so MariaDB's is used."""
+    if not shutil.which("mysql"):
+        (tmp_path / "bin").mkdir()
+        (tmp_path / "bin/mysql").write_text(f'#!/bin/sh\nexec {shlex.quote(MariaDB.program("mariadb"))} "$@"\n')
+        (tmp_path / "bin/mysql").chmod(0o755)
+        monkeypatch.setenv("PATH", str(tmp_path / "bin"), prepend=os.pathsep)
 
 
 @pytest.mark.parametrize(("group", "name"), PROGRAMS)

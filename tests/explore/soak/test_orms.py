@@ -1,15 +1,13 @@
 """The search finds two lost updates of docs/guides/orms-and-queues.md on MySQL, and accepts that page's fixes."""
 
-import os
 from pathlib import Path
 
 import pytest
 from tests.explore.support.scenarios import explore
 from tests.servers.compat.sentinel.clients.building import MAVEN, NPM, build
-from tests.support.databases import INSTALLED, MYSQL_LTS, why_not_installed
 from tests.support.processes import QUICK_JAVA
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200), pytest.mark.usefixtures("mysql_on_path")]
 
 PROGRAMS = Path(__file__).with_name("orms")
 # Unless it is given a path, Prisma downloads its schema engine, which only migrations use.
@@ -19,13 +17,6 @@ BUILDS = {
     "mybatis": (MAVEN, ["javac", "-cp", "jars/*", "Deposit.java"]),
 }
 SERVERS = {"prisma": "node deposit.js", "mybatis": f"java {' '.join(QUICK_JAVA)} -cp '.:jars/*' Deposit"}
-
-
-@pytest.fixture(autouse=True)
-def mysql_on_path(monkeypatch: pytest.MonkeyPatch) -> None:
-    if reason := why_not_installed(MYSQL_LTS):
-        pytest.skip(reason)
-    monkeypatch.setenv("PATH", str(INSTALLED / MYSQL_LTS / "bin"), prepend=os.pathsep)
 
 
 @pytest.fixture(scope="module", params=BUILDS)

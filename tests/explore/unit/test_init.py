@@ -36,6 +36,16 @@ def test_spring_boot_takes_the_database_from_its_settings(tmp_path: Path) -> Non
     assert scenario.schema.endswith(" shop")
 
 
+@pytest.mark.parametrize("service", ["mysql", "mariadb"])
+def test_without_a_client_the_schema_uses_that_of_the_download(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, service: str
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    compose = f"services: {{db: {{image: {service}}}}}"
+    files = {"requirements.txt": "", "main.py": "app = FastAPI()", "compose.yaml": compose, "a.sql": "CREATE TABLE a"}
+    assert drafted(tmp_path, files).schema.startswith(f"cat a.sql | {service} ")
+
+
 def test_python_gets_its_worker_and_the_urls_of_its_compose_file(tmp_path: Path) -> None:
     files = {
         "api/pyproject.toml": 'dependencies = ["psycopg", "pymysql"]',

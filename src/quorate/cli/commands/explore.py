@@ -281,9 +281,7 @@ def _cluster(scenario: Scenario, arguments: argparse.Namespace) -> ClusterDescri
         settings = {"kafka": _KAFKA_SETTINGS} if sizes.get("kafka") else {}
         producer = UniformCluster(sizes, upstream=upstream, settings=settings, mariadb=scenario.wants_mariadb)
         if sizes.get("mysql"):
-            program = mysql.find(mariadb=scenario.wants_mariadb)
-            if notice := mysql.fallback_notice(program, scenario.wants_mariadb):
-                report(f"warning: {notice}")
+            mysql.find(mariadb=scenario.wants_mariadb)  # Report a missing server before the build.
     # The search has its own proxies, so it needs the cluster's fault injection in only two cases: to proxy upstream
     # servers, and to advance the clock for the sessions of ZooKeeper and Consul.
     faults = bool(upstream or {"zookeeper", "consul"} & set(producer.services))

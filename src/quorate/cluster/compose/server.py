@@ -45,13 +45,14 @@ class Stage(NamedTuple):
     safeguards: bool = False
     proxies: bool = False
     """Whether a database gets a proxy for fault rules."""
+    is_dry_run: bool = False
 
 
 @contextmanager
 def dry_run_stage() -> Iterator[Stage]:
     """Yield a stage for members that are only checked, and never started."""
     with tempfile.TemporaryDirectory() as folder:
-        yield Stage(lambda *_: tempfile.mkdtemp(dir=folder), itertools.count(1).__next__)
+        yield Stage(lambda *_: tempfile.mkdtemp(dir=folder), itertools.count(1).__next__, is_dry_run=True)
 
 
 class Home:

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from quorate.cluster.databases.wrapper import NEW, POLL_INTERVAL, Wrapper
-from quorate.cluster.services.database import CREATION, DATA
+from quorate.cluster.services.database import CREATION, DATA, cache_folder
 from quorate.cluster.services.mysql import ADMIN, USER, InitialData, find, product
 from quorate.cluster.services.table import MemberLayout
 from quorate.common.time_units import SECOND
@@ -90,7 +90,7 @@ class _MySqlWrapper(Wrapper):
         fixed: dict[str, str | None] = {name: self._own[name] for name in _FIXED_AT_CREATION if name in self._own}
         settings = {**_DEFAULTS[self._product], "innodb_use_native_aio": "OFF", **fixed}
         key = hashlib.sha256(repr((self._banner, settings)).encode()).hexdigest()[:16]
-        cache = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "quorate", "mysql")
+        cache = Path(cache_folder("mysql"))
         template = cache / key
         if os.path.isdir(template) and template.stat().st_uid == os.geteuid():
             shutil.copytree(template, new)

@@ -19,6 +19,11 @@ CLOCK_SHIFT = "clock-shift"
 """The file that says how many seconds ahead the server's clock runs after its next start. This needs libfaketime."""
 
 
+def cache_folder(name: str) -> str:
+    """Return the folder of a product, such as ``mysql``, in the user's cache. It may contain a downloaded server."""
+    return os.path.join(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "quorate", name)
+
+
 def server_port(layout: MemberLayout) -> int:
     """Return the port of the server itself, which is behind the proxy if there is one."""
     return layout.ports["backend" if layout.options.faults else "server"]

@@ -9,7 +9,16 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from quorate.cluster.services.database import ARGUMENTS, CREATION, DATA, PASSWORD, kept_password, proxy, server_port
+from quorate.cluster.services.database import (
+    ARGUMENTS,
+    CREATION,
+    DATA,
+    PASSWORD,
+    cache_folder,
+    kept_password,
+    proxy,
+    server_port,
+)
 from quorate.cluster.services.table import HOST, MemberLayout, Service, StatusProbe
 from quorate.errors import UsageError
 from quorate.runtime.process import syscalls
@@ -19,6 +28,8 @@ ADMIN = "quorate_admin"
 """The account that Quorate's helpers use. It has all privileges, even if a compose file restricts root."""
 GREETING = rb"(?s)\A.\0\0\0\x0a\d+\.\d+"
 """A pattern for the packet with which a server opens each connection."""
+OTHER_PRODUCT = "MariaDB runs in place of MySQL"
+"""The start of the warning about a data folder that MariaDB has written."""
 
 _PACKAGE_FOLDERS = (
     "/usr/sbin",
@@ -27,9 +38,14 @@ _PACKAGE_FOLDERS = (
     *(f"{prefix}/opt/{name}*/bin" for prefix in ("/opt/homebrew", "/usr/local") for name in ("mysql", "mariadb")),
 )
 _INSTALL = {
-    "MySQL": "`sudo apt-get install default-mysql-server`, `sudo dnf install mysql-server` or `brew install mysql@8.4`",
+    "MySQL": (
+        "`sudo apt-get install mysql-server` (Ubuntu; Debian's default-mysql-server is MariaDB), "
+        "`sudo dnf install mysql-server` or `brew install mysql@8.4`. "
+        "For a scenario with the service mysql, `quorate explore --init` downloads it with conda, mamba or micromamba"
+    ),
     "MariaDB": "`sudo apt-get install mariadb-server`, `sudo dnf install mariadb-server` or `brew install mariadb`",
 }
+_OTHER_CHOICE = ". To test on MariaDB instead, replace mysql with mariadb in your services, image, fixture or Cluster"
 _WITHOUT_SYNC = {"innodb_flush_log_at_trx_commit": "2", "sync_binlog": "0", "innodb_doublewrite": "OFF"}
 """The settings that turn fsync off.
 
@@ -82,15 +98,18 @@ def login_hint(layout: MemberLayout) -> str:
     """Return the lines that tell the user which server runs and how to connect, without showing the password."""
     program = find(layout.folder, layout.options.mariadb)
     url = f"mysql://{USER}:$(cat '{layout.path(PASSWORD)}')@{HOST}:{layout.ports['server']}/{DATABASE}"
-    notice = fallback_notice(program, layout.options.mariadb)
-    return (f"warning: {notice}\n" if notice else "") + f'{product(program)}\'s URL is "{url}"\n'
+    return (
+        other_product_warning(program, layout.folder, layout.options.mariadb)
+        + f'{product(program)}\'s URL is "{url}"\n'
+    )
 
 
-def fallback_notice(program: str, mariadb: bool) -> str:
-    """Return a notice if ``program`` is MariaDB although MySQL was requested, and otherwise ""."""
+def other_product_warning(program: str, folder: str, mariadb: bool) -> str:
+    """Return a line with a warning if MySQL was requested but the member's data needs MariaDB, and otherwise ""."""
     if mariadb or product(program) == "MySQL":
         return ""
-    return f"MariaDB ({program}) runs in place of MySQL, which needs its mysqld on the PATH and data of its own"
+    data = os.path.join(folder, DATA)
+    return f"warning: {OTHER_PRODUCT}, because it wrote {data}; choose mariadb, or another data folder\n"
 
 
 def product(program: str) -> str:
@@ -99,28 +118,31 @@ def product(program: str) -> str:
 
 
 def find(folder: str = "", mariadb: bool = False) -> str:
-    """Return the server's program: the one that wrote the member's data, or else MySQL, or else MariaDB.
+    """Return the program of MySQL, or with ``mariadb`` that of MariaDB. Raises UsageError.
 
-    With ``mariadb``, only MariaDB is accepted. Raises UsageError.
+    Neither replaces the other, because their locks and isolation differ. The one exception is a member whose ``folder``
+    has MariaDB's data, which MySQL cannot read.
     """
-    accepted, reason = ["MariaDB"] if mariadb else ["MySQL", "MariaDB"], ""
+    name, reason = "MariaDB" if mariadb else "MySQL", ""
     data = os.path.join(folder, DATA)
     if folder and os.path.isdir(data):
-        writer = "MariaDB" if os.path.exists(os.path.join(data, "aria_log_control")) else "MySQL"
-        if writer not in accepted:
+        name = "MariaDB" if os.path.exists(os.path.join(data, "aria_log_control")) else "MySQL"
+        if mariadb and name == "MySQL":
             raise UsageError(f"MySQL wrote {data}, which MariaDB cannot read; choose mysql, or another data folder")
-        accepted, reason = [writer], f", which wrote {data},"
-    for name in accepted:
-        for program in _installations():
-            if product(program) == name:
-                return program
-    name = accepted[0]
-    raise UsageError(f"{name}{reason} was not found; put its server on the PATH, or install it with {_INSTALL[name]}")
+        reason = f", which wrote {data},"
+    for program in _installations():
+        if product(program) == name:
+            return program
+    choice = "" if mariadb or reason else _OTHER_CHOICE
+    raise UsageError(
+        f"{name}{reason} was not found; put its server on the PATH, or install it with {_INSTALL[name]}{choice}"
+    )
 
 
 def _installations() -> Iterator[str]:
     packaged = [folder for pattern in _PACKAGE_FOLDERS for folder in sorted(glob.glob(pattern), reverse=True)]
-    for folder in (*os.get_exec_path(), os.path.dirname(sys.executable), *packaged):
+    downloaded = [os.path.join(cache_folder(name), "bin") for name in ("mysql", "mariadb")]
+    for folder in (*os.get_exec_path(), os.path.dirname(sys.executable), *downloaded, *packaged):
         for name in ("mariadbd", "mysqld"):
             if os.access(program := os.path.join(folder, name), os.X_OK):
                 yield os.path.realpath(program)

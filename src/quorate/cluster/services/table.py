@@ -62,7 +62,7 @@ class ClusterOptions(NamedTuple):
     safeguards: bool = True
     """False to turn off Quorate's safeguards for a test. These are protections for clients that the originals lack."""
     mariadb: bool = False
-    """True if the service mysql must be MariaDB."""
+    """True if the service mysql is MariaDB."""
 
     @property
     def local_host(self) -> str:

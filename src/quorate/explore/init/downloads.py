@@ -3,11 +3,11 @@
 import os
 import subprocess
 import sys
-from collections.abc import Collection
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from quorate.cluster.services import mysql, postgres
+from quorate.cluster.services.database import cache_folder
 from quorate.errors import UsageError
 
 
@@ -25,7 +25,7 @@ _MYSQL: Final = Download("MySQL", (), ("mysql-server=8.4", "mysql-client=8.4"))
 
 
 def _folder(download: Download) -> Path:
-    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "quorate", download.name.lower())
+    return Path(cache_folder(download.name.lower()))
 
 
 def extend_path() -> None:
@@ -36,19 +36,16 @@ def extend_path() -> None:
     os.environ["PATH"] = os.pathsep.join([*os.get_exec_path(), *(str(folder) for folder in folders if folder.is_dir())])
 
 
-def missing(services: Collection[str], *, wants_mariadb: bool) -> list[Download]:
-    """Return the downloads that could provide a missing server. Any one of them is enough."""
+def missing(service: str, *, wants_mariadb: bool) -> Download | None:
+    """Return the download that provides a service's server, or None if the service needs none."""
     try:
-        if "postgres" in services:
+        if service == "postgres":
             postgres.find()
-    except UsageError:
-        return [_POSTGRESQL]
-    try:
-        if "mysql" in services:
+        elif service == "mysql":
             mysql.find(mariadb=wants_mariadb)
     except UsageError:
-        return [_MARIADB] if wants_mariadb else [_MARIADB, _MYSQL]
-    return []
+        return _POSTGRESQL if service == "postgres" else _MARIADB if wants_mariadb else _MYSQL
+    return None
 
 
 def install(download: Download) -> bool:

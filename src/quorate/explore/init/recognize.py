@@ -102,7 +102,8 @@ def _add_schema(draft: Draft, project: Project) -> None:
     if service == "postgres":
         draft.schema = f"cat {names} | psql -q -v ON_ERROR_STOP=1 {database}".strip()
     else:
-        client = "mysql" if shutil.which("mysql") else "mariadb"
+        # Either client works. If both are missing, the server's download brings the one with the service's name.
+        client = next(filter(shutil.which, (service, "mysql", "mariadb")), service)
         draft.schema = (
             f"cat {names} | {client} --no-defaults --default-character-set=utf8mb4 {database or '$MYSQL_DATABASE'}"
         )

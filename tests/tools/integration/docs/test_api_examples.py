@@ -55,6 +55,7 @@ NOT_CALLED_DIRECTLY = {
     "quorate.transactions.protocol.participant.ReplicatedParticipant",
     "quorate.clients.zookeeper.connection.Client",  # It needs the runtime of Quorate's servers.
 }
+NEEDS_MYSQL = re.compile(r"mysql_url|Cluster\(mysql=")
 FIXTURES = ("cluster", "connection", "mysql_url", "postgres_url", "store", "tmp_path", "zk")
 PROGRAM = re.compile(r"```python\n(.*?)```", re.DOTALL)
 STOCK_TABLE = (
@@ -177,9 +178,14 @@ def test_every_entry_point_has_an_example() -> None:
 
 @pytest.mark.parametrize(
     "name",
-    [pytest.param(name, marks=pytest.mark.compat) if "mysql_url" in DOCSTRINGS[name] else name for name in DOCTESTS],
+    [
+        pytest.param(name, marks=pytest.mark.compat) if NEEDS_MYSQL.search(DOCSTRINGS[name]) else name
+        for name in DOCTESTS
+    ],
 )
 def test_doctest(name: str, runner: asyncio.Runner, request: pytest.FixtureRequest) -> None:
+    if NEEDS_MYSQL.search(DOCSTRINGS[name]):
+        request.getfixturevalue("mysql_on_path")
     packages = {"optimistic": optimistic, "outbox": outbox}
     test = doctest.DocTestParser().get_doctest(DOCSTRINGS[name], packages, name, None, None)
     words = {word for statement in test.examples for word in re.findall(r"\w+", statement.source)}

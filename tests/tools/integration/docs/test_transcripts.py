@@ -66,11 +66,15 @@ def programs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("no_proxy", "127.0.0.1")
 
 
-@pytest.mark.parametrize(
-    "page", ["testing/run.md", "testing/mysql.md", "guides/orms-and-queues.md", "guides/transactions/recovery.md"]
-)
+@pytest.mark.parametrize("page", ["testing/run.md", "guides/orms-and-queues.md", "guides/transactions/recovery.md"])
 def test_the_commands_print_what_the_page_shows(page: str, tmp_path: Path) -> None:
     Reader(page, tmp_path).run_all()
+
+
+@pytest.mark.compat
+@pytest.mark.usefixtures("mysql_on_path")
+def test_mysql(tmp_path: Path) -> None:
+    Reader("testing/mysql.md", tmp_path).run_all()
 
 
 def test_compose(tmp_path: Path) -> None:

@@ -17,7 +17,6 @@ from quorate.cluster.compose.files import Permission
 from quorate.cluster.databases.mysql_script import statements
 from quorate.cluster.inspection.errors import InspectionError
 from quorate.cluster.inspection.mysql import check_writable, session
-from quorate.cluster.services import mysql as entry
 from quorate.errors import ConfigError, UsageError
 from quorate.testing import Cluster, ClusterError, MySqlService
 from quorate.testing.fixture_clusters import FixtureClusters
@@ -158,33 +157,20 @@ def test_init_files_and_unknown_settings_need_a_permission(tmp_path: Path) -> No
 
 @pytest.mark.parametrize("product", ["mariadb"], indirect=True)
 def test_a_value_stays_one_word_and_a_name_one_line(product: str, tmp_path: Path) -> None:
-    compose(tmp_path, "mysql", "mysqld")
+    compose(tmp_path, product, "mysqld")
     file = tmp_path / "compose.yaml"
     file.write_text(file.read_text().replace("my_shop", r'"my\nshop"'))
     with pytest.raises(ConfigError, match="without control characters"):
         Composition([file])
     (tmp_path / "my.cnf").write_text("[mysqld]\nsql_mode = ANSI, TRADITIONAL\ninnodb_page_size = two words\n")
     with pytest.raises(ConfigError, match="innodb_page_size is not known to be safe"):
-        compose(tmp_path, "mysql", "mysqld")
+        compose(tmp_path, product, "mysqld")
 
 
 @pytest.mark.parametrize("prefix", ["PG", "MYSQL_"])
 def test_the_name_of_a_database_adds_no_option_to_a_url(prefix: str) -> None:
     variables = {prefix + name: "1" for name in ("HOST", "PORT", "TCP_PORT", "USER", "PASSWORD", "PWD")}
     assert ":1/a%3Fb" in framework_variables(variables | {f"{prefix}DATABASE": "a?b"})["SPRING_DATASOURCE_URL"]
-
-
-def test_mariadb_stands_in_for_mysql_except_on_its_data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(entry, "_PACKAGE_FOLDERS", ())
-    with pytest.raises(UsageError, match=r"MySQL was not found.*apt-get install"):
-        entry.find()
-    for name in ("mysqld", "mariadbd"):
-        (tmp_path / name).touch(0o700)
-    assert "runs in place of MySQL" in entry.fallback_notice(entry.find(), mariadb=False)
-    (tmp_path / "data").mkdir()
-    with pytest.raises(UsageError, match="MySQL, which wrote"):
-        entry.find(str(tmp_path))
 
 
 def test_a_script_is_split_as_by_the_client() -> None:

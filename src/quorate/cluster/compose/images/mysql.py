@@ -7,8 +7,10 @@ import functools
 import os
 import re
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 from quorate.cluster.compose.container import Container
@@ -20,7 +22,7 @@ from quorate.cluster.compose.text import Origin
 from quorate.cluster.member import MemberSpec
 from quorate.cluster.services import HOST, mysql
 from quorate.cluster.services.database import ARGUMENTS, kept_password
-from quorate.errors import ConfigError
+from quorate.errors import ConfigError, UsageError
 
 _FILES: Final = ("/etc/my.cnf", "/etc/mysql/my.cnf")
 _FOLDERS: Final = ("/etc/my.cnf.d", "/etc/mysql/mysql.conf.d", "/etc/mysql/mariadb.conf.d", "/etc/mysql/conf.d")
@@ -105,9 +107,7 @@ class MySql(Server):
         container = self.container
         database = self._database(home)
         settings = self._checked_settings()
-        program = mysql.find(home.folder, self._mariadb)
-        if notice := mysql.fallback_notice(program, self._mariadb):
-            container.notices.append(notice)
+        program = self._program(home)
         for name in list(settings):
             if re.sub("^(skip|disable|enable)_", "", name) not in _known_settings(program):
                 container.notices.append(f"{name} has no effect, because the installed server does not have it")
@@ -135,6 +135,17 @@ class MySql(Server):
         return home.database(
             int(self._settings.get("port") or self._variable("TCP_PORT", "PORT_NUMBER") or 3306), server
         )
+
+    def _program(self, home: Home) -> str:
+        try:
+            program = mysql.find(home.folder, self._mariadb)
+        except UsageError:
+            if home.stage.is_dry_run:  # Only the real start sees the data, which may need MariaDB and no MySQL.
+                with suppress(UsageError):
+                    return mysql.find(mariadb=True)
+            raise
+        sys.stderr.write(mysql.other_product_warning(program, home.folder, self._mariadb))
+        return program
 
     def _database(self, home: Home) -> mysql.InitialData:
         container, name = self.container, self._variable("DATABASE")
