@@ -1,6 +1,7 @@
 """The real MySQL or MariaDB server of a test cluster."""
 
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 from quorate.cluster.control_client import ClusterError
@@ -13,6 +14,15 @@ from quorate.testing.database import DatabaseService
 from quorate.testing.urls import server_url
 
 SYSTEM_DATABASES: Final = ("information_schema", "mysql", "performance_schema", "sys")
+_CLIENT_GUARDS: Final = {
+    # For the host localhost, the C library uses a socket. This invalid path tells the user what to change.
+    "MYSQL_UNIX_PORT": "/dev/null/use-127.0.0.1-in-place-of-localhost",
+    # Debian's my.cnf names a socket, which overrides that variable. The my.cnf in this folder is read after it.
+    "MARIADB_HOME": str(Path(__file__).with_name("mariadb_home")),
+    # MySQL's programs would take the host and the port from ~/.mylogin.cnf, even with --no-defaults.
+    "MYSQL_TEST_LOGIN_FILE": "/dev/null/no-login-file",
+}
+"""The variables that keep the defaults of a client from leading it to the developer's own server."""
 _CLIENTS: Final = (
     "select id from information_schema.processlist "
     f"where user not in ('{ADMIN}', 'system user', 'event_scheduler', 'unauthenticated user')"
@@ -39,7 +49,8 @@ class MySqlService(DatabaseService):
 
         They are ``MYSQL_HOST``, ``MYSQL_TCP_PORT``, ``MYSQL_PWD``, ``MYSQL_USER`` and ``MYSQL_DATABASE``.
         An application that reads ``MYSQL_HOST`` usually reads ``MYSQL_PORT`` and ``MYSQL_PASSWORD``, so these are
-        set too. The application would otherwise reach the developer's own server on port 3306.
+        set too. The application would otherwise reach the developer's own server on port 3306. For the same reason,
+        ``MYSQL_UNIX_PORT``, ``MARIADB_HOME`` and ``MYSQL_TEST_LOGIN_FILE`` hide that server's socket and saved logins.
         """
         host, _, port = self.addresses[0].rpartition(":")
         return {
@@ -51,6 +62,7 @@ class MySqlService(DatabaseService):
             "MYSQL_PWD": self._credentials["password"],
             "MYSQL_PASSWORD": self._credentials["password"],
             "MYSQL_DATABASE": self._credentials["database"],
+            **_CLIENT_GUARDS,
         }
 
     def reset(self) -> None:

@@ -104,8 +104,6 @@ class LocalServers:
                     self.addresses[service.name] = list(service.addresses)
                     self.pids += [member.pid for member in service if member.pid]
             self.variables = cluster_variables(services, SERVICES)
-            for name in self.addresses:
-                self.variables |= SERVICES[name].extra_variables
             for service in services.all():
                 if service.name in SERVICES:
                     self._add_stores(services, service)

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Collection, Mapping, Sequence
-from typing import ClassVar, NamedTuple
+from typing import NamedTuple
 
 from quorate.explore.footprints import EVERYTHING
 from quorate.explore.network.gateway import Gateway
@@ -34,8 +34,6 @@ class ServiceTraits:
     """A regular expression for the names of the variables that lead to a server. Apps do not inherit them."""
     url_schemes = ""
     """A regular expression for the schemes of a server's URL. Apps do not inherit a variable with such a value."""
-    extra_variables: ClassVar[Mapping[str, str]] = {}
-    """The variables that apps get in addition to the servers' addresses."""
     database_variable = ""
     """The variable that names the database to compare on an upstream SQL server."""
 

@@ -1,7 +1,6 @@
 """The search's support for MySQL and MariaDB. The store has its own module, because it needs an optional driver."""
 
 from collections.abc import Mapping, Sequence
-from typing import ClassVar, Final
 
 from quorate.cluster.inspection.mysql import admin_login
 from quorate.errors import UsageError
@@ -12,12 +11,6 @@ from quorate.explore.services.store import Store
 from quorate.explore.services.traits import Server, ServiceTraits
 from quorate.faults.capture import Execution
 
-_NO_SOCKET: Final = "/dev/null/use-127.0.0.1-in-place-of-localhost"
-"""An invalid socket path, whose name tells the user what to change when it appears in an error message.
-
-Without it, MySQL's C library would connect to the socket of the user's own server for the host ``localhost``.
-"""
-
 
 class MySql(ServiceTraits):
     """MySQL or MariaDB."""
@@ -26,7 +19,6 @@ class MySql(ServiceTraits):
     variable = "DATABASE_URL"
     address_variables = "DATABASE_URL|(MYSQL|MARIADB)_(HOST|(TCP_|UNIX_)?PORT)"
     url_schemes = r"mysql\w*|mariadb"
-    extra_variables: ClassVar[Mapping[str, str]] = {"MYSQL_UNIX_PORT": _NO_SOCKET}
     database_variable = "MYSQL_DATABASE"
     is_sql = True
     can_rewind = True
