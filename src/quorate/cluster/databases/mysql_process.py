@@ -66,6 +66,9 @@ class _MySqlWrapper(Wrapper):
         self._program = program
         self._product = product(str(program))
         self._own: dict[str, str | None] = json.loads(file.read_bytes())
+        # Give each server its own tmpdir, because servers that share one delete each other's tables. The server splits
+        # that option at colons, so such a path is replaced by its working directory, which is the data directory.
+        self._tmpdir = os.curdir if ":" in str(self._folder) else str(self._folder)
         # The program may be a wrapper script, so the server's real path is taken from the --version output.
         self._banner = subprocess.check_output([program, "--no-defaults", "--version"], text=True)
         path, _, version = self._banner.partition("  Ver ")
@@ -107,7 +110,8 @@ class _MySqlWrapper(Wrapper):
     def _initialize(self, data: Path, settings: Mapping[str, str | None]) -> None:
         if self._product == "MySQL":
             fast = {"innodb_flush_method": "nosync", "innodb_doublewrite": "OFF"}
-            options = _options({**settings, **fast, "datadir": str(data), "initialize_insecure": None})
+            paths = {"datadir": str(data), "tmpdir": self._tmpdir}
+            options = _options({**settings, **fast, **paths, "initialize_insecure": None})
             self._wait(self._start(self._program.name, *options))
             (data / "auto.cnf").unlink()  # Each copy must make its own server UUID.
             return
@@ -147,8 +151,7 @@ class _MySqlWrapper(Wrapper):
 
     def _start_server(self, directory: str, **listeners: str) -> "subprocess.Popen[bytes]":
         data = self._folder / directory
-        # Give each server its own tmpdir, because servers that share one delete each other's tables.
-        paths = {"basedir": self._base, "datadir": data, "tmpdir": self._folder, "pid_file": data / "server.pid"}
+        paths = {"basedir": self._base, "datadir": data, "tmpdir": self._tmpdir, "pid_file": data / "server.pid"}
         if (data / _ACCOUNTS).exists():
             paths["init_file"] = data / _ACCOUNTS
         settings = {**self._defaults(), **self._own, **{name: str(path) for name, path in paths.items()}, **listeners}

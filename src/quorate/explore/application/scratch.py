@@ -5,12 +5,15 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
+from quorate.runtime.process import syscalls
+
 
 class Scratch:
     """A temporary folder whose files can be saved and restored. Close it after use."""
 
     def __init__(self) -> None:
-        self._parent = tempfile.TemporaryDirectory(prefix="quorate-explore-", ignore_cleanup_errors=True)
+        plain = syscalls.socket_folder_parent()  # Commands use $SCRATCH without quotes, and for their sockets.
+        self._parent = tempfile.TemporaryDirectory(prefix="quorate-explore-", dir=plain, ignore_cleanup_errors=True)
         self.path, self._saved = Path(self._parent.name, "s"), Path(self._parent.name, "saved")
         self.path.mkdir()
         self._saved_versions: dict[Path, int] = {}

@@ -367,14 +367,17 @@ def default_source_address() -> str:
 
 
 def socket_folder_parent(room: int = 40) -> str:
-    """Return the directory in which to create temporary directories for unix sockets.
+    """Return the directory in which to create temporary directories for unix sockets and preloaded libraries.
 
-    This is the usual temporary directory if its path plus ``room`` bytes fits into a socket address, or else ``/tmp``.
+    This is the usual temporary directory if its path is plain, and if that path plus ``room`` bytes fits into a socket
+    address. Otherwise it is ``/tmp``. LD_PRELOAD splits a path at spaces and colons, a JVM's class path at colons, and
+    a JVM in the C locale cannot open a path that is not ASCII.
     """
+    import re
     import tempfile
 
     usual = tempfile.gettempdir()
-    return usual if len(os.fsencode(usual)) + room <= SOCKET_PATH_MAX else "/tmp"
+    return usual if re.fullmatch(r"[\w/.+@-]+", usual, re.ASCII) and len(usual) + room <= SOCKET_PATH_MAX else "/tmp"
 
 
 @contextlib.contextmanager

@@ -116,6 +116,13 @@ def test_the_next_test_gets_an_empty_database_whose_commits_survive_a_crash(prod
         clusters.close()
 
 
+def test_a_server_starts_in_a_tmpdir_with_a_colon(product: str, tmp_path: Path) -> None:
+    (folder := tmp_path / "a:b c").mkdir()
+    variables = {**os.environ, "TMPDIR": str(folder), "XDG_CACHE_HOME": str(tmp_path)}
+    command = [sys.executable, "-m", "quorate", "run", f"--services={product}", "--", "true"]
+    subprocess.run(command, env=variables, check=True, timeout=4 * TIMEOUT_S)
+
+
 def test_an_unknown_setting_is_refused(product: str) -> None:
     with pytest.raises((ClusterError, UsageError), match="unknown variable 'colour=red'"):
         Cluster(**SPECS[product](config={"colour": "red"}).argument).start()
