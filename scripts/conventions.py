@@ -39,9 +39,15 @@ AMBIGUOUS_CLASSES = ("Member", "Entry", "Settings", "Replica", "Outcome")
 PLATFORM_MODULE = PACKAGE / "runtime/process/syscalls.py"
 LINUX_ONLY = tuple(
     PACKAGE / "explore" / name
-    for name in ("application/live_clock.py", "application/executables.py", "network/namespaces.py")
+    for name in (
+        "application/live_clock.py",
+        "application/executables.py",
+        "network/namespaces.py",
+        "network/seccomp.py",
+        "network/read_only_files.py",
+    )
 )
-"""The search's preloading and namespaces. On another system, it gets an OSError, and does without them."""
+"""The search's preloading and isolation. On another system, it gets an OSError."""
 NOT_PORTABLE = re.compile(
     r"os\.(fsync|fdatasync|sched_[gs]et\w+|pipe2|preadv|sendfile|splice|copy_file_range|getrandom|unshare|setns|waitid"
     r"|[gs]etres[ug]id|\w+xattr|(eventfd|memfd|pidfd|timerfd|posix_f|RWF_|MFD_|EFD_|POSIX_FADV)\w*"

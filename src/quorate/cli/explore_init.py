@@ -11,12 +11,13 @@ from quorate.cli import output
 from quorate.cluster.description import ClusterDescription
 from quorate.errors import QuorateError, UsageError
 from quorate.explore.application.deployment import OtherPortError
-from quorate.explore.application.local import Launcher
+from quorate.explore.application.launcher import Launcher
 from quorate.explore.init import downloads
 from quorate.explore.init.draft import Draft
 from quorate.explore.init.project import Project
 from quorate.explore.init.recognize import draft_for
 from quorate.explore.init.trial import Trial
+from quorate.explore.network.isolation import IsolationError
 from quorate.explore.recorded.recorder import NoRequestsError
 from quorate.explore.scenario import TEMPLATE, Scenario, load
 from quorate.explore.secrets import Secrets
@@ -27,6 +28,7 @@ _FAILED: Final = 3
 def run(path: Path, launcher: Launcher, cluster_of: Callable[[Scenario], ClusterDescription], *, agreed: bool) -> int:
     """Write the scenario unless it exists, try it, and return the exit status. Raises UsageError."""
     argument = "" if str(path) == "explore.toml" else f" {shlex.quote(str(path))}"
+    argument += " --host-network" if launcher.host_network else ""
     again = f"quorate explore --init{argument}"
     draft = None
     if not path.exists():
@@ -40,18 +42,16 @@ def run(path: Path, launcher: Launcher, cluster_of: Callable[[Scenario], Cluster
             return 0
     scenario = load(path, has_recording=True)
     output.print_text(f"{'Wrote' if draft else 'Read'} {path}:\n\n{path.read_text(encoding='utf-8-sig')}\n")
-    if scenario.build:
-        output.print_text(
-            "Unlike the other commands, build can reach your own servers. It should not run migrations.\n"
-        )
     sys.stdout.flush()
-    with launcher:  # Before the user agrees, this warns if the commands can reach the user's own servers.
+    with launcher:
         if not _confirm("Run these commands once, to try the scenario?", agreed=agreed):
             output.print_text(f"The scenario has not been tried. To try it, run: {again} --yes\n")
             return 0
         _provide_servers(scenario, agreed=agreed)
         try:
             _try(path, draft, Trial(launcher, _report), cluster_of)
+        except IsolationError:
+            raise  # No edit of the scenario would help.
         except (QuorateError, OSError) as error:
             output.print_text(f"\n{Secrets.of(scenario).mask(str(error))}\n")
             output.print_text(f"\nThe scenario does not work yet. Edit {path}, and try it again with: {again}\n")

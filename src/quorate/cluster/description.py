@@ -26,6 +26,10 @@ class Producer(Protocol):
     def services(self) -> Collection[str]:
         """The services to which its members belong. Their server modules are imported in advance."""
 
+    @property
+    def original_ports(self) -> Collection[int]:
+        """The ports of the user's servers for which its members stand, as far as it knows them."""
+
     def members(self, site: "Site") -> Sequence[MemberSpec]:
         """Return the members. This is called once, in the supervisor's process. Raises UsageError."""
 

@@ -48,7 +48,7 @@ services = ["postgres"]  # also mysql, mariadb, kafka, redis, zookeeper and cons
 # topics = ["orders", "payments:3"]
 # budget = "10m"  # begin no run after this time
 
-# build = "go build -o $BUILD/server ."  # runs once, with access to the internet
+# build = "go build -o $BUILD/server ."  # runs once; it reaches the internet, but no database
 schema = "python manage.py migrate"  # runs before the apps start
 traffic = "pytest tests/api"  # any command that sends HTTP requests to $WEB; or pass --record, and use a browser
 # openapi = "/openapi.json"  # generate requests from this file, or from this path of the web app
@@ -158,6 +158,8 @@ class Scenario:
     """The id of each harmless finding's cause, and its rank."""
     outside: Sequence[tuple[str, int]]
     """A shell pattern for the host, and the port, of each further server that the apps may use."""
+    outside_sockets: Sequence[str]
+    """Shell patterns for the paths of the Unix sockets that the commands may use."""
     env: Mapping[str, str]
     routes: Sequence[Route]
     fake: str
@@ -335,6 +337,7 @@ def load(path: Path, *, has_recording: bool = False, compose: str = "") -> Scena
         ignore=top.texts("ignore"),
         accept=_accepted(top),
         outside=_outside(top),
+        outside_sockets=[text for text in top.texts("outside") if text.startswith("/")],
         env=_variables(top.table("env")),
         routes=[_route(http, key) for key in http.values if key != "fake"],
         fake=fake,
@@ -370,10 +373,10 @@ def _accepted(top: _Table) -> list[tuple[str, int]]:
 
 def _outside(top: _Table) -> list[tuple[str, int]]:
     servers = []
-    for text in top.texts("outside"):
+    for text in [text for text in top.texts("outside") if not text.startswith("/")]:
         host, _, port = text.rpartition(":")
         if not host or not _is_port(port):
-            raise top.error("outside", 'a host and a port number, such as "*:9200" or "api.example.com:443"', text)
+            raise top.error("outside", 'a host and a port number, such as "*:9200", or the path of a socket', text)
         servers.append((host, int(port)))
     return servers
 

@@ -64,7 +64,6 @@ def test_a_cart_that_is_written_beside_a_cache_is_compared(tmp_path: Path) -> No
     assert "missing Redis key cart:1" in explore(tmp_path / "explore.toml", 1, "--jobs=1")
 
 
-@pytest.mark.usefixtures("namespaces")
 def test_a_page_cache_that_has_the_host_in_its_key_and_says_what_it_has_cached(tmp_path: Path) -> None:
     shutil.copy(ROOT / "examples/recipes/_shared.py", tmp_path)
     shutil.copy(ROOT / "examples/recipes/redis_stale_cache.toml", tmp_path)

@@ -22,7 +22,7 @@ def with_compose(folder: Path, services: str, keys: str = "") -> Path:
     return scenario
 
 
-@pytest.mark.usefixtures("namespaces")
+@pytest.mark.usefixtures("each_isolation")
 def test_race_in_a_second_redis_is_found_through_its_published_port(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     services = f"cache: {{image: redis}}, store: {{image: redis, ports: ['{port}:6379']}}"
@@ -37,7 +37,6 @@ def test_second_cluster_is_refused(tmp_path: Path) -> None:
     assert "one and two are in different clusters of zookeeper" in explore(scenario, 2)
 
 
-@pytest.mark.usefixtures("namespaces")
 @pytest.mark.parametrize(
     ("address", "options"), [("$QUORATE_STORE_HOST:$QUORATE_STORE_PORT", ["--host-network"]), ("store:6379", [])]
 )
@@ -56,6 +55,7 @@ def test_search_without_procfs_says_what_is_off(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setattr(scenarios, "PACKAGES", os.pathsep.join([str(tmp_path), scenarios.environment()["PYTHONPATH"]]))
     (port,) = free_ports(1)
     scenario = with_compose(tmp_path, f"store: {{image: redis, command: --port {port}}}", "schema = 'false'\n")
-    output = explore(scenario, 3)
+    assert "pass --host-network" in explore(scenario, 2)
+    output = explore(scenario, 3, "--host-network")
     assert "whether an app uses a server of your own" in output
     assert "use QUORATE_STORE_HOST and QUORATE_STORE_PORT" in output

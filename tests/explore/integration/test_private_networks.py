@@ -9,7 +9,7 @@ from tests.explore.support.scenarios import QUICK, environment, explore
 from tests.support.databases import INSTALLED, path_with_postgres, why_no_mariadb, why_no_postgres
 from tests.support.processes import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("namespaces")]
+pytestmark = pytest.mark.slow
 
 POST = "python -c \\\"from urllib.request import urlopen; urlopen('{}', b'')\\\""
 
@@ -20,6 +20,7 @@ def write(folder: Path, text: str) -> Path:
     return path
 
 
+@pytest.mark.usefixtures("each_isolation")
 def test_two_copies_share_a_fixed_port_that_the_developer_uses_too(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as own, socket.create_server(("127.0.0.1", 0)) as other:
         port, other_port = own.getsockname()[1], other.getsockname()[1]
@@ -35,6 +36,7 @@ def test_two_copies_share_a_fixed_port_that_the_developer_uses_too(tmp_path: Pat
     assert "second web -> redis" in output
 
 
+@pytest.mark.usefixtures("each_isolation")
 def test_outside_and_the_ports_of_other_apps_are_reachable(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0), backlog=1000) as own:
         port = own.getsockname()[1]
@@ -51,10 +53,11 @@ def test_outside_and_the_ports_of_other_apps_are_reachable(tmp_path: Path) -> No
 
 
 @pytest.mark.skipif(bool(why_no_postgres() or why_no_mariadb()), reason="needs PostgreSQL and MariaDB")
+@pytest.mark.usefixtures("each_isolation")
 def test_any_login_is_accepted_at_any_host(tmp_path: Path) -> None:
     scenario = write(
         tmp_path,
-        """services = ["postgres", "mysql:13306", "redis"]
+        """services = ["postgres", "mariadb:13306", "redis"]
         schema = "@ probe && exit 5"
         actions.go = "true"
         apps.web = "@ serve $PORT" """,

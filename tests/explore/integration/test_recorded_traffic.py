@@ -48,7 +48,6 @@ def test_a_request_that_writes_elsewhere_is_not_replayed(tmp_path: Path, reads: 
     assert (tmp_path / "own-data.txt").read_text() == "x"
 
 
-@pytest.mark.usefixtures("namespaces")
 def test_writes_to_a_cache_do_not_excuse_those_to_sqlite(tmp_path: Path) -> None:
     scenario = with_traffic(tmp_path, "traffic = '@ test /sqlite'")
     assert "keep data in the new SQLite file own.sqlite3" in explore(scenario, 3, "--jobs=1")

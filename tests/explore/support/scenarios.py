@@ -6,6 +6,7 @@ import subprocess
 import sys
 import tempfile
 import tomllib
+from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
 
@@ -70,9 +71,9 @@ def replay(kind: ExperimentKind, request: str, *, competitor: str = "", schedule
     return f"--replay={Experiment(schedule, kind, step, competitor).id}"
 
 
-def explore(scenario: Path, status: int, *options: str, **variables: str) -> str:
-    """Return the output of a search that must exit with ``status``."""
-    command = [*EXPLORE, str(scenario), *options]
+def explore(scenario: Path, status: int, *options: str, system: Sequence[str] = (), **variables: str) -> str:
+    """Return the output of a search that must exit with ``status``. ``system`` is a prefix from ``systems``."""
+    command = [*system, *EXPLORE, str(scenario), *options]
     done = subprocess.run(
         command, env=environment(**variables), stdin=subprocess.DEVNULL, capture_output=True, text=True
     )

@@ -25,7 +25,7 @@ from quorate.cluster.services import mysql
 from quorate.cluster.uniform.producer import UniformCluster
 from quorate.errors import QuorateError, UsageError
 from quorate.explore import known_findings
-from quorate.explore.application.local import Launcher
+from quorate.explore.application.launcher import Launcher
 from quorate.explore.init import downloads
 from quorate.explore.language import LANGUAGE, LANGUAGES
 from quorate.explore.recorded import archive
@@ -70,7 +70,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="restart processes for every crash and later clock, and wait in real time (slower)",
     )
-    add("--host-network", action="store_true", help="run the apps in this machine's network, not in private ones")
+    add("--host-network", action="store_true", help="run without isolation, so that your own servers can be reached")
     add("--replay", metavar="ID", default="", help="try only the fault of one finding")
     add("--shard", metavar="N/COUNT", default="1/1", help="run one share of the search, such as 2/8")
     add("--baseline", metavar="FILE", help="accept the known findings in this file, so that only new ones fail")
@@ -151,15 +151,15 @@ def _search(
     for port, count in Counter(app.port for app in scenario.apps if app.port).items():
         if count > 1:
             report(f"warning: {count} apps have port {port}, so they reach each other only through their variables")
-    shares_port = not launcher.namespaces and any(app.port for app in scenario.apps)
+    shares_port = launcher.host_network and any(app.port for app in scenario.apps)
     if shares_port:
-        report("warning: without private networks, an app with a fixed port has only one copy")
+        report("warning: with --host-network, an app with a fixed port has only one copy")
         scenario = replace(
             scenario, apps=[app._replace(one_copy=app.one_copy or bool(app.port)) for app in scenario.apps]
         )
     options = Options(
         open_application=partial(launcher.open, scenario, cluster),
-        build=partial(launcher.build, scenario),
+        build=partial(launcher.build, scenario, cluster),
         runners=_runner_count(arguments, per_processor=2, shares_port=shares_port),
         first_runners=_runner_count(arguments, per_processor=1, shares_port=shares_port),
         command=_command(arguments),

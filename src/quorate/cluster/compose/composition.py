@@ -23,6 +23,7 @@ from quorate.cluster.data_dir import container_folder, unavailable_reason
 from quorate.cluster.description import Site
 from quorate.cluster.member import MemberSpec
 from quorate.cluster.services import seats
+from quorate.common.address import split_host_port
 from quorate.errors import ConfigError, UsageError
 from quorate.runtime.net.container import CONTAINERS_MAX, MACHINE
 
@@ -87,6 +88,12 @@ class Composition:
         with dry_run_stage() as dry_run:
             members = self._members(servers, dry_run, dict.fromkeys(servers, seats.Seat()))
         self.services = list(dict.fromkeys(member.service for member in members))
+        self.original_ports = [
+            split_host_port(public)[1]
+            for member in members
+            for public, real in member.published.items()
+            if real == member.address or member.service == "kafka"
+        ]
         self._can_share_address = _can_share_address(members)
         self.report = list(self._report(servers, members))
         if not members and not replaced:

@@ -29,6 +29,10 @@ class SingleBroker:
         with dry_run_stage() as dry_run:
             self.id = self._member(dry_run).number
 
+    @property
+    def original_ports(self) -> list[int]:
+        return []
+
     def members(self, site: Site) -> list[MemberSpec]:
         return [self._member(Stage(site.folder, site.free_port))]
 

@@ -15,6 +15,7 @@ from quorate.cluster.services import HOST, SERVICES, ClusterOptions, MemberLayou
 from quorate.cluster.services.table import Security
 from quorate.cluster.uniform import formatting, settings
 from quorate.cluster.uniform.kept_options import KeptOptions
+from quorate.common.address import split_host_port
 from quorate.errors import UsageError
 
 _HTTP_HOSTS: Final = "QUORATE_HTTP_HOSTS"
@@ -53,6 +54,10 @@ class UniformCluster(NamedTuple):
     @property
     def services(self) -> list[str]:
         return [name for name in SERVICES if name in self.sizes or name in self.upstream]
+
+    @property
+    def original_ports(self) -> list[int]:
+        return [split_host_port(address)[1] for addresses in self.upstream.values() for address in addresses]
 
     def members(self, site: Site) -> list[MemberSpec]:
         """Choose the ports, write the configuration files, and return the members. Raises UsageError."""

@@ -67,7 +67,7 @@ class Command:
             preexec_fn=network.enter,
             start_new_session=True,
         )
-        self.pid = self._process.pid
+        self.pid, self.network = self._process.pid, network
         self.output = ""
         """The last part of the command's output. It is empty until the command is closed."""
 
@@ -156,7 +156,7 @@ class AppProcess:
         return self._has_listened
 
     def listening_ports(self) -> set[int]:
-        return listening_ports(self.pids())
+        return set(map(self.endpoint.network.port_of, listening_ports(self.pids())))
 
     def output(self) -> str:
         return self.tree.output() if self.tree else ""

@@ -2,7 +2,7 @@
 
 Such a connection is dangerous: the search would repeat writes on a server whose data it neither restores nor compares.
 The sockets are sampled from procfs(5), so a connection pool is detected, but a brief connection may be missed. Unix
-sockets are not detected. Apps in private networks need no such check.
+sockets are not detected. Only ``--host-network`` needs this check.
 """
 
 import os

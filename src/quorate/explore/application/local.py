@@ -1,131 +1,25 @@
 """An application in real processes on this machine, with a proxy between each process and each server."""
 
 import asyncio
-import logging
-import tempfile
 import time
-from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
+from collections.abc import Mapping
+from contextlib import AsyncExitStack
 from pathlib import Path
 
-from quorate.cluster.data_dir import reserved_ports, unavailable_reason
-from quorate.cluster.description import ClusterDescription
 from quorate.errors import UsageError
-from quorate.explore.application.apps import ApplicationError, Command, with_output
+from quorate.explore.application.apps import Command, with_output
 from quorate.explore.application.bypasses import BypassDetector
 from quorate.explore.application.idle import LONG_TICK, IdleClock, is_idle, now, slowdown
 from quorate.explore.application.interface import Client, Copy
-from quorate.explore.application.jvm import UnpackedJar
-from quorate.explore.application.live_clock import ClockLibrary, LocalClocks
+from quorate.explore.application.live_clock import LocalClocks
 from quorate.explore.application.locator import Locator
 from quorate.explore.application.reverse_proxy import ReverseProxy, WebExchange
 from quorate.explore.application.servers import LocalServers
-from quorate.explore.application.sqlite_files import ADVICE, SqliteFiles, project_root
 from quorate.explore.application.traffic import Locate, Tap, Traffic
 from quorate.explore.application.web_client import WebRequest, send
-from quorate.explore.application.wiring import SharedResources, Wiring, inherited_variables
-from quorate.explore.network.names import Names
-from quorate.explore.network.namespaces import Namespaces
-from quorate.explore.network.networks import HOST, Endpoint, Network
+from quorate.explore.application.wiring import SharedResources, Wiring
+from quorate.explore.network.networks import Endpoint, Network
 from quorate.explore.scenario import Scenario
-from quorate.explore.stacks.project import SourceFiles
-from quorate.runtime.process import faketime
-
-log = logging.getLogger(__name__)
-
-
-class Launcher:
-    """Opens the applications of one search. Use it in a ``with`` block, which holds the files that they share.
-
-    Attributes:
-        namespaces: None if the applications must use the machine's own network.
-    """
-
-    def __init__(self, *, real_restarts: bool, host_network: bool) -> None:
-        self._real_restarts = real_restarts
-        self._host_network = host_network
-        self._ports = (port for port in reserved_ports() if not unavailable_reason(port, HOST))
-        self._library: ClockLibrary | None = None
-        self.namespaces: Namespaces | None = None
-        self._protected: set[Path] = set()
-
-    def __enter__(self) -> "Launcher":
-        self._cleanup = ExitStack()
-        self._folder = Path(self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="quorate-explore-")))
-        try:
-            self._library = None if self._real_restarts else ClockLibrary(self._folder)
-        except OSError as error:
-            log.warning("quorate: the search will be slower, because it cannot move running clocks: %s", error)
-        try:
-            if not self._host_network:
-                self.namespaces = self._cleanup.enter_context(closing(Namespaces(self._folder)))
-        except OSError as error:
-            log.warning(
-                "quorate: the apps get no private networks (%s). They must read their servers' addresses from "
-                "DATABASE_URL and the other variables, and they can reach your own servers",
-                error,
-            )
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._cleanup.close()
-
-    async def build(self, scenario: Scenario) -> None:
-        """Run the scenario's ``build``, and prepare what its applications share. Raises ApplicationError."""
-        folder = self._folder / "build"
-        folder.mkdir(exist_ok=True)
-        if scenario.build:
-            environment = inherited_variables() | {"BUILD": str(folder)}
-            with closing(Command(scenario.build, environment, scenario.folder, Network())) as command:
-                while (status := command.status) is None:  # noqa: ASYNC110
-                    await asyncio.sleep(LONG_TICK)
-            if status:
-                raise ApplicationError(with_output(f"build exited with status {status}", command.output))
-        sqlite = SqliteFiles(project_root(scenario.folder), scenario.ignore)
-        if scenario.openapi:  # Generated requests also reach the routes that rewrite settings or generate code.
-            self._protect(sqlite.root)
-        for path in sqlite.paths:
-            if self._protect(sqlite.root / path):
-                log.warning("quorate: the SQLite file %s is read-only. %s", path, ADVICE)
-        library = faketime.find_library() if scenario.later and not self._library else None
-        jars = {}
-        for app in () if self._real_restarts else scenario.apps:
-            if jar := UnpackedJar.of(app.command, scenario.folder, self._folder):
-                jars[app.name] = jar
-        clock = faketime.FakeClock(library, self._folder) if library else None
-        sockets, sources = self._folder / "stacks", SourceFiles(sqlite.root)
-        sockets.mkdir(mode=0o700, exist_ok=True)
-        self._shared = SharedResources(
-            self.namespaces, Names(), self._ports, jars, clock, folder, sqlite, sockets, sources
-        )
-
-    def _protect(self, path: Path) -> bool:
-        """Keep the apps from changing a file or a folder. Return whether this call has done so."""
-        if path in self._protected:
-            return False
-        self._protected.add(path)
-        try:
-            if self.namespaces is None:
-                raise OSError("they have no namespaces")
-            self.namespaces.protect(path)
-        except OSError as error:
-            log.warning("quorate: the apps may change %s (%s)", path, error)
-            return False
-        return True
-
-    @asynccontextmanager
-    async def open(self, scenario: Scenario, cluster: ClusterDescription) -> AsyncIterator["LocalApplication"]:
-        """Start a cluster and the proxies, and end all processes after the block. Call ``build`` first."""
-        shared = self._shared
-        async with AsyncExitStack() as cleanup:
-            clocks = LocalClocks(self._library, [app.name for app in scenario.apps]) if self._library else None
-            fake_port = next(self._ports) if scenario.fake else 0
-            servers = LocalServers(cluster, fake_port, clocks, shared.names if shared.namespaces else None)
-            cleanup.push_async_callback(servers.close)
-            await servers.connect(scenario)
-            application = LocalApplication(scenario, servers, clocks, shared, cleanup)
-            await application.wiring.connect()
-            yield application
 
 
 class LocalApplication:
@@ -149,13 +43,13 @@ class LocalApplication:
         self.first_copies, self.second_copies = self.wiring.copies
         self.open_requests: set[int] = set()
         """The ids of the recorded requests that wait for their responses."""
-        self.has_private_networks = shared.namespaces is not None
+        self.has_private_networks = shared.isolation is not None
         self._shared = shared
         self._scenario = scenario
         self._clock = shared.clock
         self._ports_shared_at = 0.0
         self._commands: list[_LocalCommand] = []
-        self._bypasses = None if shared.namespaces else BypassDetector(scenario.outside)
+        self._bypasses = None if shared.isolation else BypassDetector(scenario.outside)
 
     @property
     def can_move_clocks(self) -> bool:
@@ -231,10 +125,19 @@ class LocalApplication:
         status = self.wiring.fake.exit_status()
         if status is not None:
             raise UsageError(with_output(f"http.fake exited with status {status}", self.wiring.fake.output()))
-        roots = [process.tree.root for process in (self.wiring.fake, *self.wiring.processes.values()) if process.tree]
-        roots += [command.pid for command in self._commands]
+        networks = dict.fromkeys(self.servers.pids, self.wiring.machine)
+        for process in self.wiring.fake, *self.wiring.processes.values():
+            if process.tree:
+                networks[process.tree.root] = process.endpoint.network
+        networks |= {command.pid: command.network for command in self._commands}
+
+        def has_no_work(root: int) -> bool:
+            # A system call may be answered while the threads are examined, or may begin then.
+            network = networks.get(root, self.wiring.machine)  # The process may have ended since an earlier sample.
+            return not network.has_waiting_call and is_idle(root) and not network.has_waiting_call
+
         self.traffic.clock.sample(
-            roots + self.servers.pids, is_idle, interval, slowdown=slowdown(), has_polled=self.traffic.has_polled
+            networks, has_no_work, interval, slowdown=slowdown(), has_polled=self.traffic.has_polled
         )
         if checks_bypasses:
             self._shared.sqlite.require_unchanged()
@@ -246,9 +149,9 @@ class LocalApplication:
 
     def require_no_sqlite(self) -> None:
         """Raise ApplicationError if the application has created or changed a SQLite file."""
-        files, namespaces = self._shared.sqlite, self._shared.namespaces
+        files, isolation = self._shared.sqlite, self._shared.isolation
         files.require_unchanged()
-        files.require_no_others(namespaces.view_of(files.root) if namespaces else files.root)
+        files.require_no_others(isolation.view_of(files.root) if isolation else files.root)
 
     def _has_open_request(self) -> bool:
         if self.open_requests or self.wiring.recorders:

@@ -1,11 +1,11 @@
 """Keeps the search away from a project's SQLite files, which it can neither restore nor compare.
 
 Many applications fall back to such a file, and it may hold the developer's own data. The existing files are read-only
-in a private network. Elsewhere, the search stops when one of them changes.
+for the commands. With ``--host-network``, the search stops when one of them changes.
 """
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -15,7 +15,7 @@ from quorate.explore.application.apps import ApplicationError
 
 _HEADER: Final = b"SQLite format 3\0"
 _PAGE_MIN: Final = 512
-_OF_TOOLS: Final = (".git", "node_modules", "site-packages", ".*_cache", ".coverage*", ".testmondata")
+_OF_TOOLS: Final = (".git", "node_modules", "site-packages", "__pycache__", ".*_cache", ".coverage*", ".testmondata")
 """The folders and files that hold no data of the application."""
 _FILES_MAX: Final = 200_000
 ADVICE: Final = "Select PostgreSQL or MySQL under [env], or list the file in ignore if its data does not matter"
@@ -27,6 +27,20 @@ def project_root(folder: Path) -> Path:
     return next((each for each in (folder, *folder.parents[:-1]) if (each / ".git").exists()), folder)
 
 
+def project_files(root: Path, ignore: Sequence[str], is_wanted: Callable[[str], bool]) -> Iterator[str]:
+    """Yield the relative paths of a project's files, without those of tools and those that match ``ignore``."""
+    count = 0
+    for parent, folders, names in os.walk(root):
+        count += len(names)
+        folders[:] = [name for name in folders if count < _FILES_MAX and not _matches(name, _OF_TOOLS)]
+        for name in names:
+            path = os.path.join(parent, name)
+            if not is_wanted(path) or _matches(name, [*_OF_TOOLS, *ignore]):
+                continue
+            if not _matches(relative := os.path.relpath(path, root), ignore):
+                yield relative
+
+
 class SqliteFiles:
     """The SQLite files that a project has now, except those that match ``ignore``. Paths are relative to ``root``."""
 
@@ -36,17 +50,14 @@ class SqliteFiles:
         self.paths = sorted(self._find(root))
         self._versions = {path: self._version(path) for path in self.paths}
 
+    @property
+    def with_logs(self) -> list[Path]:
+        """The files, and their write-ahead logs, which may have the latest commits."""
+        paths = [self.root / f"{path}{suffix}" for path in self.paths for suffix in ("", "-wal")]
+        return [path for path in paths if path.exists()]
+
     def _find(self, view: Path) -> Iterator[str]:
-        count = 0
-        for parent, folders, names in os.walk(view):
-            count += len(names)
-            folders[:] = [name for name in folders if count < _FILES_MAX and not _matches(name, _OF_TOOLS)]
-            for name in names:
-                path = os.path.join(parent, name)
-                if not _is_sqlite(path) or _matches(name, [*_OF_TOOLS, *self._ignore]):
-                    continue
-                if not _matches(relative := os.path.relpath(path, view), self._ignore):
-                    yield relative
+        return project_files(view, self._ignore, _is_sqlite)
 
     def _version(self, path: str) -> list[tuple[int, int]]:
         statuses = []

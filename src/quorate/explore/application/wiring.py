@@ -24,9 +24,8 @@ from quorate.explore.application.sockets import inodes_of
 from quorate.explore.application.sqlite_files import SqliteFiles
 from quorate.explore.application.traffic import Tap, Traffic
 from quorate.explore.network import outside
-from quorate.explore.network.names import Names
-from quorate.explore.network.namespaces import Namespaces
-from quorate.explore.network.networks import ANY_HOST, HOST, AllNetworks, Endpoint, Network, PrivateNetwork
+from quorate.explore.network.isolation import Isolation
+from quorate.explore.network.networks import ANY_HOST, HOST, AllNetworks, Endpoint, Network
 from quorate.explore.scenario import App, Scenario
 from quorate.explore.services import SERVICES
 from quorate.explore.stacks.processes import with_hook
@@ -51,8 +50,8 @@ _SERVER_URL: Final = re.compile(
 class SharedResources(NamedTuple):
     """The resources that all runners of a search share."""
 
-    namespaces: Namespaces | None
-    names: Names
+    isolation: Isolation | None
+    """None with ``--host-network``."""
     ports: Iterator[int]
     jars: Mapping[str, UnpackedJar]
     clock: FakeClock | None
@@ -108,7 +107,7 @@ class Wiring:
     async def connect(self) -> None:
         """Open the proxies, and prepare the environment of each process. Raises UsageError."""
         scenario, servers = self._scenario, self._servers
-        for app in self._web_apps if self._shared.namespaces is None else ():
+        for app in self._web_apps if self._shared.isolation is None else ():
             # The requests would otherwise go to the program that has the port, such as the developer's own app.
             if app.port and (reason := unavailable_reason(app.port, HOST)):
                 raise UsageError(f"{scenario.path}: apps.{app.name}: port {app.port}: {reason}; stop its program")
@@ -140,7 +139,10 @@ class Wiring:
         self.direct = direct, self._environment(unwatched)
         if direct.is_private:
             self._open_private_addresses(direct, self._proxy(direct, FaultPolicy()), is_watched=False)
-        fake, endpoint = App(_FAKE, scenario.fake, True), Endpoint(self.machine, servers.fake_port)
+        fake, endpoint = App(_FAKE, scenario.fake, True), Endpoint(direct, servers.fake_port)
+        if direct.is_private and scenario.fake:
+            relay = self.machine.listen(HOST, servers.fake_port, lambda: Forwarder([endpoint.attach]))
+            self._cleanup.enter_context(closing(relay))
         self.fake = AppProcess(fake, endpoint, partial(self._environment, unwatched, _FAKE), scenario.folder)
         self._cleanup.push_async_callback(self.fake.stop)
 
@@ -156,7 +158,7 @@ class Wiring:
         for app in self._web_apps:
             address = proxies[0].listen(machine_and_first, self._public(app, 0))
             first_urls[app.variable] = _url(address)
-            if self._shared.namespaces:
+            if self._shared.isolation:
                 for network in second:
                     proxies[1].listen(network, self._public(app, 1), address)
             else:
@@ -175,9 +177,9 @@ class Wiring:
         )
 
     def _new_network(self) -> Network:
-        if self._shared.namespaces is None:
+        if (isolation := self._shared.isolation) is None:
             return self.machine
-        network = PrivateNetwork(self._shared.namespaces, self._shared.names, self._servers.gateways)
+        network = isolation.new_network(isolation.names, self._servers.gateways)
         return self._cleanup.enter_context(closing(network))
 
     def _proxy(self, network: Network, policy: FaultPolicy) -> Proxy:
@@ -224,7 +226,7 @@ class Wiring:
 
         Reading the kernel's table is slow. So without ``at_once``, a socket counts only if the previous call saw it.
         """
-        for process in self.processes.values() if self._shared.namespaces else ():
+        for process in self.processes.values() if self._shared.isolation else ():
             sockets = inodes_of(process.pids())
             lasting = sockets if at_once else sockets & self._seen_sockets.get(process, set())
             self._seen_sockets[process] = sockets
@@ -269,7 +271,8 @@ class Wiring:
             # Kafka's proxy must run in any case, because it replaces the addresses that the brokers announce.
             protocol = server.protocol if is_watched or server.protocol == "kafka" else ""
             proxy.listen(protocol, [server.address], port, host)
-        names, patterns = self._shared.names, self._scenario.outside
+        assert self._shared.isolation
+        names, patterns = self._shared.isolation.names, self._scenario.outside
         accept = partial(outside.OutsideForwarder, network, names, patterns)
         for address in {outside.listening_address(pattern, names) for pattern in patterns}:
             try:
@@ -338,7 +341,10 @@ class Wiring:
 
 def inherited_variables() -> dict[str, str]:
     """Return the search's own variables, without those that lead to the user's servers."""
-    return {name: value for name, value in os.environ.items() if not _is_address(name, value)}
+    inherited = {name: value for name, value in os.environ.items() if not _is_address(name, value)}
+    # Gradle's daemon outlives a command. The user's own would run tests outside the isolation, and the user's next
+    # build must not get one of ours.
+    return inherited | {"GRADLE_OPTS": f"{inherited.get('GRADLE_OPTS', '')} -Dorg.gradle.daemon=false".strip()}
 
 
 def _is_address(name: str, value: str) -> bool:

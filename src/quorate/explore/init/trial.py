@@ -11,7 +11,7 @@ from quorate.explore import waits
 from quorate.explore.application.apps import ApplicationError
 from quorate.explore.application.deployment import Deployment
 from quorate.explore.application.idle import now
-from quorate.explore.application.local import Launcher
+from quorate.explore.application.launcher import Launcher
 from quorate.explore.application.web_client import WebRequest
 from quorate.explore.case import Case, Profile
 from quorate.explore.learn import idle_work
@@ -44,7 +44,7 @@ class Trial:
 
     async def run(self, scenario: Scenario, cluster: ClusterDescription) -> None:
         """Raise QuorateError, with what to change, if a step fails."""
-        await self._launcher.build(scenario)
+        await self._launcher.build(scenario, cluster)
         if scenario.build:
             self._report("ok: build")
         async with self._launcher.open(scenario, cluster) as application:

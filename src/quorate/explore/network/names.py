@@ -1,9 +1,11 @@
 """The DNS of the private networks. Every name resolves, and each gets an address of its own."""
 
+import re
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
 from ipaddress import IPv4Network, ip_address
+from pathlib import Path
 from typing import Final
 
 _ADDRESSES: Final = IPv4Network("198.18.0.0/15")
@@ -16,7 +18,21 @@ class Names:
 
     def __init__(self) -> None:
         self._addresses: dict[str, str] = {}
-        self._names: dict[str, str] = {}
+        self._names: dict[str, list[str]] = {}
+        self._search_domains: list[str] = []
+
+    @classmethod
+    def of_machine(cls) -> "Names":
+        """Return the names for processes that read the machine's own /etc/hosts and /etc/resolv.conf."""
+        names = cls()
+        for address, *hosts in _lines("/etc/hosts"):
+            names._names.setdefault(address, []).extend(hosts)
+            if ":" not in address:
+                names._addresses = dict.fromkeys(hosts, address) | names._addresses
+        for key, *domains in _lines("/etc/resolv.conf"):
+            if key in ("search", "domain"):
+                names._search_domains = [domain.strip(".") for domain in domains]
+        return names
 
     def address_of(self, host: str) -> str:
         """Return the address to which a name resolves. An IP address is returned as it is."""
@@ -25,7 +41,7 @@ class Names:
         name = host.lower()
         if name not in self._addresses:
             address = str(_ADDRESSES[1 + len(self._addresses) % (_ADDRESSES.num_addresses - 2)])
-            self._addresses[name], self._names[address] = address, name
+            self._addresses[name], self._names[address] = address, [name]
         return self._addresses[name]
 
     def add_aliases(self, names: Sequence[str]) -> str:
@@ -34,9 +50,18 @@ class Names:
         self._addresses |= {name.lower(): address for name in names}
         return address
 
-    def host_of(self, address: str) -> str:
-        """Return the name that resolves to an address, or else the address."""
-        return self._names.get(address, address)
+    def hosts_of(self, address: str) -> list[str]:
+        """Return the names that resolve to an address, and then the address."""
+        return [*self._names.get(address, ()), address]
+
+    def _as_written(self, name: str) -> str:
+        """Remove a search domain that the resolver has probably appended. It tries that first for a short name."""
+        name = name.lower()
+        for domain in self._search_domains if name not in self._addresses else ():
+            short = name.removesuffix(f".{domain}")
+            if short != name and (short in self._addresses or "." in short):
+                return short
+        return name
 
     def respond(self, server: socket.socket) -> None:
         """Answer the query that has arrived at a UDP socket."""
@@ -50,6 +75,14 @@ class Names:
             response.flags |= flags.AA | flags.RA
             for question in query.question:
                 if question.rdtype == rdatatype.A:
-                    address = self.address_of(question.name.to_text(omit_final_dot=True))
+                    address = self.address_of(self._as_written(question.name.to_text(omit_final_dot=True)))
                     response.answer.append(rrset.from_text(question.name, _TTL, "IN", "A", address))
             server.sendto(response.to_wire(), client)
+
+
+def _lines(path: str) -> list[list[str]]:
+    """Return the words of each line of a resolver's file, without its comments."""
+    with suppress(OSError):
+        text = re.sub("#.*", "", Path(path).read_text(errors="replace").lower())
+        return list(filter(None, map(str.split, text.splitlines())))
+    return []

@@ -7,6 +7,7 @@ namespace, whichever process uses it.
 
 import ctypes
 import fcntl
+import json
 import os
 import re
 import socket
@@ -37,22 +38,34 @@ _SOCKET_FOLDERS: Final = ("nscd", "postgresql", "mysqld", "redis", "valkey")
 _REQUEST: Final = struct.Struct("iii")
 """The family, the type and the number of the sockets to create. The request comes with the network's descriptor."""
 _NEW_NETWORK: Final = b"network"
-"""Any other request is the path of a folder or a file to protect."""
 _DONE: Final = b"done"
+_MOUNTS: Final = "mounts.json"
+"""The file that tells the helper which paths to protect."""
 
 
 class Namespaces:
     """The helper process. Close it after use.
 
+    Args:
+        folder: A folder for the helper's files.
+        project: A folder that gets an overlay, whose changes are discarded. Without root, that needs Linux 5.11.
+        read_only: The files that the networks' processes cannot change.
+        hidden: The Unix sockets that they cannot use.
+
     Raises:
         OSError: The system does not allow the namespaces. The message gives the reason.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(
+        self, folder: Path, project: Path | None = None, read_only: Sequence[Path] = (), hidden: Sequence[str] = ()
+    ) -> None:
         if not os.path.exists("/proc/self/ns/net"):
             raise OSError("this system has no network namespaces")
         self._setns = _system_call("setns")
         self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        folder = Path(tempfile.mkdtemp(dir=folder))
+        mounts = [str(project or ""), [*map(os.path.realpath, read_only)], hidden]
+        (folder / _MOUNTS).write_text(json.dumps(mounts))
         with theirs:
             command = interpreter.command("-m", __name__, str(folder))
             self._helper = subprocess.Popen(command, stdin=theirs.fileno(), start_new_session=True)
@@ -69,15 +82,6 @@ class Namespaces:
         """Return the descriptor of a new network namespace, which the caller must close."""
         self._socket.send(_NEW_NETWORK)
         return self._receive(1)[0]
-
-    def protect(self, path: Path) -> None:
-        """Keep the networks' processes from changing a file or a folder. Raises OSError.
-
-        A file becomes read-only. A folder gets an overlay, whose changes are discarded at the end. Without root, that
-        needs Linux 5.11.
-        """
-        self._socket.send(bytes(path.resolve()))
-        self._receive(0)
 
     def view_of(self, folder: Path) -> Path:
         """Return the path at which this process sees a folder as the networks' processes do."""
@@ -114,7 +118,7 @@ def _system_call(name: str) -> Callable[..., None]:
 
     def call(*arguments: object) -> None:
         if function(*arguments):
-            raise OSError(f"{name}: {os.strerror(ctypes.get_errno())}")
+            raise OSError(ctypes.get_errno(), f"{name}: {os.strerror(ctypes.get_errno())}")
 
     return call
 
@@ -138,20 +142,24 @@ def _isolate(folder: Path) -> list[int]:
             (folder / name).write_text(text)
             (folder / name).chmod(0o644)
             mount(bytes(folder / name), f"/etc/{name}".encode(), None, _MS_BIND, None)
+    _protect(folder, *json.loads((folder / _MOUNTS).read_text()))
     for name in _SOCKET_FOLDERS:
         if os.path.isdir(f"/var/run/{name}"):
             mount(b"none", f"/var/run/{name}".encode(), b"tmpfs", 0, None)
     return [*([_namespace("user")] if user else []), _namespace("mnt")]
 
 
-def _protect(path: bytes, folder: Path) -> list[int]:
-    if os.path.isdir(path):
-        _mount_overlay(path, folder)
-    else:
-        mount, flags = _system_call("mount"), os.statvfs(path).f_flag
+def _protect(folder: Path, project: str, read_only: list[str], hidden: list[str]) -> None:
+    mount = _system_call("mount")
+    if project:
+        _mount_overlay(os.fsencode(project), folder)
+    for path in map(os.fsencode, read_only):
+        flags = os.statvfs(path).f_flag
         mount(path, path, None, _MS_BIND, None)
         mount(None, path, None, _MS_REMOUNT | _MS_BIND | os.ST_RDONLY | flags & _LOCKED_FLAGS, None)
-    return []
+    for path in map(os.fsencode, hidden):
+        with suppress(FileNotFoundError):  # Its server has ended in the meantime.
+            mount(os.devnull.encode(), path, None, _MS_BIND, None)
 
 
 def _mount_overlay(project: bytes, folder: Path) -> None:
@@ -206,7 +214,7 @@ def _respond(search: socket.socket, create: Callable[..., Sequence[int]], *argum
     try:
         descriptors = create(*arguments)
     except OSError as error:
-        search.send(str(error).encode())
+        search.send(re.sub(r"^\[Errno \d+\] ", "", str(error)).encode(errors="replace"))
         return
     socket.send_fds(search, [_DONE], descriptors)
     for descriptor in descriptors:
@@ -221,10 +229,8 @@ def main(folder: Path) -> None:
             request, networks, _, _ = message
             if networks:
                 _respond(search, _create_sockets, request, networks[0])
-            elif request == _NEW_NETWORK:
-                _respond(search, lambda: [_create_network()])
             else:
-                _respond(search, _protect, request, folder)
+                _respond(search, lambda: [_create_network()])
 
 
 if __name__ == "__main__":

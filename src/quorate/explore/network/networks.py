@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorate.common.environment import Handler
+from quorate.common.environment import Connection, Handler
 from quorate.explore.network.gateway import Gateway, Handover
 from quorate.explore.network.names import Names
 from quorate.explore.network.namespaces import NAME_SERVER, Namespaces
@@ -38,8 +38,28 @@ class Network(AsyncioEnvironment):
     def new_socket(self, family: int = socket.AF_INET) -> socket.socket:
         return socket.socket(family)
 
+    @property
+    def has_waiting_call(self) -> bool:
+        """Whether a process of this network looks idle only because the search has yet to answer its system call."""
+        return False
+
+    def route(self, client: socket.socket, port: int) -> Address:
+        """Return the address at which a socket of ``new_socket`` reaches a port of this network. Raises OSError."""
+        return HOST, port
+
+    def port_of(self, real: int) -> int:
+        """Return the port under which this network's processes know a port that the kernel reports."""
+        return real
+
+    def destination_of(self, connection: Connection) -> Address:
+        """Return the address that the client of a new connection has asked for."""
+        return connection.local
+
     def bind(self, host: str, port: int) -> list[socket.socket]:
         """Return listening sockets for an IPv4 address or for ``ANY_HOST``. Raises OSError."""
+        return self.open_listeners(host, port)
+
+    def open_listeners(self, host: str, port: int) -> list[socket.socket]:
         sockets = [self._listener(socket.AF_INET, host, port)]
         if host == ANY_HOST:
             with suppress(OSError):  # The system may have no IPv6.
@@ -72,27 +92,20 @@ class Network(AsyncioEnvironment):
 
 
 class PrivateNetwork(Network):
-    """A network namespace. Connections to the servers in ``gateways`` may use any login."""
+    """A network that leads only to the search. Connections to the servers in ``gateways`` may use any login.
+
+    ``name_server`` is the UDP socket at which its DNS queries arrive.
+    """
 
     is_private = True
 
-    def __init__(self, namespaces: Namespaces, names: Names, gateways: Mapping[Address, Gateway]) -> None:
+    def __init__(self, name_server: socket.socket, names: Names, gateways: Mapping[Address, Gateway]) -> None:
         super().__init__()
-        self._namespaces = namespaces
         self._gateways = gateways
-        self._descriptor = namespaces.new_network()
         self._bound: set[Address] = set()
-        self._spare: dict[int, list[socket.socket]] = defaultdict(list)
-        self.enter = partial(namespaces.enter, self._descriptor)
-        [self._name_server] = namespaces.sockets(self._descriptor, socket.AF_INET, socket.SOCK_DGRAM, 1)
-        self._name_server.bind((NAME_SERVER, 53))
-        self._name_server.setblocking(False)
-        self.loop.add_reader(self._name_server, names.respond, self._name_server)
-
-    def new_socket(self, family: int = socket.AF_INET) -> socket.socket:
-        if not self._spare[family]:
-            self._spare[family] = self._namespaces.sockets(self._descriptor, family, socket.SOCK_STREAM, _BATCH)
-        return self._spare[family].pop()
+        self._name_server = name_server
+        name_server.setblocking(False)
+        self.loop.add_reader(name_server, names.respond, name_server)
 
     def bind(self, host: str, port: int) -> list[socket.socket]:
         if (host, port) in self._bound:
@@ -109,8 +122,31 @@ class PrivateNetwork(Network):
 
     def close(self) -> None:
         self.loop.remove_reader(self._name_server)
-        for each in [self._name_server, *(spare for spares in self._spare.values() for spare in spares)]:
-            each.close()
+        self._name_server.close()
+        super().close()
+
+
+class NamespaceNetwork(PrivateNetwork):
+    """A network namespace."""
+
+    def __init__(self, namespaces: Namespaces, names: Names, gateways: Mapping[Address, Gateway]) -> None:
+        self._namespaces = namespaces
+        self._descriptor = namespaces.new_network()
+        self._spare: dict[int, list[socket.socket]] = defaultdict(list)
+        self.enter = partial(namespaces.enter, self._descriptor)
+        [name_server] = namespaces.sockets(self._descriptor, socket.AF_INET, socket.SOCK_DGRAM, 1)
+        name_server.bind((NAME_SERVER, 53))
+        super().__init__(name_server, names, gateways)
+
+    def new_socket(self, family: int = socket.AF_INET) -> socket.socket:
+        if not self._spare[family]:
+            self._spare[family] = self._namespaces.sockets(self._descriptor, family, socket.SOCK_STREAM, _BATCH)
+        return self._spare[family].pop()
+
+    def close(self) -> None:
+        for spares in self._spare.values():
+            for spare in spares:
+                spare.close()
         os.close(self._descriptor)
         super().close()
 
@@ -135,16 +171,17 @@ class Endpoint(NamedTuple):
     port: int
 
     def is_open(self) -> bool:
-        with self.network.new_socket() as probe:
+        with suppress(ConnectionRefusedError), self.network.new_socket() as probe:
             probe.settimeout(0.1)
-            return probe.connect_ex((HOST, self.port)) == 0
+            return probe.connect_ex(self.network.route(probe, self.port)) == 0
+        return False
 
     async def connect(self) -> socket.socket:
         """Return a connected socket. Raises OSError."""
         client = self.network.new_socket()
         try:
             client.setblocking(False)
-            await self.network.loop.sock_connect(client, (HOST, self.port))
+            await self.network.loop.sock_connect(client, self.network.route(client, self.port))
         except BaseException:
             client.close()
             raise

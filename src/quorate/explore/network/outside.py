@@ -33,8 +33,8 @@ class OutsideForwarder(Forwarder):
         self._target = HOST, 0
 
     def connected(self, connection: Connection) -> None:
-        address, port = connection.local
-        hosts = _LOOPBACK if ip_address(address).is_loopback else (self._names.host_of(address),)
+        address, port = self._network.destination_of(connection)
+        hosts = [*(_LOOPBACK if ip_address(address).is_loopback else ()), *self._names.hosts_of(address)]
         allowed = [pattern.lower() for pattern, allowed_port in self._patterns if allowed_port == port]
         if any(fnmatchcase(host, pattern) for host in hosts for pattern in allowed):
             self._target = hosts[0], port

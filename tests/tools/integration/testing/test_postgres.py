@@ -147,6 +147,8 @@ class Databases(NamedTuple):
     databases: list[Database]
     services: tuple[str, ...] = ("postgres",)
 
+    original_ports: tuple[int, ...] = ()
+
     def members(self, site: Site) -> list[MemberSpec]:
         return [
             postgres_member(number, site.folder("postgres", number), site.free_port(), database)

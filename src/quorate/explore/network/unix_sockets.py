@@ -1,0 +1,86 @@
+"""Decides which Unix sockets a command may use. A database may listen at any path, so the default is to refuse."""
+
+import errno
+import glob
+import logging
+import os
+import stat
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from typing import Final
+
+from quorate.explore.network.seccomp import SystemCall, refusal
+from quorate.runtime.process.syscalls import read_procfs
+
+log = logging.getLogger(__name__)
+
+_OF_SYSTEM: Final = (
+    *("/dev/log", "/run/systemd/journal/*"),
+    *("/run/systemd/userdb/*", "/run/nslcd/*", "/var/lib/sss/*"),
+    *("/tmp/.X11-unix/*", "/run/user/*/wayland-*"),
+    "/tmp/.java_pid*",
+)
+"""The sockets for logs, for looking up users, for windows, and for attaching to a JVM. They lead to no data."""
+RESOLVERS: Final = ("/run/nscd/*", "/run/systemd/resolve/*", "/run/avahi-daemon/*")
+"""The daemons that resolve host names. If they are refused, the C library sends DNS queries instead."""
+_USUAL: Final = ("/tmp/*.sock", "/tmp/.s.PGSQL.*", "/var/lib/mysql/mysql.sock", "/run/*.sock")
+"""The sockets that procfs does not list if their server runs in another container."""
+
+
+def _bound_names() -> set[str]:
+    """Return the names of this network's Unix sockets. An abstract name begins with @."""
+    rows = [line.split(None, 7) for line in read_procfs("self/net/unix").split("\n")[1:]]
+    return {os.fsdecode(row[7].encode("latin-1")) for row in rows if len(row) == 8}
+
+
+def _matches(path: str, patterns: Sequence[str]) -> bool:
+    return any(fnmatchcase(path, pattern) for pattern in patterns)
+
+
+class UnixSockets:
+    """Allows the system's sockets, those that match ``allowed``, and those that the filtered processes have bound."""
+
+    def __init__(self, allowed: Sequence[str]) -> None:
+        self._allowed = [*_OF_SYSTEM, *(os.path.realpath(path) if path[0] == "/" else path for path in allowed)]
+        self._own: set[str] = set()
+        self._reported: set[str] = set()
+
+    def foreign(self) -> Iterator[str]:
+        """Yield the paths of the sockets that exist now and are not allowed."""
+        names = [*_bound_names(), *(path for pattern in _USUAL for path in glob.glob(pattern))]
+        for path in {os.path.realpath(name) for name in names if name.startswith("/")}:
+            with suppress(OSError):
+                if stat.S_ISSOCK(os.stat(path).st_mode) and not _matches(path, self._allowed):
+                    yield path
+
+    def note_bind(self, call: SystemCall, name: bytes) -> None:
+        address = _address(call, name)
+        if not _exists(address):  # Otherwise the call will fail, and the socket is another program's.
+            self._own.add(address)
+
+    def check_connect(self, call: SystemCall, name: bytes) -> None:
+        """Raise OSError unless the caller may connect to a socket."""
+        address = _address(call, name)
+        if address in self._own or _matches(address, self._allowed):
+            return
+        if not _exists(address):
+            raise refusal(errno.ECONNREFUSED if address.startswith("@") else errno.ENOENT)
+        if address not in self._reported and address.startswith("/") and not _matches(address, RESOLVERS):
+            self._reported.add(address)
+            log.warning(
+                "quorate: a connection to %s was refused, because that socket may belong to your own server. "
+                "Use 127.0.0.1 to reach the search's servers, or else list the path in outside",
+                address,
+            )
+        raise refusal(errno.ECONNREFUSED)
+
+
+def _address(call: SystemCall, name: bytes) -> str:
+    if name.startswith(b"\0"):
+        return os.fsdecode(name.replace(b"\0", b"@"))
+    return os.path.realpath(call.path(name))
+
+
+def _exists(address: str) -> bool:
+    return address in _bound_names() if address.startswith("@") else os.path.lexists(address)

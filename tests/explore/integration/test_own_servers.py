@@ -1,0 +1,139 @@
+"""No command reaches the developer's own servers, on any system. Without isolation, no command runs."""
+
+import select
+import socket
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from tests.explore.support import systems
+from tests.explore.support.scenarios import QUICK, environment, explore
+from tests.support.databases import INSTALLED, path_with_postgres, why_no_mariadb, why_no_postgres
+from tests.support.processes import ROOT
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("namespaces")]
+
+APPS = ROOT / "tests/explore/support/usual_addresses"
+COMMANDS = {
+    "python": f"python {APPS}/app.py",
+    "java": "java -Xshare:auto -XX:TieredStopAtLevel=1 -cp $BUILD App",
+    "node": f"node {APPS}/app.js",
+    "go": "$BUILD/app",
+}
+CONNECT = "python -c 'import socket, sys; sys.exit(socket.socket({}).connect_ex({}))'"
+needs_databases = pytest.mark.skipif(bool(why_no_postgres() or why_no_mariadb()), reason="needs PostgreSQL and MariaDB")
+
+
+def write(folder: Path, keys: str, schema: str = "exit 7") -> Path:
+    """Write a scenario whose search ends with its ``schema``."""
+    path = folder / "explore.toml"
+    path.write_text(f'{QUICK}{keys}\nschema = """{schema} """\nactions.go = "true"\napps.web = "true $PORT"')
+    if "compose" not in keys and "services" not in keys:
+        path.write_text("services = ['redis']\n" + path.read_text())
+    return path
+
+
+def connect(address: object) -> str:
+    family = "socket.AF_UNIX" if isinstance(address, str) else ""
+    return CONNECT.format(family, repr(address).replace("'", '"'))
+
+
+def search_beside_own_servers(folder: Path, user: str, languages: list[str], services: list[str], build: str) -> None:
+    ports = [{"postgres": "5432", "mariadb": "3306", "redis": "6379"}[service] for service in services]
+    post = "; ".join(f"urlopen('${language.upper()}/{language}', b'')" for language in languages)
+    scenario = folder / "explore.toml"
+    scenario.write_text(
+        f"""{QUICK}
+        services = {services}
+        build = '''{build}'''
+        traffic = '''python -c "from urllib.request import urlopen; {post}"'''
+        env.HOSTS = "localhost 127.0.0.1 ::1 db db.example.com 192.168.7.7"
+        env.PORTS = "{" ".join(ports)}"
+        env.SOCKETS = "{" ".join(systems.SOCKETS)}"
+        """
+        + "".join(f"apps.{name} = {{ command = '{COMMANDS[name]}', port = 8080 }}\n" for name in languages)
+    )
+    connections = folder / "connections"
+    system = (*systems.beside_own_servers(connections), *systems.USERS[user])
+    path = f"{environment()['PATH']}:{path_with_postgres()}:{INSTALLED}/mariadb/bin"
+    output = explore(scenario, 1, "--jobs=1", system=system, PATH=path)
+    assert connections.read_text() == ""
+    for language in languages:
+        assert f"{language}: value is 1, expected 2" in output
+
+
+@pytest.mark.parametrize("user", ["user with namespaces", "root without namespaces"])
+def test_the_usual_addresses_lead_to_the_search(tmp_path: Path, user: str) -> None:
+    addresses = [*(("127.0.0.1", port) for port in systems.PORTS), *systems.SOCKETS]
+    build = " && ".join(f"! {connect(address)}" for address in addresses) + " "
+    search_beside_own_servers(tmp_path, user, ["python"], ["redis"], build)
+
+
+@pytest.mark.compat
+@needs_databases
+def test_the_usual_addresses_lead_to_the_search_in_each_language(tmp_path: Path) -> None:
+    build = f"javac -d $BUILD {APPS}/App.java && CGO_ENABLED=0 go build -o $BUILD/app {APPS}/app.go"
+    search_beside_own_servers(tmp_path, "user without namespaces", [*COMMANDS], ["postgres", "mariadb", "redis"], build)
+
+
+def test_only_host_network_reaches_the_developers_servers(tmp_path: Path) -> None:
+    scenario = write(tmp_path, "", f"{connect(('127.0.0.1', 6379))}; {connect(systems.SOCKETS[0])}; exit 7")
+    connections = tmp_path / "connections"
+    explore(scenario, 3, "--host-network", system=(*systems.beside_own_servers(connections), *systems.PLAIN_USER))
+    assert len(connections.read_text().splitlines()) == 2
+
+
+@pytest.mark.parametrize("build", ["", "build = 'touch ran'"], ids=["", "build"])
+@pytest.mark.parametrize("options", [[], ["--init", "--yes"]], ids=["search", "init"])
+def test_nothing_runs_without_isolation(tmp_path: Path, build: str, options: list[str]) -> None:
+    scenario = write(tmp_path, build, "touch ran; exit 7")
+    output = explore(scenario, 2, *options, system=systems.WITHOUT_ISOLATION)
+    assert "another program already answers this process's system calls" in output
+    assert "--host-network" in output
+    assert not (tmp_path / "ran").exists()
+
+
+def test_host_network_goes_on_without_isolation(tmp_path: Path) -> None:
+    scenario = write(tmp_path, "build = 'true'")
+    assert "schema exited with status 7" in explore(scenario, 3, "--host-network", system=systems.WITHOUT_ISOLATION)
+
+
+@pytest.mark.parametrize(
+    "keys", ["services = ['redis:{}']", "compose = 'compose.yaml'"], ids=["port of a service", "published port"]
+)
+def test_build_reaches_a_registry_but_no_server(tmp_path: Path, keys: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as own, socket.create_server(("127.0.0.1", 0)) as registry:
+        port = own.getsockname()[1]
+        (tmp_path / "compose.yaml").write_text(f"services: {{store: {{image: redis, ports: ['{port}:6379']}}}}")
+        build = f"{connect(registry.getsockname())} && {connect(own.getsockname())}"
+        output = explore(write(tmp_path, f'{keys.format(port)}\nbuild = """{build} """'), 3)
+        assert select.select([own, registry], [], [], 0)[0] == [registry]
+    assert f"build was not allowed to connect to 127.0.0.1:{port}" in output
+
+
+@pytest.mark.usefixtures("each_isolation")
+def test_a_unix_socket_must_be_in_outside_or_the_apps_own(tmp_path: Path) -> None:
+    own, allowed = str(tmp_path / "own"), str(tmp_path / "allowed")
+    with socket.socket(socket.AF_UNIX) as first, socket.socket(socket.AF_UNIX) as second:
+        for listener, path in (first, own), (second, allowed):
+            listener.bind(path)
+            listener.listen()
+        (tmp_path / "link").symlink_to(own)
+        pair = 'from socket import *; s = socket(AF_UNIX); s.bind("new"); s.listen(); socket(AF_UNIX).connect("new")'
+        schema = f"! {connect(own)} && ! {connect('link')} && {connect(allowed)} && python -c '{pair}' && exit 7"
+        output = explore(write(tmp_path, f"outside = ['{allowed}']", schema), 3, "--jobs=1")
+        assert "schema exited with status 7" in output
+        assert select.select([first, second], [], [], 0)[0] == [second]
+
+
+@pytest.mark.usefixtures("each_isolation")
+def test_no_command_changes_a_sqlite_file(tmp_path: Path) -> None:
+    with closing(sqlite3.connect(tmp_path / "own.db")) as own:
+        own.execute("create table notes (text)")
+    before = (tmp_path / "own.db").read_bytes()
+    drop = 'python -c \'import sqlite3; sqlite3.connect("own.db").execute("drop table notes")\''
+    changes = f"{drop}; rm -f own.db; mv own.db other; touch new; mv new own.db; true | tee own.db; echo x >>own.db"
+    output = explore(write(tmp_path, f'build = """{changes}; true"""', f"{changes}; exit 7"), 3)
+    assert "own.db is read-only" in output
+    assert (tmp_path / "own.db").read_bytes() == before
