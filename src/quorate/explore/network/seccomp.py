@@ -261,9 +261,10 @@ class Filter:
             self._is_answering = True
             for descriptor, events in ready:
                 if descriptor == self._from_children.fileno():
-                    message, listeners, _, _ = socket.recv_fds(self._from_children, 1, 1, socket.MSG_CMSG_CLOEXEC)
+                    message, listeners, _, _ = socket.recv_fds(self._from_children, 1, 1)
                     if not message:
                         return
+                    os.set_inheritable(listeners[0], False)
                     self._listeners += listeners
                 elif events & select.POLLIN:
                     with suppress(FileNotFoundError):  # The caller has died, or a signal has interrupted it.
