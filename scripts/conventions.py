@@ -45,6 +45,7 @@ LINUX_ONLY = tuple(
         "network/namespaces.py",
         "network/seccomp.py",
         "network/read_only_files.py",
+        "network/unix_sockets.py",
     )
 )
 """The search's preloading and isolation. On another system, it gets an OSError."""

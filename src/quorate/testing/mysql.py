@@ -1,5 +1,6 @@
 """The real MySQL or MariaDB server of a test cluster."""
 
+import os
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -50,7 +51,8 @@ class MySqlService(DatabaseService):
         They are ``MYSQL_HOST``, ``MYSQL_TCP_PORT``, ``MYSQL_PWD``, ``MYSQL_USER`` and ``MYSQL_DATABASE``.
         An application that reads ``MYSQL_HOST`` usually reads ``MYSQL_PORT`` and ``MYSQL_PASSWORD``, so these are
         set too. The application would otherwise reach the developer's own server on port 3306. For the same reason,
-        ``MYSQL_UNIX_PORT``, ``MARIADB_HOME`` and ``MYSQL_TEST_LOGIN_FILE`` hide that server's socket and saved logins.
+        ``MYSQL_UNIX_PORT``, ``MYSQL_HOME``, ``MARIADB_HOME`` and ``MYSQL_TEST_LOGIN_FILE`` hide that server's socket
+        and saved logins.
         """
         host, _, port = self.addresses[0].rpartition(":")
         return {
@@ -63,6 +65,8 @@ class MySqlService(DatabaseService):
             "MYSQL_PASSWORD": self._credentials["password"],
             "MYSQL_DATABASE": self._credentials["database"],
             **_CLIENT_GUARDS,
+            # MySQL's counterpart of MARIADB_HOME. Many users set it to their installation, and run $MYSQL_HOME/bin/….
+            "MYSQL_HOME": os.environ.get("MYSQL_HOME") or _CLIENT_GUARDS["MARIADB_HOME"],
         }
 
     def reset(self) -> None:

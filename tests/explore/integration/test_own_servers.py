@@ -3,7 +3,7 @@
 import select
 import socket
 import sqlite3
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -12,14 +12,17 @@ from tests.explore.support.scenarios import QUICK, environment, explore
 from tests.support.databases import INSTALLED, path_with_postgres, why_no_mariadb, why_no_postgres
 from tests.support.processes import ROOT
 
+from quorate.explore.network.filtered import _Listener
+from quorate.explore.network.port_table import PortTable
+
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("namespaces")]
 
 APPS = ROOT / "tests/explore/support/usual_addresses"
 COMMANDS = {
-    "python": f"python {APPS}/app.py",
     "java": "java -Xshare:auto -XX:TieredStopAtLevel=1 -cp $BUILD App",
     "node": f"node {APPS}/app.js",
     "go": "$BUILD/app",
+    "python": f"python {APPS}/app.py",
 }
 CONNECT = "python -c 'import socket, sys; sys.exit(socket.socket({}).connect_ex({}))'"
 needs_databases = pytest.mark.skipif(bool(why_no_postgres() or why_no_mariadb()), reason="needs PostgreSQL and MariaDB")
@@ -39,13 +42,16 @@ def connect(address: object) -> str:
     return CONNECT.format(family, repr(address).replace("'", '"'))
 
 
-def search_beside_own_servers(folder: Path, user: str, languages: list[str], services: list[str], build: str) -> None:
+def search_beside_own_servers(
+    folder: Path, user: str, languages: list[str], services: list[str], build: str, status: int, *options: str
+) -> str:
     ports = [{"postgres": "5432", "mariadb": "3306", "redis": "6379"}[service] for service in services]
     post = "; ".join(f"urlopen('${language.upper()}/{language}', b'')" for language in languages)
     scenario = folder / "explore.toml"
     scenario.write_text(
         f"""{QUICK}
         services = {services}
+        outside = ["reports.example.com:5432"]
         build = '''{build}'''
         traffic = '''python -c "from urllib.request import urlopen; {post}"'''
         env.HOSTS = "localhost 127.0.0.1 ::1 db db.example.com 192.168.7.7"
@@ -57,24 +63,28 @@ def search_beside_own_servers(folder: Path, user: str, languages: list[str], ser
     connections = folder / "connections"
     system = (*systems.beside_own_servers(connections), *systems.USERS[user])
     path = f"{environment()['PATH']}:{path_with_postgres()}:{INSTALLED}/mariadb/bin"
-    output = explore(scenario, 1, "--jobs=1", system=system, PATH=path)
+    output = explore(scenario, status, *options, system=system, PATH=path)
     assert connections.read_text() == ""
-    for language in languages:
-        assert f"{language}: value is 1, expected 2" in output
+    return output
 
 
 @pytest.mark.parametrize("user", ["user with namespaces", "root without namespaces"])
 def test_the_usual_addresses_lead_to_the_search(tmp_path: Path, user: str) -> None:
     addresses = [*(("127.0.0.1", port) for port in systems.PORTS), *systems.SOCKETS]
     build = " && ".join(f"! {connect(address)}" for address in addresses) + " "
-    search_beside_own_servers(tmp_path, user, ["python"], ["redis"], build)
+    output = search_beside_own_servers(tmp_path, user, ["python"], ["redis"], build, 1, "--jobs=1")
+    assert "python: value is 1, expected 2" in output
 
 
 @pytest.mark.compat
 @needs_databases
 def test_the_usual_addresses_lead_to_the_search_in_each_language(tmp_path: Path) -> None:
     build = f"javac -d $BUILD {APPS}/App.java && CGO_ENABLED=0 go build -o $BUILD/app {APPS}/app.go"
-    search_beside_own_servers(tmp_path, "user without namespaces", [*COMMANDS], ["postgres", "mariadb", "redis"], build)
+    services = ["postgres", "mariadb", "redis"]
+    output = search_beside_own_servers(
+        tmp_path, "user without namespaces", [*COMMANDS], services, build, 0, "--init", "--yes"
+    )
+    assert "ok: 3 of the first 3 requests have written" in output
 
 
 def test_only_host_network_reaches_the_developers_servers(tmp_path: Path) -> None:
@@ -113,18 +123,70 @@ def test_build_reaches_a_registry_but_no_server(tmp_path: Path, keys: str) -> No
 
 
 @pytest.mark.usefixtures("each_isolation")
-def test_a_unix_socket_must_be_in_outside_or_the_apps_own(tmp_path: Path) -> None:
-    own, allowed = str(tmp_path / "own"), str(tmp_path / "allowed")
-    with socket.socket(socket.AF_UNIX) as first, socket.socket(socket.AF_UNIX) as second:
-        for listener, path in (first, own), (second, allowed):
-            listener.bind(path)
-            listener.listen()
-        (tmp_path / "link").symlink_to(own)
-        pair = 'from socket import *; s = socket(AF_UNIX); s.bind("new"); s.listen(); socket(AF_UNIX).connect("new")'
-        schema = f"! {connect(own)} && ! {connect('link')} && {connect(allowed)} && python -c '{pair}' && exit 7"
-        output = explore(write(tmp_path, f"outside = ['{allowed}']", schema), 3, "--jobs=1")
-        assert "schema exited with status 7" in output
-        assert select.select([first, second], [], [], 0)[0] == [second]
+def test_a_unix_socket_must_be_in_outside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (project := tmp_path / "p").mkdir()
+    monkeypatch.chdir(tmp_path)
+    # procfs lists the first two under the names that they were bound to, and the third has another name by now.
+    names = [str(tmp_path / "absolute"), "relative", "moved", str(tmp_path / "allowed")]
+    with ExitStack() as cleanup:
+        listeners = [cleanup.enter_context(socket.create_server(name, family=socket.AF_UNIX)) for name in names]
+        Path("moved").rename(project / "moved")
+        (project / "link").symlink_to(names[0])
+        refused = " && ".join(f"! {connect(name)}" for name in (names[0], "link", "../relative", "moved"))
+        scenario = write(project, f"outside = ['{names[3]}']", f"{refused} && {connect(names[3])} && exit 7")
+        assert "schema exited with status 7" in explore(scenario, 3, "--jobs=1")
+        assert select.select(listeners, [], [], 0)[0] == listeners[3:]
+
+
+@pytest.mark.usefixtures("each_isolation")
+def test_sockets_behave_as_usual(tmp_path: Path) -> None:
+    socket.create_server(str(tmp_path / "stale.sock"), family=socket.AF_UNIX).close()
+    scenario = write(tmp_path, "", f"python {ROOT}/tests/explore/support/socket_probe.py")
+    assert "schema exited with status 7" in explore(scenario, 3, "--jobs=1")
+
+
+@pytest.mark.usefixtures("each_isolation")
+def test_a_fake_is_reachable_but_reaches_no_own_server(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as own:
+        fake = f"{connect(own.getsockname())}; exec python -m http.server --bind 127.0.0.1 $PORT"
+        get = "python -c 'import sys, urllib.request as r; r.urlopen(sys.argv[1])' $HTTP_URL/explore.toml"
+        scenario = write(tmp_path, f'http.fake = """{fake}"""', f"{get} && exit 7")
+        assert "schema exited with status 7" in explore(scenario, 3, "--jobs=1")
+        assert select.select([own], [], [], 0)[0] == []
+
+
+def test_the_filter_stops_if_the_hosts_file_merges_two_servers(tmp_path: Path) -> None:
+    (tmp_path / "compose.yaml").write_text("services: {cache: {image: redis}, queue: {image: redis}}")
+    (tmp_path / "hosts").write_text("127.0.0.1 localhost cache queue\n")
+    mount = "--mount", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', str(tmp_path / "hosts")
+    system = (*systems.ROOT_USER, *mount, *systems.USERS["user without namespaces"])
+    assert "/etc/hosts lists cache" in explore(write(tmp_path, "compose = 'compose.yaml'"), 2, system=system)
+
+
+def test_the_filter_protects_a_project_from_generated_requests(tmp_path: Path) -> None:
+    for name in "settings", "app.log", "upload.tmp":
+        (tmp_path / name).write_text("a")
+    (tmp_path / "openapi.json").write_text("{}")
+    changes = "printf b >settings; rm -f settings; printf b >>app.log; touch x; mv x generated; mv upload.tmp kept"
+    scenario = write(tmp_path, "openapi = 'openapi.json'\nignore = ['*.tmp']", f"{changes}; exit 7")
+    assert "settings was refused" in explore(scenario, 3, "--jobs=1", system=systems.WITHOUT_NAMESPACES)
+    files = {path.name: path.read_text() for path in tmp_path.iterdir() if path != scenario}
+    assert files == {"settings": "a", "app.log": "ab", "kept": "a", "openapi.json": "{}"}
+
+
+def test_other_users_cannot_log_in_through_the_filters_ports() -> None:
+    ports = PortTable()
+    with (
+        closing(ports),
+        _Listener(ports, "", 5432) as listener,
+        socket.create_connection(socket.socket.getsockname(listener)) as stranger,
+        socket.socket() as app,
+    ):
+        ports.connect(app, "127.0.0.1", 5432)
+        accepted, client = listener.accept()
+        accepted.close()
+        assert client == app.getsockname()
+        assert stranger.recv(1) == b""
 
 
 @pytest.mark.usefixtures("each_isolation")

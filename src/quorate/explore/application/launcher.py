@@ -21,6 +21,7 @@ from quorate.explore.application.sqlite_files import ADVICE, SqliteFiles, projec
 from quorate.explore.application.wiring import SharedResources, inherited_variables
 from quorate.explore.network.isolation import Protection, build_network, isolate
 from quorate.explore.network.networks import HOST, Network
+from quorate.explore.network.unix_sockets import is_socket
 from quorate.explore.scenario import Scenario
 from quorate.explore.services import SERVICES
 from quorate.explore.stacks.project import SourceFiles
@@ -108,12 +109,13 @@ class Launcher:
 def _server_ports(scenario: Scenario, cluster: ClusterDescription) -> set[int]:
     """Return the ports at which the project's settings may name the user's own servers."""
     ports = {*(traits.usual_port for traits in SERVICES.values()), *scenario.service_ports}
-    ports.update(*(producer.original_ports for producer in cluster.producers))
-    return ports - {port for _, port in scenario.outside}
+    return ports.union(*(producer.original_ports for producer in cluster.producers))
 
 
 def _protection(scenario: Scenario, sqlite: SqliteFiles) -> Protection:
-    protection, root = Protection(scenario.outside_sockets, sqlite.with_logs), sqlite.root
+    root = sqlite.root
+    sockets = (root / path for path in project_files(root, (), is_socket))
+    protection = Protection(scenario.outside_sockets, sqlite.with_logs, sockets)
     if not scenario.openapi:
         return protection
 

@@ -57,7 +57,7 @@ class LocalApplication:
 
     @property
     def is_self_contained(self) -> bool:
-        return not self._scenario.outside and not self.servers.has_upstream
+        return not (self._scenario.outside or self._scenario.outside_sockets or self.servers.has_upstream)
 
     @property
     def relays_login(self) -> bool:

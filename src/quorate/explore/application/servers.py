@@ -54,6 +54,17 @@ class Destination(NamedTuple):
     address: Address
 
 
+def _require_own_address(member: MemberStatus, members: Sequence[MemberStatus], names: Names) -> None:
+    """Raise UsageError if /etc/hosts could lead the clients of one server to the data of another."""
+    listed = [name for name in member.names if name.lower() in names.in_hosts_file]
+    has_sibling = any(other.service == member.service and other != member for other in members)
+    if listed and has_sibling and member.service in SERVICES and SERVICES[member.service].allows_several_clusters:
+        raise UsageError(
+            f"/etc/hosts lists {listed[0]}, so the search cannot tell it from the other {member.service} servers "
+            "on this system; remove the name from that file"
+        )
+
+
 class LocalServers:
     """The servers of one runner, which the constructor starts. Call ``connect`` first, and always call ``close``.
 
@@ -126,6 +137,7 @@ class LocalServers:
                 # A client may take the host from its settings, but the port from a variable such as PGPORT.
                 add((ANY_HOST if host == HOST else host, port), service, address)
         for member in members:
+            _require_own_address(member, members, names)
             alias = names.add_aliases(member.names) if member.names else ANY_HOST
             routes = {(ANY_HOST, split_host_port(public)[1]): real for public, real in member.published.items()}
             for named, real in member.named.items():

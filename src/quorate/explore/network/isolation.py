@@ -6,7 +6,7 @@ replace them everywhere: it needs a newer kernel, and a process can have only on
 """
 
 import os
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
@@ -34,6 +34,8 @@ class Protection(NamedTuple):
     allowed_sockets: Sequence[str]
     """Patterns for the machine's Unix sockets that they may use."""
     read_only: Sequence[Path]
+    project_sockets: Iterable[Path]
+    """The sockets in the project. One may belong to a container, whose sockets procfs does not list."""
     project: Path | None = None
     """A folder whose files must all be as before after the search."""
     project_files: Callable[[], Collection[Path]] | None = None
@@ -52,8 +54,9 @@ class Isolation(NamedTuple):
 def isolate(protection: Protection, folder: Path, cleanup: ExitStack) -> Isolation:
     """Return the first mechanism that can protect everything. Raises IsolationError."""
     unix = UnixSockets(protection.allowed_sockets)
+    hidden = list(unix.foreign(protection.project_sockets))
     try:
-        namespaces = Namespaces(folder, protection.project, protection.read_only, list(unix.foreign()))
+        namespaces = Namespaces(folder, protection.project, protection.read_only, hidden)
     except OSError as error:
         without_namespaces = error
     else:

@@ -20,6 +20,8 @@ class Names:
         self._addresses: dict[str, str] = {}
         self._names: dict[str, list[str]] = {}
         self._search_domains: list[str] = []
+        self.in_hosts_file: set[str] = set()
+        """The names whose addresses the search cannot choose."""
 
     @classmethod
     def of_machine(cls) -> "Names":
@@ -27,6 +29,7 @@ class Names:
         names = cls()
         for address, *hosts in _lines("/etc/hosts"):
             names._names.setdefault(address, []).extend(hosts)
+            names.in_hosts_file.update(hosts)
             if ":" not in address:
                 names._addresses = dict.fromkeys(hosts, address) | names._addresses
         for key, *domains in _lines("/etc/resolv.conf"):

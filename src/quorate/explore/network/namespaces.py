@@ -33,8 +33,6 @@ _SIOCSIFFLAGS, _UP_AND_RUNNING = 0x8914, 0x41
 _AF_NETLINK: Final = 16
 _LOCAL_DEFAULT_ROUTE: Final = struct.pack("=IHHII8BIHHI", 36, 24, 0x405, 1, 0, 2, 0, 0, 0, 255, 3, 254, 2, 0, 8, 4, 1)
 """The message of ``ip route add local default dev lo``, which makes every IPv4 address local. See rtnetlink(7)."""
-_SOCKET_FOLDERS: Final = ("nscd", "postgresql", "mysqld", "redis", "valkey")
-"""The folders in /var/run that are hidden. A network namespace does not block their Unix sockets."""
 _REQUEST: Final = struct.Struct("iii")
 """The family, the type and the number of the sockets to create. The request comes with the network's descriptor."""
 _NEW_NETWORK: Final = b"network"
@@ -50,7 +48,7 @@ class Namespaces:
         folder: A folder for the helper's files.
         project: A folder that gets an overlay, whose changes are discarded. Without root, that needs Linux 5.11.
         read_only: The files that the networks' processes cannot change.
-        hidden: The Unix sockets that they cannot use.
+        hidden: The Unix sockets that they cannot use, or folders with such sockets.
 
     Raises:
         OSError: The system does not allow the namespaces. The message gives the reason.
@@ -143,9 +141,6 @@ def _isolate(folder: Path) -> list[int]:
             (folder / name).chmod(0o644)
             mount(bytes(folder / name), f"/etc/{name}".encode(), None, _MS_BIND, None)
     _protect(folder, *json.loads((folder / _MOUNTS).read_text()))
-    for name in _SOCKET_FOLDERS:
-        if os.path.isdir(f"/var/run/{name}"):
-            mount(b"none", f"/var/run/{name}".encode(), b"tmpfs", 0, None)
     return [*([_namespace("user")] if user else []), _namespace("mnt")]
 
 
@@ -159,7 +154,10 @@ def _protect(folder: Path, project: str, read_only: list[str], hidden: list[str]
         mount(None, path, None, _MS_REMOUNT | _MS_BIND | os.ST_RDONLY | flags & _LOCKED_FLAGS, None)
     for path in map(os.fsencode, hidden):
         with suppress(FileNotFoundError):  # Its server has ended in the meantime.
-            mount(os.devnull.encode(), path, None, _MS_BIND, None)
+            if os.path.isdir(path):
+                mount(b"none", path, b"tmpfs", 0, None)
+            else:
+                mount(os.devnull.encode(), path, None, _MS_BIND, None)
 
 
 def _mount_overlay(project: bytes, folder: Path) -> None:

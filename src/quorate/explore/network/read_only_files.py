@@ -22,7 +22,7 @@ class ReadOnlyFiles:
     Args:
         read_only: The files that cannot change at all.
         project_files: Lists a project's files. A process may append to them, because a server may refuse to start if it
-            cannot open its log. It may also add files, which ``close`` deletes.
+            cannot open its log. It may also create files, which ``close`` deletes.
     """
 
     def __init__(
@@ -33,7 +33,7 @@ class ReadOnlyFiles:
         self._files = self._read_only | self._list_project()
         parents = map(Path, set(map(os.path.dirname, self._files)))
         self._folders = {str(folder) for parent in parents for folder in (parent, *parent.parents)}
-        self._reported = set(self._read_only)
+        self._reported: set[str] = set()
         self._created: set[str] = set()
 
     def _list_project(self) -> set[str]:
@@ -62,19 +62,22 @@ class ReadOnlyFiles:
         path = _path(call, index, has_folder=index > 0)
         # In this process, a name such as /dev/stdout would lead to the search's own file.
         if not path.startswith(("/dev/std", "/dev/fd/", "/proc/")):
-            self._check(os.path.realpath(path), self._read_only if appends else self._files)
+            self._check(real := os.path.realpath(path), self._read_only if appends else self._files)
+            if self._project_files and not os.path.lexists(real):
+                self._created.add(real)
 
     def _remove(self, indexes: list[int], has_folder: bool, call: SystemCall) -> None:
+        paths = []
         for index in indexes:
             folder, name = os.path.split(_path(call, index, has_folder=has_folder).rstrip("/"))
-            # The call does not follow a link at the end.
-            self._check(os.path.join(os.path.realpath(folder), name), self._files, self._folders)
+            paths.append(os.path.join(os.path.realpath(folder), name))  # The call does not follow a link at the end.
+            self._check(paths[-1], self._files, self._folders)
+        # A file that is moved here from an unprotected place may be the user's, so ``close`` must keep it.
+        (self._created.add if paths[0] in self._created else self._created.discard)(paths[-1])
 
     def _check(self, path: str, *protected: Collection[str]) -> None:
         if any(path in paths for paths in protected):
             raise self._refusal(path)
-        if self._project_files and not os.path.lexists(path):
-            self._created.add(path)
 
     def _refusal(self, path: str) -> OSError:
         if path not in self._reported:

@@ -4,6 +4,9 @@ The kernel applies the filter to every descendant, whatever its language, and no
 neither root nor a compiler, but Linux 5.9. It uses neither ptrace(2) nor pidfd_getfd(2), because containers may forbid
 them. If the search ends or cannot decide, a trapped call fails.
 
+A signal can interrupt a trapped call until the search has received it. The call then fails with EINTR unless the
+handler has SA_RESTART. So the search receives each call as early as it can.
+
 The filter prevents accidents, but is no sandbox: a thread could change an argument after the search has checked it.
 """
 
@@ -34,6 +37,7 @@ _GENERIC: Final = {
     "listen": 201,
     "connect": 203,
     "getsockname": 204,
+    "getpeername": 205,
     "sendto": 206,
     "recvfrom": 207,
     "sendmsg": 211,
@@ -55,6 +59,7 @@ _X86_64: Final = {
     "listen": 50,
     "connect": 42,
     "getsockname": 51,
+    "getpeername": 52,
     "sendto": 44,
     "recvfrom": 45,
     "sendmsg": 46,
@@ -93,6 +98,7 @@ _UNTRAPPED: Final = 0x400
 _PR_SET_NO_NEW_PRIVS, _SET_MODE_FILTER = 38, 1
 _SPEC_ALLOW, _NEW_LISTENER, _WAIT_KILLABLE_RECV = 4, 8, 32
 _RECEIVE, _SEND, _ID_VALID, _ADD_DESCRIPTOR = 0xC0502100, 0xC0182101, 0x40082102, 0x40182103
+_SET_FLAGS, _SYNC_WAKE_UP = 0x40082104, 1
 _NOTIFICATION: Final = struct.Struct("=QI4xi12x6Q")
 """seccomp_notif: the id, the thread, the call's number and its arguments."""
 _RESPONSE: Final = struct.Struct("=QqiI")
@@ -225,7 +231,6 @@ class Filter:
         self._from_children, self._to_search = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._listeners: list[int] = []
         """The descriptor on which the calls arrive, for each command that still has a process."""
-        self._is_answering = False
         self._thread = threading.Thread(target=self._serve, name="seccomp", daemon=True)
         self._thread.start()
 
@@ -247,32 +252,37 @@ class Filter:
     @property
     def has_waiting_call(self) -> bool:
         """Whether a thread sleeps only because it waits for the search."""
-        return any(events & select.POLLIN for _, events in self._poll(0)) or self._is_answering
-
-    def _poll(self, timeout: int | None) -> list[tuple[int, int]]:
         poll = select.poll()
-        for descriptor in self._from_children.fileno(), *self._listeners:
-            poll.register(descriptor, select.POLLIN)
-        return poll.poll(timeout)
+        poll.register(self._from_children, select.POLLIN)
+        for listener in self._listeners.copy():
+            poll.register(listener, select.POLLIN | select.POLLOUT)  # A call is new, or lacks its response.
+        return any(events & (select.POLLIN | select.POLLOUT) for _, events in poll.poll(0))
 
     def _serve(self) -> None:
+        poll = select.poll()
+        poll.register(self._from_children, select.POLLIN)
         while True:
-            ready = self._poll(None)
-            self._is_answering = True
-            for descriptor, events in ready:
+            for descriptor, events in poll.poll():
                 if descriptor == self._from_children.fileno():
                     message, listeners, _, _ = socket.recv_fds(self._from_children, 1, 1)
                     if not message:
                         return
-                    os.set_inheritable(listeners[0], False)
-                    self._listeners += listeners
+                    for listener in listeners:
+                        self._add(listener)
+                        poll.register(listener, select.POLLIN)
                 elif events & select.POLLIN:
                     with suppress(FileNotFoundError):  # The caller has died, or a signal has interrupted it.
                         self._answer(SystemCall(descriptor))
                 elif events & select.POLLHUP:
+                    poll.unregister(descriptor)
                     self._listeners.remove(descriptor)
                     os.close(descriptor)
-            self._is_answering = False
+
+    def _add(self, listener: int) -> None:
+        self._listeners.append(listener)
+        os.set_inheritable(listener, False)
+        with suppress(OSError):  # Since Linux 6.6, a caller can hand its processor to this thread.
+            fcntl.ioctl(listener, _SET_FLAGS, _SYNC_WAKE_UP)
 
     def _answer(self, call: SystemCall) -> None:
         result: int | None = 0

@@ -13,7 +13,7 @@ import socket
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.explore.network.datagrams import Message
 from quorate.explore.network.networks import ANY_HOST, HOST
@@ -47,6 +47,13 @@ class _Copy:
     """The address to which it has last sent a datagram."""
 
 
+class _Ends(NamedTuple):
+    """The results of getsockname and getpeername for a connection. None stands for the real address."""
+
+    name: bytes | None = None
+    peer: bytes | None = None
+
+
 class SocketCalls:
     """The traps of one network. Only the filter's thread may use it. Close it after the filter.
 
@@ -64,8 +71,8 @@ class SocketCalls:
         """The result of getsockname for each listening socket, by inode."""
         self._accepted_names: dict[int, bytes] = {}
         """The result of getsockname for the connections of each listener, by its real port."""
-        self._connections: dict[int, bytes | None] = {}
-        """The result of getsockname for the recent connections, by inode. None stands for the real address."""
+        self._connections: dict[int, _Ends] = {}
+        """The recent connections, by inode."""
 
     def traps(self) -> dict[str, Trap]:
         return {
@@ -74,6 +81,7 @@ class SocketCalls:
             "listen": Trap(self._listen),
             "connect": Trap(self._connect),
             "getsockname": Trap(self._getsockname),
+            "getpeername": Trap(self._getpeername),
             # Without an address, these two are send and recv, which need no help.
             "sendto": Trap(partial(self._send, "sendto"), 5, _ANY_BIT),
             "recvfrom": Trap(partial(self._receive, "recvfrom"), 4, _ANY_BIT),
@@ -130,6 +138,10 @@ class SocketCalls:
             key = ONLY_IPV6 if is_only_ipv6 else ANY_HOST
             copy.name = host, self._ports.bind(copy.socket, key, port)
             copy.free_port = None if port else (key, copy.name[1])
+            # A program may find a free port with one socket, and use it with another.
+            for finder in self._copies.values() if port else ():
+                if finder.free_port == (key, port):
+                    finder.free_port = None
 
     def _listen(self, call: SystemCall) -> int | None:
         inode = call.socket_inode()
@@ -163,13 +175,13 @@ class SocketCalls:
         # A blocking socket need not wait here, because its first read or write waits for the connection.
         is_done = self._ports.connect(copy.socket, *address) or os.get_blocking(copy.socket.fileno())
         self._forget(inode)
-        self._remember(inode, None)
+        self._remember(inode, _Ends(peer=encode(copy.socket.family, address)))
         if not is_done:
             raise refusal(errno.EINPROGRESS)
         return 0
 
-    def _remember(self, inode: int, name: bytes | None) -> None:
-        self._connections[inode] = name
+    def _remember(self, inode: int, ends: _Ends) -> None:
+        self._connections[inode] = ends
         if len(self._connections) > _NAMES_MAX:
             del self._connections[next(iter(self._connections))]
 
@@ -189,12 +201,18 @@ class SocketCalls:
         for ports in [] if inode in self._connections else reversed(self._ports.incoming.copy()):
             client, real = ports
             if accepted := syscalls.socket_inode((HOST, real), (HOST, client)):
-                self._remember(accepted, self._accepted_names.get(real))
+                self._remember(accepted, _Ends(name=self._accepted_names.get(real)))
                 with suppress(ValueError):
                     self._ports.incoming.remove(ports)
                 if accepted == inode:
                     break
-        return self._connections.get(inode)
+        return self._connections.get(inode, _Ends()).name
+
+    def _getpeername(self, call: SystemCall) -> int | None:
+        """Report the address that the process has asked for. A driver connects there again to cancel a query."""
+        if peer := self._connections.get(call.socket_inode(), _Ends()).peer:
+            write_address(call, call.arguments[1], call.arguments[2], peer)
+        return 0 if peer else None
 
     def _route_datagram(self, copy: _Copy, address: Address) -> Address:
         _allow_ipv4(copy.socket)

@@ -4,10 +4,12 @@ import errno
 import glob
 import logging
 import os
+import socket
 import stat
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
+from pathlib import Path
 from typing import Final
 
 from quorate.explore.network.seccomp import SystemCall, refusal
@@ -26,6 +28,8 @@ RESOLVERS: Final = ("/run/nscd/*", "/run/systemd/resolve/*", "/run/avahi-daemon/
 """The daemons that resolve host names. If they are refused, the C library sends DNS queries instead."""
 _USUAL: Final = ("/tmp/*.sock", "/tmp/.s.PGSQL.*", "/var/lib/mysql/mysql.sock", "/run/*.sock")
 """The sockets that procfs does not list if their server runs in another container."""
+_SERVER_FOLDERS: Final = ("/run/nscd", "/run/postgresql", "/run/mysqld", "/run/redis", "/run/valkey")
+"""The folders in which a socket may also appear after the search has begun."""
 
 
 def _bound_names() -> set[str]:
@@ -46,13 +50,18 @@ class UnixSockets:
         self._own: set[str] = set()
         self._reported: set[str] = set()
 
-    def foreign(self) -> Iterator[str]:
-        """Yield the paths of the sockets that exist now and are not allowed."""
-        names = [*_bound_names(), *(path for pattern in _USUAL for path in glob.glob(pattern))]
-        for path in {os.path.realpath(name) for name in names if name.startswith("/")}:
-            with suppress(OSError):
-                if stat.S_ISSOCK(os.stat(path).st_mode) and not _matches(path, self._allowed):
-                    yield path
+    def foreign(self, in_project: Iterable[Path]) -> Iterator[str]:
+        """Yield the paths that namespaces must hide: the sockets that are in use and not allowed, and then folders."""
+        names = [*map(str, in_project), *(path for pattern in _USUAL for path in glob.glob(pattern))]
+        for name in _bound_names():
+            # procfs does not say in which folder a relative name was bound. Most servers stay in it.
+            names += glob.glob(os.path.join("/proc/[0-9]*/cwd", glob.escape(name))) if name[0] != "@" else ()
+        for path in set(map(os.path.realpath, names)):
+            if _is_in_use(path) and not _matches(path, self._allowed):
+                yield path
+        for folder in filter(os.path.isdir, _SERVER_FOLDERS):
+            if not any(pattern.startswith(f"{folder}/") for pattern in self._allowed):
+                yield folder
 
     def note_bind(self, call: SystemCall, name: bytes) -> None:
         address = _address(call, name)
@@ -74,6 +83,20 @@ class UnixSockets:
                 address,
             )
         raise refusal(errno.ECONNREFUSED)
+
+
+def is_socket(path: str) -> bool:
+    with suppress(OSError):
+        return stat.S_ISSOCK(os.stat(path).st_mode)
+    return False
+
+
+def _is_in_use(path: str) -> bool:
+    """Return False for a file that a dead server has left. A server does not notice this probe of another type."""
+    with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
+        if probe.connect_ex(path) == errno.ECONNREFUSED:
+            return False
+    return is_socket(path)
 
 
 def _address(call: SystemCall, name: bytes) -> str:

@@ -25,8 +25,6 @@ def read_databases() -> None:
 class Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         STORE.set("python", int(STORE.get("python") or 0) + 1)
-        if "5432" in os.environ["PORTS"]:
-            read_databases()
         self.send_response(204)
         self.end_headers()
 
@@ -38,4 +36,6 @@ if __name__ == "__main__":
     for host in os.environ["HOSTS"].split():
         for port in map(int, os.environ["PORTS"].split()):
             socket.create_connection((host, port)).close()
+    if "5432" in os.environ["PORTS"]:
+        read_databases()
     ThreadingHTTPServer(("", 8080), Handler).serve_forever()

@@ -68,3 +68,4 @@ def test_the_saved_logins_of_mysql_are_not_read(tmp_path: Path) -> None:
     command = [str(databases.INSTALLED / databases.MYSQL_LTS / "bin/my_print_defaults"), "--no-defaults", "client"]
     assert subprocess.check_output(command, text=True) == "--user=saved\n"
     assert run(*command) == ""
+    assert run(command[0], "client").split()[-1] == f"--socket={NO_SOCKET}"
