@@ -1,9 +1,10 @@
 """Measure whole searches of buggy applications, with the default settings of ``quorate explore``.
 
-    python -m benchmarks.explore [NAME …] [--rounds N] [--baseline DIR] [--corpus DIR]
+    python -m benchmarks.explore [NAME …] [--rounds N] [--baseline DIR | --seccomp] [--corpus DIR]
 
 The baseline is another checkout, which runs with this Python and searches this checkout's applications. Both run
-interpreted, and take turns to go first. A search that misses one of the known bugs ends the benchmark.
+interpreted, and take turns to go first. A search that misses one of the known bugs ends the benchmark. With
+--seccomp, this checkout runs where namespaces are forbidden, and its baseline is itself with namespaces.
 
 Miniflux, with its own API tests as the traffic, is searched only if it is named. Its build needs Go. So are
 polling_worker and spring_shop, which are in the corpus of applications with known bugs. Build spring_shop there first.
@@ -23,6 +24,7 @@ from statistics import median
 from typing import NamedTuple
 from xml.etree import ElementTree
 
+from tests.explore.support import systems
 from tests.explore.support.scenarios import EXPLORE, environment
 from tests.support.processes import ROOT
 
@@ -35,6 +37,13 @@ class Application(NamedTuple):
     scenario: str
     damaged: tuple[str, ...]
     is_in_corpus: bool = False
+
+
+class Side(NamedTuple):
+    """A checkout, and the command prefix under which it runs."""
+
+    checkout: Path
+    system: tuple[str, ...] = ()
 
 
 class Cost(NamedTuple):
@@ -69,11 +78,12 @@ def _cpu_seconds_of_children() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-def _search(checkout: Path, application: Application) -> Cost:
+def _search(side: Side, application: Application) -> Cost:
+    checkout, system = side
     variables = environment(PYTHONPATH=str(checkout / "src"), QUORATE_BUILD="interpreted", FIXED="0")
     with tempfile.TemporaryDirectory() as folder:
         report = Path(folder, "result.xml")
-        command = [*EXPLORE, application.scenario, f"--junit-xml={report}"]
+        command = [*system, *EXPLORE, application.scenario, f"--junit-xml={report}"]
         cpu_before, started = _cpu_seconds_of_children(), time.monotonic()
         done = subprocess.run(command, cwd=ROOT, env=variables, capture_output=True, text=True)
         cost = Cost(time.monotonic() - started, _cpu_seconds_of_children() - cpu_before)
@@ -101,11 +111,11 @@ def _spread(values: list[float]) -> str:
     return f"{median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
 
 
-def _measure(name: str, application: Application, checkouts: list[Path], rounds: int) -> None:
-    series: list[tuple[Path, list[Cost]]] = [(checkout, []) for checkout in checkouts]
+def _measure(name: str, application: Application, sides: list[Side], rounds: int) -> None:
+    series: list[tuple[Side, list[Cost]]] = [(side, []) for side in sides]
     for number in range(rounds):
-        for checkout, costs in reversed(series) if number % 2 else series:
-            costs.append(_search(checkout, application))
+        for side, costs in reversed(series) if number % 2 else series:
+            costs.append(_search(side, application))
     for index, unit in enumerate(("s", "CPU-s")):
         ours, *baselines = [[cost[index] for cost in costs] for _, costs in series]
         line = f"{name}: {_spread(ours)} {unit}"
@@ -121,7 +131,9 @@ def main() -> None:
         "names", nargs="*", metavar="NAME", help=f"any of {', '.join(APPLICATIONS)} (default: {', '.join(DEFAULTS)})"
     )
     parser.add_argument("--rounds", type=int, default=3, help="the searches of each application (default: 3)")
-    parser.add_argument("--baseline", type=Path, metavar="DIR", help="another checkout of Quorate to compare with")
+    comparison = parser.add_mutually_exclusive_group().add_argument
+    comparison("--baseline", type=Path, metavar="DIR", help="another checkout of Quorate to compare with")
+    comparison("--seccomp", action="store_true", help="compare the seccomp filter with namespaces")
     parser.add_argument("--corpus", type=Path, metavar="DIR", help="a writable copy of the corpus")
     arguments = parser.parse_args()
     for name in arguments.names:
@@ -129,8 +141,10 @@ def main() -> None:
             parser.error(f"unknown application {name}: expected any of {', '.join(APPLICATIONS)}")
         if APPLICATIONS[name].is_in_corpus and not arguments.corpus:
             parser.error(f"{name} needs --corpus")
-    checkouts = [ROOT, arguments.baseline.resolve()] if arguments.baseline else [ROOT]
-    for checkout in checkouts:
+    sides = [Side(ROOT), Side(arguments.baseline.resolve())] if arguments.baseline else [Side(ROOT)]
+    if arguments.seccomp:
+        sides = [Side(ROOT, systems.WITHOUT_NAMESPACES), Side(ROOT, systems.PLAIN_USER)]
+    for checkout, _ in sides:
         if not (checkout / "src/quorate").is_dir():
             parser.error(f"--baseline {checkout}: expected a checkout with src/quorate")
         # Without bytecode, each process of a search would compile its modules again.
@@ -142,7 +156,7 @@ def main() -> None:
         application = APPLICATIONS[name]
         if application.is_in_corpus:
             application = application._replace(scenario=str(arguments.corpus.resolve() / application.scenario))
-        _measure(name, application, checkouts, arguments.rounds)
+        _measure(name, application, sides, arguments.rounds)
 
 
 if __name__ == "__main__":
