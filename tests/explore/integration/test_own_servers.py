@@ -1,5 +1,6 @@
 """No command reaches the developer's own servers, on any system. Without isolation, no command runs."""
 
+import errno
 import select
 import socket
 import sqlite3
@@ -155,23 +156,39 @@ def test_a_fake_is_reachable_but_reaches_no_own_server(tmp_path: Path) -> None:
         assert select.select([own], [], [], 0)[0] == []
 
 
-def test_the_filter_stops_if_the_hosts_file_merges_two_servers(tmp_path: Path) -> None:
+def with_file(name: str, path: Path, text: str) -> tuple[str, ...]:
+    """Return the prefix of a system without namespaces, on which the file ``name`` has another text."""
+    path.write_text(text)
+    mount = "--mount", "sh", "-c", f'mount --bind "$0" {name} && exec "$@"', str(path)
+    return *systems.ROOT_USER, *mount, *systems.USERS["user without namespaces"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "error"),
+    [
+        ("compose = 'compose.yaml'", "/etc/hosts lists cache"),
+        ("outside = ['cache:6379']", "port 6379 leads to one of the search's own servers"),
+    ],
+)
+def test_the_filter_stops_if_the_hosts_file_merges_two_servers(tmp_path: Path, keys: str, error: str) -> None:
     (tmp_path / "compose.yaml").write_text("services: {cache: {image: redis}, queue: {image: redis}}")
-    (tmp_path / "hosts").write_text("127.0.0.1 localhost cache queue\n")
-    mount = "--mount", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', str(tmp_path / "hosts")
-    system = (*systems.ROOT_USER, *mount, *systems.USERS["user without namespaces"])
-    assert "/etc/hosts lists cache" in explore(write(tmp_path, "compose = 'compose.yaml'"), 2, system=system)
+    system = with_file("/etc/hosts", tmp_path / "hosts", "127.0.0.1 localhost cache queue\n")
+    assert error in explore(write(tmp_path, keys), 2, "--jobs=1", system=system)
 
 
-def test_the_filter_protects_a_project_from_generated_requests(tmp_path: Path) -> None:
-    for name in "settings", "app.log", "upload.tmp":
-        (tmp_path / name).write_text("a")
-    (tmp_path / "openapi.json").write_text("{}")
-    changes = "printf b >settings; rm -f settings; printf b >>app.log; touch x; mv x generated; mv upload.tmp kept"
-    scenario = write(tmp_path, "openapi = 'openapi.json'\nignore = ['*.tmp']", f"{changes}; exit 7")
-    assert "settings was refused" in explore(scenario, 3, "--jobs=1", system=systems.WITHOUT_NAMESPACES)
-    files = {path.name: path.read_text() for path in tmp_path.iterdir() if path != scenario}
-    assert files == {"settings": "a", "app.log": "ab", "kept": "a", "openapi.json": "{}"}
+@pytest.mark.parametrize("options", ["", "options ndots:5"])
+def test_a_search_domain_does_not_hide_a_name_under_the_filter(tmp_path: Path, options: str) -> None:
+    (tmp_path / "compose.yaml").write_text("services: {cache: {image: redis}, a.queue: {image: redis}}")
+    system = with_file("/etc/resolv.conf", tmp_path / "resolv.conf", f"search corp.test\n{options}\n")
+    schema = 'from redis import Redis; Redis("a.queue").set("a", 1); exit(7 + Redis("cache").dbsize())'
+    scenario = write(tmp_path, "compose = 'compose.yaml'", f"python -c '{schema}'")
+    assert "schema exited with status 7" in explore(scenario, 3, "--jobs=1", system=system)
+
+
+def test_build_does_not_take_a_refused_socket_for_stale(tmp_path: Path) -> None:
+    with socket.create_server(str(tmp_path / "own"), family=socket.AF_UNIX):
+        output = explore(write(tmp_path, f'build = """{connect("own")} """'), 3)
+    assert f"build exited with status {errno.EACCES}" in output
 
 
 def test_other_users_cannot_log_in_through_the_filters_ports() -> None:

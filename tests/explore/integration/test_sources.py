@@ -150,7 +150,7 @@ def test_tests_may_drop_their_tables(tmp_path: Path, monkeypatch: pytest.MonkeyP
     explore(write_project(tmp_path, DROPPING_PROJECT), 0, "--jobs=1")
 
 
-@pytest.mark.usefixtures("each_isolation")
+@pytest.mark.usefixtures("namespaces")
 def test_generated_requests_avoid_the_route_that_ends_the_login(tmp_path: Path) -> None:
     login = "from urllib.request import urlopen; print(urlopen('$WEB/login?password=example', b'').read().decode())"
     scenario = api_scenario(tmp_path, f"openapi = '/openapi.json'\nlogin = '''python -c \"{login}\"'''")

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import os
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
@@ -115,12 +114,5 @@ def _server_ports(scenario: Scenario, cluster: ClusterDescription) -> set[int]:
 def _protection(scenario: Scenario, sqlite: SqliteFiles) -> Protection:
     root = sqlite.root
     sockets = (root / path for path in project_files(root, (), is_socket))
-    protection = Protection(scenario.outside_sockets, sqlite.with_logs, sockets)
-    if not scenario.openapi:
-        return protection
-
     # Generated requests also reach the routes that rewrite settings or generate code.
-    def files() -> list[Path]:
-        return [root / path for path in project_files(root, scenario.ignore, os.path.isfile)]
-
-    return protection._replace(project=root, project_files=files)
+    return Protection(scenario.outside_sockets, sqlite.with_logs, sockets, root if scenario.openapi else None)

@@ -15,7 +15,7 @@ from quorate.explore.application.apps import ApplicationError
 
 _HEADER: Final = b"SQLite format 3\0"
 _PAGE_MIN: Final = 512
-_OF_TOOLS: Final = (".git", "node_modules", "site-packages", "__pycache__", ".*_cache", ".coverage*", ".testmondata")
+_OF_TOOLS: Final = (".git", "node_modules", "site-packages", ".*_cache", ".coverage*", ".testmondata")
 """The folders and files that hold no data of the application."""
 _FILES_MAX: Final = 200_000
 ADVICE: Final = "Select PostgreSQL or MySQL under [env], or list the file in ignore if its data does not matter"

@@ -280,7 +280,7 @@ class Wiring:
             except OSError:
                 raise UsageError(
                     f"{self._scenario.path}: outside: port {address[1]} leads to one of the search's own servers; "
-                    "expected the exact name of another host"
+                    "expected the exact name of a host other than localhost"
                 ) from None
 
     async def _outgoing_variables(self, tap: Tap, network: Network, proxy: Proxy) -> dict[str, str]:

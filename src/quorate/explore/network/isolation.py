@@ -5,6 +5,7 @@ files. A seccomp filter works where namespaces are forbidden, as on Ubuntu 24.04
 replace them everywhere: it needs a newer kernel, and a process can have only one filter that a program answers.
 """
 
+import logging
 import os
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing
@@ -23,6 +24,8 @@ from quorate.explore.network.read_only_files import ReadOnlyFiles
 from quorate.explore.network.unix_sockets import RESOLVERS, UnixSockets
 from quorate.faults.forwarder import Address
 
+log = logging.getLogger(__name__)
+
 
 class IsolationError(UsageError):
     """The system offers no way to keep a command from the user's own servers."""
@@ -36,10 +39,8 @@ class Protection(NamedTuple):
     read_only: Sequence[Path]
     project_sockets: Iterable[Path]
     """The sockets in the project. One may belong to a container, whose sockets procfs does not list."""
-    project: Path | None = None
-    """A folder whose files must all be as before after the search."""
-    project_files: Callable[[], Collection[Path]] | None = None
-    """Lists the real paths of that folder's files."""
+    overlaid: Path | None = None
+    """A folder whose changes should be discarded."""
 
 
 class Isolation(NamedTuple):
@@ -52,16 +53,17 @@ class Isolation(NamedTuple):
 
 
 def isolate(protection: Protection, folder: Path, cleanup: ExitStack) -> Isolation:
-    """Return the first mechanism that can protect everything. Raises IsolationError."""
+    """Return the first mechanism that works. Raises IsolationError."""
     unix = UnixSockets(protection.allowed_sockets)
     hidden = list(unix.foreign(protection.project_sockets))
-    try:
-        namespaces = Namespaces(folder, protection.project, protection.read_only, hidden)
-    except OSError as error:
-        without_namespaces = error
-    else:
-        cleanup.enter_context(closing(namespaces))
-        return Isolation(partial(NamespaceNetwork, namespaces), Names(), namespaces.view_of)
+    for overlaid in dict.fromkeys([protection.overlaid, None]):
+        try:
+            namespaces = cleanup.enter_context(closing(Namespaces(folder, overlaid, protection.read_only, hidden)))
+            return Isolation(partial(NamespaceNetwork, namespaces), Names(), namespaces.view_of)
+        except OSError as error:
+            without_namespaces = error
+            if overlaid:
+                log.warning("quorate: generated requests may change files in %s (no overlay: %s)", overlaid, error)
     try:
         seccomp.require_support()
     except OSError as error:
@@ -70,7 +72,7 @@ def isolate(protection: Protection, folder: Path, cleanup: ExitStack) -> Isolati
             f"neither namespaces ({without_namespaces}) nor a seccomp filter ({error}). "
             "If the application takes all its addresses from the search's variables, pass --host-network"
         ) from None
-    files = cleanup.enter_context(closing(ReadOnlyFiles(protection.read_only, protection.project_files)))
+    files = ReadOnlyFiles(protection.read_only)
     return Isolation(partial(FilteredNetwork, unix, files), Names.of_machine(), Path)
 
 

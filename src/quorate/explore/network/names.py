@@ -20,6 +20,8 @@ class Names:
         self._addresses: dict[str, str] = {}
         self._names: dict[str, list[str]] = {}
         self._search_domains: list[str] = []
+        self._ndots = 1
+        """The resolver first appends the search domains to a name that has fewer dots."""
         self.in_hosts_file: set[str] = set()
         """The names whose addresses the search cannot choose."""
 
@@ -32,9 +34,11 @@ class Names:
             names.in_hosts_file.update(hosts)
             if ":" not in address:
                 names._addresses = dict.fromkeys(hosts, address) | names._addresses
-        for key, *domains in _lines("/etc/resolv.conf"):
+        for key, *words in _lines("/etc/resolv.conf"):
             if key in ("search", "domain"):
-                names._search_domains = [domain.strip(".") for domain in domains]
+                names._search_domains = [word.strip(".") for word in words]
+            elif key == "options" and (ndots := re.search(r"ndots:(\d+)", " ".join(words))):
+                names._ndots = int(ndots[1])
         return names
 
     def address_of(self, host: str) -> str:
@@ -54,17 +58,18 @@ class Names:
         return address
 
     def hosts_of(self, address: str) -> list[str]:
-        """Return the names that resolve to an address, and then the address."""
-        return [*self._names.get(address, ()), address]
+        """Return the names that resolve to an address."""
+        return self._names.get(address, [])
 
-    def _as_written(self, name: str) -> str:
-        """Remove a search domain that the resolver has probably appended. It tries that first for a short name."""
-        name = name.lower()
+    def _resolve(self, name: str) -> str:
+        """Answer a query. If the resolver may have appended a search domain, both spellings get the same address."""
         for domain in self._search_domains if name not in self._addresses else ():
             short = name.removesuffix(f".{domain}")
-            if short != name and (short in self._addresses or "." in short):
-                return short
-        return name
+            if short != name and short.count(".") < self._ndots:
+                address = self._addresses[name] = self.address_of(short)
+                self._names.setdefault(address, []).append(name)
+                return address
+        return self.address_of(name)
 
     def respond(self, server: socket.socket) -> None:
         """Answer the query that has arrived at a UDP socket."""
@@ -78,7 +83,7 @@ class Names:
             response.flags |= flags.AA | flags.RA
             for question in query.question:
                 if question.rdtype == rdatatype.A:
-                    address = self.address_of(self._as_written(question.name.to_text(omit_final_dot=True)))
+                    address = self._resolve(question.name.to_text(omit_final_dot=True).lower())
                     response.answer.append(rrset.from_text(question.name, _TTL, "IN", "A", address))
             server.sendto(response.to_wire(), client)
 

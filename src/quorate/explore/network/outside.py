@@ -18,8 +18,9 @@ _LOOPBACK: Final = ("localhost", HOST)
 def listening_address(pattern: Address, names: Names) -> Address:
     """Return the address in a private network on which the connections for a pattern arrive."""
     host, port = pattern
-    is_one_host = host not in _LOOPBACK and set(host).isdisjoint("*?[:")
-    return names.address_of(host) if is_one_host else ANY_HOST, port
+    address = names.address_of(host) if host not in _LOOPBACK and set(host).isdisjoint("*?[:") else HOST
+    # /etc/hosts may give another name the address of localhost.
+    return ANY_HOST if address == HOST else address, port
 
 
 class OutsideForwarder(Forwarder):
@@ -34,10 +35,10 @@ class OutsideForwarder(Forwarder):
 
     def connected(self, connection: Connection) -> None:
         address, port = self._network.destination_of(connection)
-        hosts = [*(_LOOPBACK if ip_address(address).is_loopback else ()), *self._names.hosts_of(address)]
+        hosts = [*self._names.hosts_of(address), *(_LOOPBACK if ip_address(address).is_loopback else ()), address]
         allowed = [pattern.lower() for pattern, allowed_port in self._patterns if allowed_port == port]
-        if any(fnmatchcase(host, pattern) for host in hosts for pattern in allowed):
-            self._target = hosts[0], port
+        if matching := [host for host in hosts if any(fnmatchcase(host, pattern) for pattern in allowed)]:
+            self._target = matching[0], port
             super().connected(connection)
         else:
             connection.abort()

@@ -66,7 +66,7 @@ class PortTable:
         return chosen
 
     def release(self, host: str, port: int) -> None:
-        """Give up a port that a client has bound only in order to connect from it."""
+        """Give up a port that the system has chosen for a socket that is now closed."""
         with self._lock:
             if holder := self._holders.pop((host, port), None):
                 holder.close()

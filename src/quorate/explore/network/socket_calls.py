@@ -41,8 +41,6 @@ class _Copy:
     socket: socket.socket
     name: Address | None = None
     """The address to which the process has bound it."""
-    free_port: Address | None = None
-    """Its entry in the table, if the process has left the choice of the port to the system."""
     peer: Address | None = None
     """The address to which it has last sent a datagram."""
 
@@ -66,6 +64,8 @@ class SocketCalls:
         self._sink.bind((HOST, 0))
         self._copies: dict[int, _Copy] = {}
         """By inode. A TCP socket leaves once it connects or listens, because a copy would keep it open."""
+        self._free_ports: dict[Address, int] = {}
+        """The inode of each socket that has left the choice of its port to the system, by its entry in the table."""
         self._sweep_at = _SWEEP_MIN
         self._listeners: dict[int, bytes] = {}
         """The result of getsockname for each listening socket, by inode."""
@@ -96,7 +96,7 @@ class SocketCalls:
         kind = flags & _TYPE_MASK
         if kind not in _PROTOCOLS or protocol not in (0, _PROTOCOLS[kind]):
             raise refusal(errno.EPROTONOSUPPORT)
-        if len(self._copies) >= self._sweep_at:
+        if len(self._copies) + len(self._listeners) + len(self._free_ports) >= self._sweep_at:
             self._sweep()
         with call.memory():  # A process whose later calls could not be checked gets no socket.
             created = socket.socket(family, kind)
@@ -105,17 +105,17 @@ class SocketCalls:
         return call.add_descriptor(created.fileno(), flags & os.O_CLOEXEC)
 
     def _sweep(self) -> None:
-        """Close the copies of the sockets that all processes have closed. Trapping close(2) would cost more."""
+        """Forget the sockets that all processes have closed. Trapping close(2) would cost more."""
         others = [pid for pid in syscalls.process_ids() if pid != os.getpid()]
-        for inode in self._copies.keys() - {inode for pid in others for inode in syscalls.socket_inodes(pid)}:
-            self._forget(inode)
-        self._sweep_at = max(_SWEEP_MIN, 2 * len(self._copies))
-
-    def _forget(self, inode: int) -> None:
-        copy = self._copies.pop(inode)
-        copy.socket.close()
-        if copy.free_port:
-            self._ports.release(*copy.free_port)
+        alive = {inode for pid in others for inode in syscalls.socket_inodes(pid)}
+        for inode in self._copies.keys() - alive:
+            self._copies.pop(inode).socket.close()
+        for inode in self._listeners.keys() - alive:
+            del self._listeners[inode]
+        for entry in [entry for entry, inode in self._free_ports.items() if inode not in alive]:
+            self._ports.release(*entry)
+            del self._free_ports[entry]
+        self._sweep_at = max(_SWEEP_MIN, 2 * (len(self._copies) + len(self._listeners) + len(self._free_ports)))
 
     def _bind(self, call: SystemCall) -> int | None:
         address = read_address(call, *call.arguments[1:3])
@@ -137,11 +137,10 @@ class SocketCalls:
         else:
             key = ONLY_IPV6 if is_only_ipv6 else ANY_HOST
             copy.name = host, self._ports.bind(copy.socket, key, port)
-            copy.free_port = None if port else (key, copy.name[1])
-            # A program may find a free port with one socket, and use it with another.
-            for finder in self._copies.values() if port else ():
-                if finder.free_port == (key, port):
-                    finder.free_port = None
+            if port:  # A program may find a free port with one socket, and use it with another.
+                self._free_ports.pop((key, port), None)
+            else:
+                self._free_ports[key, copy.name[1]] = os.fstat(copy.socket.fileno()).st_ino
 
     def _listen(self, call: SystemCall) -> int | None:
         inode = call.socket_inode()
@@ -174,7 +173,7 @@ class SocketCalls:
         _allow_ipv4(copy.socket)
         # A blocking socket need not wait here, because its first read or write waits for the connection.
         is_done = self._ports.connect(copy.socket, *address) or os.get_blocking(copy.socket.fileno())
-        self._forget(inode)
+        self._copies.pop(inode).socket.close()
         self._remember(inode, _Ends(peer=encode(copy.socket.family, address)))
         if not is_done:
             raise refusal(errno.EINPROGRESS)

@@ -75,6 +75,8 @@ class UnixSockets:
             return
         if not _exists(address):
             raise refusal(errno.ECONNREFUSED if address.startswith("@") else errno.ENOENT)
+        if address.startswith("/") and not _is_in_use(address):
+            raise refusal(errno.ECONNREFUSED)
         if address not in self._reported and address.startswith("/") and not _matches(address, RESOLVERS):
             self._reported.add(address)
             log.warning(
@@ -82,7 +84,7 @@ class UnixSockets:
                 "Use 127.0.0.1 to reach the search's servers, or else list the path in outside",
                 address,
             )
-        raise refusal(errno.ECONNREFUSED)
+        raise refusal(errno.EACCES)  # After ECONNREFUSED, a client may take the socket for stale, and delete it.
 
 
 def is_socket(path: str) -> bool:
