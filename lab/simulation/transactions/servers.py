@@ -290,6 +290,7 @@ class SimSession:
     blocks = False
     is_own = False
     returns_all_rows = True
+    was_busy = False
     backend = 0
 
     def __init__(self, server: SimDatabase, id_: int) -> None:
@@ -306,10 +307,13 @@ class SimSession:
         """The advisory lock that the session holds outside its transactions."""
         self.mark = ""
         """The value of the session's marker setting outside a transaction."""
+        self.has_sent_end = False
+        """Whether the branch has sent a statement of its own that ends it."""
 
     def execute(self, statement: str) -> PendingResult:
         if self.broken:
             raise ConnectionBrokenError("the connection is lost")
+        self.has_sent_end |= statement in ("commit", "rollback")
         return self.server.send(self, statement)
 
     def state(self) -> str:
@@ -324,8 +328,14 @@ class SimSession:
         """Report only the value at the login, and no changes."""
         return "off"
 
+    def may_have_sent_end(self) -> bool:
+        return self.has_sent_end
+
+    def may_have_reconnected(self, backend: int) -> bool:
+        return False
+
     def attach(self) -> None:
-        self.attached = True
+        self.attached, self.has_sent_end = True, False
 
     def detach(self) -> None:
         self.attached = False

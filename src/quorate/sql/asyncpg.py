@@ -59,6 +59,8 @@ class AsyncpgSession(PostgresSession):
     _in_flight = False
     """True while a response is pending or was never read."""
     _block: Any = None
+    _settings: Any = None
+    """The driver's record of the reported settings. It is kept because a closed connection does not return it."""
     _needs_block = False
 
     def begin_options(self) -> str:
@@ -70,7 +72,9 @@ class AsyncpgSession(PostgresSession):
 
     def reported(self, setting: str) -> str | None:
         try:
-            return cast(str, getattr(self.connection.get_settings(), setting))
+            if self._settings is None:
+                self._settings = self.connection.get_settings()
+            return cast(str, getattr(self._settings, setting))
         except AttributeError:  # ``get_settings`` raises it too, once the connection is closed.
             return None
 
@@ -106,6 +110,7 @@ class AsyncpgSession(PostgresSession):
             raise SqlError(f"{error} ({code})", code) from error
         except (OSError, asyncpg.InterfaceError, asyncpg.InternalClientError) as error:
             if isinstance(error, asyncpg.InterfaceError) and "another operation" in str(error):
+                self.was_busy = True
                 raise UsageError("the connection is busy with another statement") from error
             raise ConnectionBrokenError(str(error)) from error
         finally:

@@ -17,6 +17,10 @@ class MysqlclientSession(BlockingMySqlSession):
             self._backend = super().backend
         return self._backend
 
+    def may_have_reconnected(self, backend: int) -> bool:
+        # A closed connection does not reveal its last server session. Frameworks do not reconnect in a transaction.
+        return super().may_have_reconnected(backend) or not (self.is_watched or self._is_open())
+
     def _is_open(self) -> bool:
         # The attribute ``open`` stays true when a connection is closed after ``ping(True)``.
         return self.fileno() >= 0

@@ -128,6 +128,10 @@ class PsycopgSession(PostgresSession):
         except psycopg.Error:
             return None
 
+    def may_have_sent_end(self) -> bool:
+        # A framework does not see ``with connection:`` on the driver's object, which commits and closes it.
+        return super().may_have_sent_end() or (self.connection.closed and not self.connection.broken)
+
     def state(self) -> str:
         # The status of a lost connection is UNKNOWN.
         return session.BROKEN if self._is_disconnected else _STATES.get(self._pgconn.transaction_status, session.BROKEN)

@@ -4,6 +4,7 @@ An ``Adapter`` works inside the driver's transactions. A session goes around the
 PREPARED as they are, reports the server's command tags, and can break a connection that does not respond.
 """
 
+import re
 import socket
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
@@ -24,6 +25,7 @@ PostgreSQL then reports success, although the standby has not confirmed the comm
 closes its connection and raises ConnectionBrokenError.
 """
 UNCONFIRMED = "the wait for the synchronous standby was cancelled"
+_ENDING = re.compile(r"\s*(?:--|/\*|commit|end|abort|prepare|rollback(?!\s+to\b))", re.IGNORECASE)
 
 
 class ParticipantError(QuorateError):
@@ -102,6 +104,9 @@ class Session(ABC):
         self.connection = connection
         self.is_own = False
         """True if a coordinator has opened the session for its transactions, and resets it after each one."""
+        self.is_watched = False
+        """True if a framework reports the application's statements to ``note_statement``."""
+        self._has_noted_end = False
         self._is_attached = False
         self._is_disconnected = False
 
@@ -126,6 +131,18 @@ class Session(ABC):
         """Note that the branch no longer uses the connection."""
         self._is_attached = False
 
+    def note_statement(self, statement: object) -> None:
+        """Note a statement that the application is about to send."""
+        self._has_noted_end |= may_end_transaction(statement)
+
+    def may_have_sent_end(self) -> bool:
+        """Return False only if the application is known to have sent nothing that ends the transaction."""
+        return not self.is_watched or self._has_noted_end
+
+    def may_have_reconnected(self, backend: int) -> bool:
+        """Return False only if the driver is known to have kept the server session with this number."""
+        return self.backend != backend
+
     def fileno(self) -> int:
         """Return the socket's descriptor, or -1 if it is closed or the driver does not reveal it."""
         return -1
@@ -145,6 +162,8 @@ class PostgresSession(Session):
     kind = POSTGRES
     returns_all_rows: bool
     """True if ``execute`` returns rows even if the request has several statements."""
+    was_busy = False
+    """True if a request was refused because the application had a statement in flight, which ``state`` did not show."""
 
     @abstractmethod
     def begin_options(self) -> str:
@@ -153,6 +172,14 @@ class PostgresSession(Session):
     @abstractmethod
     def reported(self, setting: str) -> str | None:
         """Return the value that the server has last reported for a setting, or None."""
+
+
+def may_end_transaction(statement: object) -> bool:
+    """Return False only for a single statement that cannot end a transaction block of PostgreSQL.
+
+    Functions and procedures cannot end such a block, so the first word is enough.
+    """
+    return not isinstance(statement, str) or _ENDING.match(statement) is not None or ";" in statement.rstrip("; \n")
 
 
 def shut_down(descriptor: int) -> None:

@@ -270,11 +270,12 @@ class Transaction(BaseTransaction):
         try:
             if not self._must_end(error):
                 return
-            if error is None:
-                await self.commit()
-            else:
-                self._txn.cause = error
-                await self.rollback()
+            with self._reporting_timeout(error):
+                if error is None:
+                    await self.commit()
+                else:
+                    self._txn.cause = error
+                    await self.rollback()
         finally:
             self._txn.leave()
 

@@ -1,7 +1,9 @@
 """The parts of ``Coordinator`` and ``Transaction`` that are the same in ``aio`` and ``sync``."""
 
+import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
@@ -12,7 +14,8 @@ from quorate.errors import UsageError
 from quorate.runtime.process import fork
 from quorate.transactions import config
 from quorate.transactions.database_log.log import DatabaseLog
-from quorate.transactions.engine import OPEN, Engine, TransactionState
+from quorate.transactions.engine import ABORTED, OPEN, Engine, TransactionState
+from quorate.transactions.errors import AbortedError, is_lock_wait_timeout
 from quorate.transactions.executors.aio import AsyncExecutor, StepHook, no_hook
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid
@@ -166,6 +169,22 @@ class BaseTransaction:
     def _must_end(self, error: BaseException | None) -> bool:
         """Return True if leaving the ``with`` block must commit or roll back. ``error`` is the block's exception."""
         return self._txn.state in OPEN and not (error is not None and self._txn.is_inherited)
+
+    @contextmanager
+    def _reporting_timeout(self, error: BaseException | None) -> Iterator[None]:
+        """Enclose the end of a block whose exception is ``error``. A flush at the commit can wait for a lock too."""
+        try:
+            yield
+        except Exception as failure:
+            self._check_timeout(failure)
+            raise
+        self._check_timeout(error)
+
+    def _check_timeout(self, error: BaseException | None) -> None:
+        """Raise AbortedError in place of a driver's error, if the deadline has ended a wait for a lock."""
+        is_late = self._txn.state == ABORTED and time.time() >= self._txn.gtid.deadline
+        if is_late and error is not None and is_lock_wait_timeout(error):
+            raise AbortedError(self.gtid, "the time was up while a statement waited for a lock") from error
 
     def _kv_client(self, kind: type[ClientT]) -> ClientT:
         """Return the client of the store that holds the decision log. Raises UsageError."""

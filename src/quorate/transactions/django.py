@@ -122,10 +122,15 @@ class AtomicBlock:
             self.leave(False)
             raise
         self._session = database_of(self.enlisted).session_of(self.enlisted.branch)
+        if self._session is not None:
+            self._session.is_watched = True
 
     def _execute(self, execute: Callable[..., Any], statement: Any, *arguments: Any) -> Any:
-        if self._session is not None and self.wrapper.connection is not self._session.connection:
-            raise AbortedError(self._gtid, f"{self.wrapper.alias}: the connection was closed inside the transaction")
+        if self._session is not None:
+            if self.wrapper.connection is not self._session.connection:
+                message = f"{self.wrapper.alias}: the connection was closed inside the transaction"
+                raise AbortedError(self._gtid, message)
+            self._session.note_statement(statement)
         result = execute(statement, *arguments)
         self._savepoints.executed(self.enlisted.name, str(statement))
         return result

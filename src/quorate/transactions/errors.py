@@ -3,8 +3,11 @@
 from collections.abc import Mapping
 
 from quorate.errors import QuorateError, UsageError
+from quorate.sql.drivers import class_names
 from quorate.sql.session import ConnectionBrokenError as ConnectionBrokenError
 from quorate.sql.session import ParticipantError as ParticipantError
+
+_WRAPPERS = frozenset(("django.DatabaseError", "sqlalchemy.DBAPIError"))
 
 
 class TransactionError(QuorateError):
@@ -48,7 +51,7 @@ class NotYetAppliedError(InDoubtError):
 
 
 class HeuristicOutcomeError(TransactionError):
-    """A branch was ended against the decision, outside the coordinator. The data must be repaired by hand.
+    """A branch was ended outside the coordinator, perhaps against the decision. Check and repair the data by hand.
 
     This is XA's heuristic outcome.
 
@@ -99,6 +102,12 @@ class UnknownBranchError(ParticipantError):
 
 class StepTimeoutError(ParticipantError):
     """The response did not arrive in time. The request may still be applied."""
+
+
+def is_lock_wait_timeout(error: BaseException) -> bool:
+    """Return True for the error with which a database ends a wait for a lock, also inside a framework's error."""
+    found = error.__cause__ if class_names(error) & _WRAPPERS and error.__cause__ else error
+    return getattr(found, "sqlstate", None) == "55P03" or found.args[:1] == (1205,)
 
 
 def describe(error: BaseException) -> str:

@@ -278,11 +278,12 @@ class Transaction(BaseTransaction):
         """Commit, or roll back if the application's block has raised ``error``."""
         if not self._must_end(error):
             return
-        if error is None:
-            self.commit()
-        else:
-            self._txn.cause = error
-            self.rollback()
+        with self._reporting_timeout(error):
+            if error is None:
+                self.commit()
+            else:
+                self._txn.cause = error
+                self.rollback()
 
     def _check_thread(self) -> None:
         """Raise UsageError if Django's connections would begin their atomic blocks in one thread and end in another."""

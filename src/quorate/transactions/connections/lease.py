@@ -17,6 +17,7 @@ class Lease:
         is_active: Returns whether the transaction accepts statements.
         requests: The number of the application's requests in flight.
         is_changed: True if a statement may have left state in the server session that affects the next transaction.
+        may_have_sent_end: True if the application has sent a request that may end the transaction.
         has_failed: True if a request has raised an error, or the application has asked to cancel one.
     """
 
@@ -24,6 +25,7 @@ class Lease:
         self.is_active = is_active
         self.requests = 0
         self.is_changed = False
+        self.may_have_sent_end = False
         self.has_failed = False
 
     def end(self) -> None:

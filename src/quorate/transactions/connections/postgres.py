@@ -12,8 +12,9 @@ import psycopg
 from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from quorate.errors import UsageError
 from quorate.sql.psycopg import PsycopgRequest, PsycopgSession, broken
-from quorate.sql.session import BROKEN, IDLE, StatementResult
+from quorate.sql.session import BROKEN, IDLE, StatementResult, may_end_transaction
 from quorate.transactions.connections.lease import Lease, Lendable, may_select_into
 from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.protocol.flow import Flow, call
@@ -65,15 +66,47 @@ class _PooledConnection(Lendable):
         if self.lease is not None:
             self.lease.has_failed = True
 
+    def _refuse_commit(self) -> None:
+        """Raise UsageError in a transaction, because the server refuses a commit only at READ COMMITTED."""
+        if self.lease is not None:
+            self.lease.check()
+            raise UsageError(
+                "this connection must not commit by itself, because it takes part in a distributed transaction; it "
+                "is committed at the end of that transaction's block"
+            )
+
+    def _note_end(self) -> None:
+        if self.lease is not None:
+            self.lease.may_have_sent_end = True
+
+    def _note_close(self) -> None:
+        """Note whether the transaction has ended, because a closed connection no longer shows that."""
+        if not self.closed and self.pgconn.transaction_status == pq.TransactionStatus.IDLE:
+            self._note_end()
+
 
 class _Connection(_PooledConnection, psycopg.Connection[Any]):
     def wait(self, *arguments: Any, **options: Any) -> Any:
         with self.lease or nullcontext():
             return super().wait(*arguments, **options)
 
+    def __exit__(self, exc_type: object, exc_val: object, exc_tb: object) -> None:
+        """Leave the commit to the transaction. After an exception, abort it by closing the connection."""
+        if exc_type is not None:
+            self.close()
+
+    def commit(self) -> None:
+        self._refuse_commit()
+        super().commit()
+
     def rollback(self) -> None:
         if not self.has_expired:
+            self._note_end()
             super().rollback()
+
+    def close(self) -> None:
+        self._note_close()
+        super().close()
 
 
 class _AsyncConnection(_PooledConnection, psycopg.AsyncConnection[Any]):
@@ -81,9 +114,23 @@ class _AsyncConnection(_PooledConnection, psycopg.AsyncConnection[Any]):
         with self.lease or nullcontext():
             return await super().wait(*arguments, **options)
 
+    async def __aexit__(self, exc_type: object, exc_val: object, exc_tb: object) -> None:
+        """Leave the commit to the transaction. After an exception, abort it by closing the connection."""
+        if exc_type is not None:
+            await self.close()
+
+    async def commit(self) -> None:
+        self._refuse_commit()
+        await super().commit()
+
     async def rollback(self) -> None:
         if not self.has_expired:
+            self._note_end()
             await super().rollback()
+
+    async def close(self) -> None:
+        self._note_close()
+        await super().close()
 
 
 class PooledPsycopgSession(PsycopgSession):
@@ -106,6 +153,13 @@ class PooledPsycopgSession(PsycopgSession):
         lock = asyncio.Lock() if isinstance(self.connection, _AsyncConnection) else threading.Lock()
         self.lease, self._lent = lease, self.connection.lent(lease, {**vars(self.connection), "lock": lock})
         return self._lent
+
+    @property
+    def _has_unwatched_cursors(self) -> bool:
+        return self._lent.cursor_factory is not self.connection.cursor_factory
+
+    def may_have_sent_end(self) -> bool:
+        return self.lease.may_have_sent_end or self._has_unwatched_cursors
 
     def state(self) -> str:
         if self.lease.requests:
@@ -133,8 +187,7 @@ class PooledPsycopgSession(PsycopgSession):
             # psycopg's list of prepared statements may be wrong now, and a cancel request may still be on its way.
             raise ConnectionBrokenError("a statement has failed on the connection")
         connection.prepare_threshold = self._prepare_threshold  # All copies share the prepared statements.
-        has_unwatched_cursors = self._lent.cursor_factory is not connection.cursor_factory
-        if self.lease.is_changed or has_unwatched_cursors:
+        if self.lease.is_changed or self._has_unwatched_cursors:
             self._resetting = self._request = PsycopgRequest(connection, _RESET)
         else:
             self._prefix = _RESET_SETTINGS
@@ -170,6 +223,7 @@ def _note(cursor: Any, query: Any) -> None:
     # The application may have given the cursor's class to a connection of its own.
     if not is_plain and isinstance(cursor.connection, Lendable) and cursor.connection.lease:
         cursor.connection.lease.is_changed = True
+        cursor.connection.lease.may_have_sent_end |= may_end_transaction(query)
 
 
 @lru_cache(512)

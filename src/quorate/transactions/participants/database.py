@@ -11,7 +11,7 @@ from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
 from quorate.sql.session import BROKEN, IDLE, Session, StatementResult
 from quorate.transactions.connections import leave_to_parent
-from quorate.transactions.errors import ConnectionBrokenError
+from quorate.transactions.errors import BranchEndedError, ConnectionBrokenError
 from quorate.transactions.gtid import check_name
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.protocol.flow import RUNNING, Flow
@@ -137,6 +137,13 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
         """Start the branch on an idle session.
 
         Statements wait at most ``seconds`` for locks, because no server can detect a deadlock across two databases.
+        """
+
+    @abstractmethod
+    def stray_end(self, branch: Branch) -> BranchEndedError | None:
+        """Return an error if the application may have committed work on the branch's connection, without a request.
+
+        It takes the place of the checks of ``rollback`` if the connection is lost, or is about to be closed.
         """
 
     def session_of(self, branch: Branch) -> Session | None:

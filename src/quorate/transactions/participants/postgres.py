@@ -25,11 +25,14 @@
   because a plain SET survives a commit, whereas a rollback restores the earlier value.
 - The end of the transaction is noticed even if another one has begun, or the session is lost by then: the branch
   changes a setting locally, and the server reports each change of that setting by itself.
+- A session that is lost or closed cannot show how its transaction ended. Its branch counts as rolled back only if
+  something rules a commit out (``PostgresBranch.may_have_committed``). Otherwise the outcome is reported as unknown.
 
 Sources: the PostgreSQL 15 documentation of PREPARE TRANSACTION, COMMIT PREPARED, pg_prepared_xacts and pg_xact_status.
 """
 
 import hashlib
+import math
 import struct
 import weakref
 from collections.abc import Mapping, Sequence
@@ -39,6 +42,7 @@ from functools import lru_cache
 from typing import Any, cast
 
 from quorate.common.time_units import MILLISECOND, SECOND
+from quorate.errors import UsageError
 from quorate.sql import session as sessions
 from quorate.sql.session import PostgresSession, Session, SqlError, StatementResult
 from quorate.transactions.errors import (
@@ -258,6 +262,25 @@ class PostgresBranch(ActiveBranch):
         """Whether the server has said that the transaction has ended. A failed statement ends it in this sense too."""
         return self.is_reported and self.session.reported(_REPORTED) == "off"
 
+    def may_have_committed(self) -> bool:
+        """Return False only if the application is known to have committed nothing on the session, without a request."""
+        session, state = self.session, self.session.state()
+        if self.read_only or self.ended:
+            return not self.read_only
+        if self.stage is not Stage.ACTIVE and not session.was_busy:
+            return False  # The transaction was open when its vote was requested.
+        server_refuses_commit = bool(self.allow_commit)
+        # With ``forbids_writes``, only a commit changes the reported value. Otherwise a rollback or an error does too.
+        is_reported_commit = self.forbids_writes or not (server_refuses_commit or state == sessions.FAILED)
+        if state == sessions.IDLE or (self.has_reported_end and is_reported_commit):
+            return True
+        was_open_at_last_response = session.reported(_REPORTED) == "on"
+        if server_refuses_commit and (self.forbids_writes or was_open_at_last_response):
+            return False
+        # The last request may have been a commit whose response has not arrived.
+        has_all_responses = state in (sessions.OPEN, sessions.FAILED)
+        return not (was_open_at_last_response and has_all_responses) and session.may_have_sent_end()
+
 
 class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     """The two-phase commit protocol for PostgreSQL."""
@@ -314,7 +337,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     def _begin(self, branch: Branch, begun: PostgresBranch, options: str, seconds: float) -> Flow[None]:
         """Begin the branch. Only at READ COMMITTED may a statement inside the transaction take a snapshot."""
         session, key, name = begun.session, lock_key(branch), gid(branch)
-        milliseconds = max(1, int(seconds * 1000))
+        milliseconds = max(1, math.ceil(seconds * 1000))
         # A driver that begins each transaction with READ WRITE would override the session's default.
         follows_default = "read write" not in options and session.reported(_REPORTED) == "off"
         forbids = begun.forbids_writes = self._setup.is_direct(session) and follows_default
@@ -513,14 +536,20 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     def rollback(self, branch: Branch) -> Flow[None]:
         """Roll back the branch. Raises BranchEndedError if it may have been committed on its own connection."""
         begun = self._begun.get(branch.gtid.text)
+        # This is the result if the session cannot show how the transaction ended.
+        stray = self.stray_end(branch)
         if begun is not None and begun.stage is not Stage.PREPARED and begun.session.state() != sessions.BROKEN:
             if begun.stage is Stage.ACTIVE and begun.session.state() == sessions.IDLE:
                 begun.ended = True
             try:
                 how = yield from self._undo(branch, begun)
             except StepTimeoutError:
-                if not begun.ended:
+                if not (stray or begun.ended):
                     raise
+            except UsageError:
+                # The application has a statement in flight.
+                begun.session.disconnect()
+                stray = self.stray_end(branch)
             except (ConnectionBrokenError, SqlError):
                 # Closing the session rolls back its transaction, unless that was prepared.
                 self._drop(branch)
@@ -531,13 +560,16 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
                     if how is not None:
                         raise BranchEndedError(how)
                     return
-        if begun is not None and (begun.ended or begun.stage in (Stage.ACTIVE, Stage.VOTE_REQUESTED)):
+        if begun is not None and (stray or begun.ended or begun.stage in (Stage.ACTIVE, Stage.VOTE_REQUESTED)):
             self._drop(branch)
-            if begun.ended and not begun.read_only:
-                # Only the lost session could have shown how the transaction ended.
-                raise BranchEndedError(_PERHAPS_COMMITTED)
+            if stray:
+                raise stray
             return
         yield from self._finish(branch, f"rollback prepared '{gid(branch)}'")
+
+    def stray_end(self, branch: Branch) -> BranchEndedError | None:
+        begun = self._begun.get(branch.gtid.text)
+        return BranchEndedError(_PERHAPS_COMMITTED) if begun is not None and begun.may_have_committed() else None
 
     def _undo(self, branch: Branch, begun: PostgresBranch) -> Flow[str | None]:
         """Roll back an unprepared branch.

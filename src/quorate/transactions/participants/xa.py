@@ -20,6 +20,7 @@ literals, because XA statements take no parameters.
 """
 
 import hashlib
+import math
 from abc import abstractmethod
 from collections.abc import Sequence
 from contextlib import suppress
@@ -128,8 +129,8 @@ class XaBranch(ActiveBranch):
 
     @property
     def has_reconnected(self) -> bool:
-        """Whether the driver has replaced the server session before the vote, as ``ping`` may do."""
-        return not self.voted and self.session.backend != self._backend
+        """Whether the driver may have replaced the server session before the vote, as ``ping`` may do."""
+        return not self.voted and self.session.may_have_reconnected(self._backend)
 
 
 class XaParticipant(DatabaseParticipant[XaBranch]):
@@ -208,7 +209,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         name, lock = xid(branch), lock_name(branch)
         yield from self._setup.check(session, lock, self._execute_pooled)
         session.attach()
-        wait = max(1, round(seconds))
+        wait = max(1, math.ceil(seconds))
         time = round(now())
         # Only the application's own session gets its timeouts back. The first variable also reveals a reconnect.
         saved = "@quorate_wait = @@innodb_lock_wait_timeout"
@@ -340,9 +341,9 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     def rollback(self, branch: Branch) -> Flow[None]:
         """Roll back the branch. Raises BranchEndedError if later statements may have been committed outside it."""
         begun = self._begun.get(branch.gtid.text)
-        if begun is not None and begun.has_reconnected:
+        if stray := self.stray_end(branch):
             self._drop(branch)
-            raise BranchEndedError(_LOST)
+            raise stray
         if begun is not None and begun.session.state() == sessions.OPEN:
             try:
                 yield from self._roll_back_own(branch)
@@ -362,6 +363,10 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             yield from self._finish(branch, "COMMIT")
             raise UnknownBranchError("the branch was committed")
         yield from self._finish(branch, "ROLLBACK")
+
+    def stray_end(self, branch: Branch) -> BranchEndedError | None:
+        begun = self._begun.get(branch.gtid.text)
+        return BranchEndedError(_LOST) if begun is not None and begun.has_reconnected else None
 
     def _roll_back_own(self, branch: Branch) -> Flow[None]:
         begun = self._begun[branch.gtid.text]

@@ -23,7 +23,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from quorate.errors import UsageError
-from quorate.optimistic import AfterCommitError, is_conflict
+from quorate.optimistic import AfterCommitError
 from quorate.transactions.engine import COMMITTED, OPEN
 from quorate.transactions.errors import ConnectionBrokenError, HeuristicOutcomeError, NotYetAppliedError
 from quorate.transactions.framework_api import TransactionApi
@@ -177,8 +177,8 @@ class EnlistedResources:
                 self._commit_connection(connection)
         except BaseException as error:
             self._roll_back()
-            # Do not raise the conflict itself, because a retry would apply the committed transaction again.
-            if scope.state == COMMITTED and is_conflict(error):
+            # Do not raise a listener's own error, because the caller would take it for a rollback.
+            if scope.state == COMMITTED and isinstance(error, Exception):
                 raise AfterCommitError(f"{scope.transaction.gtid} was committed, but a hook has failed") from error
             raise
         self._part()

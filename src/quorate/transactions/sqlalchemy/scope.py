@@ -18,7 +18,7 @@ from quorate.errors import UsageError
 from quorate.sql import session as sessions
 from quorate.sql.session import Session
 from quorate.sql.sqlalchemy import ENLISTED
-from quorate.transactions.engine import COMMITTING, OPEN, PREPARED
+from quorate.transactions.engine import COMMITTING, OPEN, PREPARED, database_of
 from quorate.transactions.errors import AbortedError, BranchEndedError, ConfigurationError, ParticipantError
 from quorate.transactions.framework_api import TransactionApi
 from quorate.transactions.protocol.commit import EnlistedBranch, abort
@@ -153,7 +153,13 @@ class Enlistment:
             raise
         _by_connection[connection] = self
         connection.info[KEY] = self
-        for name, listener in (("commit", _commit), ("rollback", _rollback), ("after_cursor_execute", _executed)):
+        session.is_watched = True
+        for name, listener in (
+            ("commit", _commit),
+            ("rollback", _rollback),
+            ("before_cursor_execute", _executing),
+            ("after_cursor_execute", _executed),
+        ):
             if not event.contains(connection, name, listener):
                 event.listen(connection, name, listener)
         if not event.contains(connection.engine.pool, "close", _closed):
@@ -171,6 +177,9 @@ class Enlistment:
     def _restore_adapter(self) -> None:
         if self._asyncpg_adapter is not None:
             self._asyncpg_adapter.autocommit = False
+
+    def note_statement(self, statement: str) -> None:
+        self._session.note_statement(statement)
 
     def leave(self, connection: Connection) -> None:
         """Leave the scope. A connection that is broken, or still busy with the transaction, is invalidated."""
@@ -194,7 +203,9 @@ class Enlistment:
         elif state in OPEN:
             if state != PREPARED:
                 self.scope.doom(f"the connection of {self.enlisted.name} was lost")
-            _let_go(self.enlisted)
+            enlisted = self.enlisted
+            enlisted.stray_end = enlisted.stray_end or database_of(enlisted).stray_end(enlisted.branch)
+            _let_go(enlisted)
 
 
 def enlistment_of(connection: Connection) -> Enlistment | None:
@@ -237,6 +248,11 @@ def _rollback(connection: Connection) -> None:
 def _check_barred(connection: Connection, *_: Any) -> None:
     if (scope := _barred.get(connection)) is not None and scope.state in OPEN:
         scope.check()
+
+
+def _executing(connection: Connection, cursor: Any, statement: str, *_: Any) -> None:
+    if (enlistment := enlistment_of(connection)) is not None:
+        enlistment.note_statement(statement)
 
 
 def _executed(connection: Connection, cursor: Any, statement: str, parameters: Any, context: Any, many: bool) -> None:

@@ -43,6 +43,8 @@ def test_postgres_refuses_a_commit_and_all_later_writes(bank: Bank, decisions: M
     ):
         own.autocommit = source == "autocommit"
         for name, end in ENDINGS.items():
+            if (source, name) == ("pool", "commit()"):
+                continue  # The connection refuses this call itself.
             tx = coordinator.transaction()
             connection = tx.enlist("orders" if source == "pool" else own)
             connection.execute(PG_OUT)
