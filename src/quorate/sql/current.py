@@ -1,13 +1,15 @@
 """The record of the transactions and retried attempts that enclose the running code. All three libraries share it.
 
 An ``Attempt`` learns of everything that Quorate commits inside it, so that it is never repeated afterwards. A ``Block``
-or a ``Distributed`` transaction is noted so that a nested transaction, which would commit apart from it, is refused.
+or a ``Distributed`` transaction is noted so that work which would commit apart from it is refused. ``Outside`` hides
+those transactions from the code inside it.
 
 The record is in a context variable, so it reaches asyncio's tasks and ``to_thread``, but no other thread.
 """
 
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
+from itertools import takewhile
 from typing import Any, Final, Self
 
 from quorate.errors import UsageError
@@ -62,10 +64,12 @@ class Block(_Scope):
 
 
 class Distributed(_Scope):
-    """The ``with`` block of a two-phase commit."""
+    """The ``with`` block of a two-phase commit. ``transaction`` is the application's object, ``state`` its state."""
 
-    def __init__(self, name: str, is_active: Callable[[], bool]) -> None:
+    def __init__(self, name: str, transaction: Any, state: object, is_active: Callable[[], bool]) -> None:
         self.name = name
+        self.transaction = transaction
+        self.state = state
         self.is_active = is_active
 
     def check(self) -> None:
@@ -75,19 +79,36 @@ class Distributed(_Scope):
             raise UsageError(f"{self.name} would commit even if the transaction around it fails; expected only one")
 
 
+class Outside(_Scope):
+    """Work that is meant to be independent of the transactions around it."""
+
+    def __exit__(self, *_: object) -> None:
+        # The scope stays open for the tasks that were started in it.
+        _innermost.set(self._parent)
+
+
+def distributed() -> Distributed | None:
+    """Return the two-phase commit around the running code, or None."""
+    return next((scope for scope in _visible_scopes() if isinstance(scope, Distributed) and scope.is_active()), None)
+
+
+def is_outside() -> bool:
+    """Return True if the application has declared the running code independent of the transactions around it."""
+    return distributed() is None and any(isinstance(scope, Outside) for scope in _open_scopes())
+
+
 def refuse_inside_distributed(name: object) -> None:
     """Raise UsageError if a two-phase commit encloses the running code, which is about to begin a transaction."""
-    for scope in _open_scopes():
-        if isinstance(scope, Distributed) and scope.is_active():
-            raise UsageError(
-                f"{name} would commit even if {scope.name} around it fails; pass that transaction on and enlist in it, "
-                "or use its on_commit"
-            )
+    if scope := distributed():
+        raise UsageError(
+            f"{name} would commit even if {scope.name} around it fails; enlist in that transaction, or use "
+            "`with transactions.outside():` for independent work"
+        )
 
 
 def blocks() -> list[Block]:
     """Return the open transactions around the running code, the innermost first."""
-    return [scope for scope in _open_scopes() if isinstance(scope, Block)]
+    return [scope for scope in _visible_scopes() if isinstance(scope, Block)]
 
 
 def note_commit(name: object, remains: Callable[[], bool]) -> None:
@@ -108,6 +129,10 @@ def note_commit(name: object, remains: Callable[[], bool]) -> None:
 def seconds_left() -> float | None:
     """Return the time until the deadline of the innermost attempt, or None if there is none."""
     return next((scope.seconds_left() for scope in _open_scopes() if isinstance(scope, Attempt)), None)
+
+
+def _visible_scopes() -> Iterator[_Scope]:
+    return takewhile(lambda scope: not isinstance(scope, Outside), _open_scopes())
 
 
 def _open_scopes() -> Iterator[_Scope]:

@@ -36,6 +36,11 @@ class MySqlSession(Session):
     def backend(self) -> int:
         return int(self.connection.thread_id())
 
+    @property
+    def has_unread_rows(self) -> bool:
+        # mysqlclient lacks these attributes, but refuses the next request by itself.
+        return bool(getattr(getattr(self.connection, "_result", None), "unbuffered_active", False))
+
     def state(self) -> str:
         if self._is_disconnected or self._in_flight or not self._is_open():
             return session.BROKEN

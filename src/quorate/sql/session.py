@@ -131,6 +131,11 @@ class Session(ABC):
         """Note that the branch no longer uses the connection."""
         self._is_attached = False
 
+    @property
+    def has_unread_rows(self) -> bool:
+        """True if the application is still reading a result, although ``state`` does not show that."""
+        return False
+
     def note_statement(self, statement: object) -> None:
         """Note a statement that the application is about to send."""
         self._has_noted_end |= may_end_transaction(statement)

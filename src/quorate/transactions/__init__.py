@@ -16,7 +16,7 @@ participant's part of a global transaction.
 ``protocol.participant``
     The interface for your own participants. The repository's ``lab.checkers.conformance`` tests one.
 ``sqlalchemy``, ``django``, ``fastapi``
-    The framework integrations.
+    The framework integrations. ``statements`` refuses work beside a block, and ``savepoints`` handles inner blocks.
 ``protocol.commit``, ``protocol.recovery``
     The protocol. It is written as *flows* (``protocol.flow``): generators that leave their I/O to the ``executors``.
 ``protocol.decision_log``, ``kv_log``
@@ -50,6 +50,7 @@ from quorate.transactions.protocol.participant import (
     ReplicatedParticipant,
     Vote,
 )
+from quorate.transactions.statements import outside
 
 if TYPE_CHECKING:
     from quorate.transactions.kafka import Kafka
@@ -88,4 +89,5 @@ __all__ = [
     "UnknownBranchError",
     "Vote",
     "VotedNoError",
+    "outside",
 ]

@@ -18,7 +18,7 @@ import asyncio
 import logging
 from collections.abc import Coroutine, Iterable
 from contextlib import suppress
-from inspect import CORO_CREATED, getcoroutinestate, isawaitable
+from inspect import isawaitable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -31,11 +31,10 @@ from quorate.transactions.admin.doctor import diagnose
 from quorate.transactions.admin.doctor.report import Diagnosis
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.coordinator import BATCH_DELAY, BaseCoordinator, BaseTransaction
-from quorate.transactions.engine import OPEN
+from quorate.transactions.engine import ABORTED, OPEN
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.executors.aio import AsyncExecutor, discard_result
 from quorate.transactions.framework_api import DJANGO, SQLALCHEMY, framework_of
-from quorate.transactions.gtid import Gtid
 from quorate.transactions.participants.database import BranchOptions
 from quorate.transactions.participants.kv import AsyncKv
 from quorate.transactions.protocol.records import DecisionRecord, amended
@@ -138,13 +137,15 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
     def transaction(self, timeout: float | None = None) -> "Transaction":
         """Create a transaction, for use with ``async with``.
 
+        Inside a block of this coordinator, the new block joins that transaction and keeps its time limit.
+
         Args:
             timeout: The time limit in seconds (0.001 to 86,400), counted from this call, or None for the coordinator's.
 
         Raises:
-            UsageError: An argument is invalid. Entering the block raises this error inside another transaction.
+            UsageError: An argument is invalid. Entering the block raises this error inside any other transaction.
         """
-        return Transaction(self, self.engine.new_gtid(timeout))
+        return Transaction(self, timeout)
 
     def in_background(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
         """Run a coroutine in a task that ``close`` waits for."""
@@ -244,14 +245,14 @@ class Transaction(BaseTransaction):
 
     Args:
         coordinator: The coordinator that created it.
-        gtid: The global transaction id, which includes the deadline.
+        timeout: The time limit in seconds, or None for the coordinator's.
     """
 
     coordinator: Coordinator
 
-    def __init__(self, coordinator: Coordinator, gtid: Gtid) -> None:
-        super().__init__(coordinator, gtid)
-        self._calls = Calls()
+    def __init__(self, coordinator: Coordinator, timeout: float | None) -> None:
+        super().__init__(coordinator, timeout)
+        self._calls: Calls = Calls() if self._outer is None else self._outer._calls
         self._kv: AsyncKv | None = None
         self._enlisted: EnlistedResources | None = None
         self._prepare_cancelled = False
@@ -261,23 +262,28 @@ class Transaction(BaseTransaction):
         """
 
     async def __aenter__(self) -> "Transaction":
-        self._txn.enter()
+        self._enter()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        if self._outer is not None:
+            self._end_inner(error)
+            return
         try:
-            if not self._must_end(error):
-                return
-            with self._reporting_timeout(error):
-                if error is None:
+            with self._ending(error) as failure:
+                if failure is None:
                     await self.commit()
-                else:
-                    self._txn.cause = error
+                elif self._must_roll_back():
+                    self._txn.cause = failure
                     await self.rollback()
+                elif self.state == ABORTED and self._enlisted is not None:
+                    from quorate.transactions.sqlalchemy.enlisted import in_greenlet
+
+                    await in_greenlet(self._enlisted.abandon)
         finally:
-            self._txn.leave()
+            self._leave()
 
     def enlist(
         self, what: Any, resource: Any = None, *, isolation: str = "", read_only: bool = False
@@ -305,12 +311,7 @@ class Transaction(BaseTransaction):
             ParticipantError: The participant failed to start the branch.
             AbortedError: The transaction's deadline has passed.
         """
-        call = self._calls.add("tx.enlist", self._enlist(what, resource, isolation, read_only))
-        if framework_of(what) == SQLALCHEMY:
-            from quorate.transactions.sqlalchemy.enlisted import expect
-
-            expect(what, lambda: self.state in OPEN and getcoroutinestate(call) == CORO_CREATED)
-        return call
+        return self._calls.add("tx.enlist", (self._outer or self)._enlist(what, resource, isolation, read_only))
 
     async def _enlist(self, what: Any, resource: Any, isolation: str, read_only: bool) -> Any:
         modes = BranchOptions(isolation, read_only)
@@ -336,6 +337,8 @@ class Transaction(BaseTransaction):
         Raises:
             UsageError: The decision log is not in the key-value store, or the transaction is not active.
         """
+        if self._outer is not None:
+            return self._outer.kv
         if self._kv is None:
             self._kv = AsyncKv(self._kv_client(Client))
             self._kv._calls = self._calls
@@ -396,8 +399,9 @@ class Transaction(BaseTransaction):
             NotYetAppliedError: The transaction is committed, but recovery must still notify some participants.
             InDoubtError: The outcome is unknown to this process. All participants will still reach the same one.
             HeuristicOutcomeError: A branch was ended against the decision, and the data must be repaired by hand.
-            UsageError: The transaction has already ended, or is rolled back because a call was not awaited.
+            UsageError: The call is inside the block, the transaction has ended, or an earlier call was not awaited.
         """
+        self._refuse_in_block("commit")
         try:
             if self._enlisted is None:
                 await self.end_by_commit()
@@ -439,8 +443,9 @@ class Transaction(BaseTransaction):
         Raises:
             HeuristicOutcomeError: A branch was committed outside the coordinator.
             InDoubtError: The transaction is prepared, and the decision log does not respond. Recovery ends it.
-            UsageError: The transaction has already ended, or was prepared and then committed by hand.
+            UsageError: The call is inside the block, the transaction has ended, or it was committed by hand.
         """
+        self._refuse_in_block("rollback")
         if self._enlisted is None:
             await self.end_by_rollback()
         else:

@@ -12,13 +12,13 @@ from quorate.clients.kv.sync import Client
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.runtime.process import fork
-from quorate.transactions import config
+from quorate.sql import current
+from quorate.transactions import config, statements
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.engine import ABORTED, OPEN, Engine, TransactionState
 from quorate.transactions.errors import AbortedError, is_lock_wait_timeout
 from quorate.transactions.executors.aio import AsyncExecutor, StepHook, no_hook
 from quorate.transactions.executors.blocking import BlockingExecutor
-from quorate.transactions.gtid import Gtid
 from quorate.transactions.kv_log import KvLog
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.protocol.decision_log import DecisionLog
@@ -98,6 +98,7 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
         self.executor: ExecutorT = self._executor_class(watch)
         self._init_process_state()
         fork.register(self)
+        statements.watch()
 
     @classmethod
     def from_file(cls, file: str | Path, **options: Any) -> Self:
@@ -138,9 +139,16 @@ class BaseTransaction:
 
     coordinator: BaseCoordinator[Any, Any]
 
-    def __init__(self, coordinator: BaseCoordinator[Any, Any], gtid: Gtid) -> None:
+    def __init__(self, coordinator: BaseCoordinator[Any, Any], timeout: float | None) -> None:
         self.coordinator = coordinator
-        self._txn = TransactionState(coordinator.engine, gtid)
+        block = current.distributed()
+        joins = block is not None and block.transaction.coordinator is coordinator
+        self._outer: Self | None = block.transaction if block is not None and joins else None
+        """The transaction of the outermost block, if this one joins it."""
+        engine = coordinator.engine
+        self._txn: TransactionState = (
+            self._outer._txn if self._outer else TransactionState(engine, engine.new_gtid(timeout))
+        )
 
     @property
     def gtid(self) -> str:
@@ -166,19 +174,62 @@ class BaseTransaction:
         """
         self._txn.on_commit(hook)
 
-    def _must_end(self, error: BaseException | None) -> bool:
-        """Return True if leaving the ``with`` block must commit or roll back. ``error`` is the block's exception."""
-        return self._txn.state in OPEN and not (error is not None and self._txn.is_inherited)
+    def _enter(self) -> None:
+        """Begin the ``with`` block. Raises UsageError inside a transaction that it cannot join."""
+        txn = self._txn
+        if self._outer is not None:
+            txn.check_active()
+            txn.note_enlist()
+            txn.inner_blocks += 1
+            return
+        statements.watch()
+        statements.refuse_inside_atomic(txn)
+        txn.enter(self)
+
+    def _leave(self) -> None:
+        if self._outer is None:
+            self._txn.leave()
+
+    def _end_inner(self, error: BaseException | None) -> None:
+        """End a block that has joined another. Raises AbortedError if the outer one has ended first."""
+        txn = self._txn
+        if error is not None:
+            txn.savepoints.doom(f"an inner block has failed with {type(error).__name__}, and was not rolled back")
+        txn.inner_blocks -= 1
+        if error is None and txn.state not in OPEN:
+            raise AbortedError(self.gtid, "it has ended before this inner block")
 
     @contextmanager
-    def _reporting_timeout(self, error: BaseException | None) -> Iterator[None]:
-        """Enclose the end of a block whose exception is ``error``. A flush at the commit can wait for a lock too."""
+    def _ending(self, error: BaseException | None) -> Iterator[BaseException | None]:
+        """Enclose the end of the outermost block, whose exception is ``error``. Yield the reason not to commit."""
+        txn = self._txn
+        txn.is_in_block = False
+        failure, txn.prepare_error = error or txn.prepare_error, None
+        if failure is None and (txn.why_doomed or txn.state not in OPEN):
+            failure = AbortedError(self.gtid, txn.why_doomed or "its prepare was cancelled")
         try:
-            yield
-        except Exception as failure:
-            self._check_timeout(failure)
+            yield failure
+        except Exception as late:
+            self._check_timeout(late)  # A flush at the commit can wait for a lock too.
             raise
+        if error is None and failure is not None:
+            raise failure
         self._check_timeout(error)
+
+    def _must_roll_back(self) -> bool:
+        """Return True if a block that has failed must roll back. A forked child leaves that to its parent."""
+        return self._txn.state in OPEN and not self._txn.is_inherited
+
+    def _refuse_in_block(self, method: str) -> None:
+        """Raise UsageError inside a block, whose later statements would otherwise run outside the transaction."""
+        if not self._txn.is_in_block or self._txn.is_inherited:
+            return
+        if method == "rollback":
+            self._txn.savepoints.doom("tx.rollback() was called inside its block")
+        raise UsageError(
+            f"tx.{method}() cannot be called inside the block of transaction {self.gtid}; leave the block to commit, "
+            "or raise an exception to roll back"
+        )
 
     def _check_timeout(self, error: BaseException | None) -> None:
         """Raise AbortedError in place of a driver's error, if the deadline has ended a wait for a lock."""

@@ -12,16 +12,21 @@ is enlisted, and leaves it when the transaction has ended. So Django behaves as 
 creates savepoints, ``select_for_update`` works, and ``transaction.commit`` is rejected. The coordinator has ended the
 branch before the block is left. See ``savepoints`` for the rollback of an inner block.
 
+Django's ``TestCase`` keeps each test in a transaction that never commits. There, a savepoint stands in for the branch.
+
 ``participant`` creates the participant for a database in the settings.
 """
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
 from typing import Any
 
 from quorate.common.extras import importing
 from quorate.errors import UsageError
 from quorate.sql import session as sessions
+from quorate.sql.current import Outside
 from quorate.sql.session import Session
 from quorate.transactions.databases import Database, MariaDB, MySQL, Postgres
 from quorate.transactions.engine import database_of
@@ -29,6 +34,8 @@ from quorate.transactions.errors import AbortedError, ConfigurationError, Connec
 from quorate.transactions.framework_api import TransactionApi
 from quorate.transactions.participants.database import BranchOptions
 from quorate.transactions.protocol.commit import EnlistedBranch
+from quorate.transactions.protocol.flow import call
+from quorate.transactions.statements import is_in_test_case, owners
 
 with importing("django", "quorate.transactions.django"):
     from django.db import Error, InterfaceError, OperationalError, connections, transaction
@@ -86,29 +93,103 @@ def participant(alias: str = "default", name: str = "", kind: str = "mariadb", *
     raise UsageError(f"the database {alias!r} is {wrapper.display_name}, expected PostgreSQL, MariaDB or MySQL")
 
 
-class AtomicBlock:
-    """The outermost atomic block of one connection, which lasts as long as the transaction.
+class AtomicBlock(ABC):
+    """The atomic block of an enlisted connection. As a buffer of ``savepoints``, it covers what Django keeps in memory.
 
     Args:
         tx: The transaction in which the connection is enlisted.
         wrapper: Django's connection.
-        resource: The connection's participant, or its name. With None, the coordinator identifies the participant.
-        modes: The options of the branch.
     """
 
-    def __init__(self, tx: TransactionApi, wrapper: Any, resource: Any, modes: BranchOptions) -> None:
+    name: str
+    """The name under which ``savepoints`` knows the database."""
+
+    def __init__(self, tx: TransactionApi, wrapper: Any) -> None:
         self.wrapper = wrapper
-        self._savepoints = tx._txn.savepoints
-        self._gtid = tx.gtid
-        self._session: Session | None = None
+        self.writers: list[object] = []
+        self._tx = tx
         self._atomic = transaction.atomic(wrapper.alias)
         try:
             self._atomic.__enter__()
         except (InterfaceError, OperationalError) as error:
             wrapper.close()
             raise ConnectionBrokenError(f"{wrapper.alias}: {' '.join(str(error).split())}") from error
+        self._depth = len(wrapper.savepoint_ids)
+        self._undo_all = self.mark()
+
+    def watch(self) -> None:
+        """Let the connection's statements run in the transaction."""
         # Django removes the application's own wrappers from the end of this list.
-        wrapper.execute_wrappers.insert(0, self._execute)
+        self.wrapper.execute_wrappers.insert(0, self._execute)
+        owners[self.wrapper] = self._tx._txn
+        self._tx._txn.savepoints.django.append(self)
+
+    def _execute(self, execute: Callable[..., Any], statement: Any, *arguments: Any) -> Any:
+        result = execute(statement, *arguments)
+        if following := self._tx._txn.savepoints.executed(self.name, str(statement)):
+            self._tx.coordinator.executor.run(following)
+        return result
+
+    def mark(self) -> Callable[[], None]:
+        return partial(self._restore, list(self.wrapper.run_on_commit), self.wrapper.needs_rollback)
+
+    def clear(self) -> None:
+        self._undo_all()
+
+    def _restore(self, hooks: list[Any], needs_rollback: bool) -> None:
+        # Django copies its entries at a rollback, but each one keeps its own set of savepoints.
+        earlier = {id(hook[0]) for hook in hooks}
+        self.wrapper.run_on_commit = [hook for hook in self.wrapper.run_on_commit if id(hook[0]) in earlier]
+        self.wrapper.needs_rollback = needs_rollback or self.wrapper.closed_in_transaction
+
+    def why_not(self) -> tuple[str, BaseException | None] | None:
+        """Return the reason why Django would not commit, and its cause. Return None if it would commit."""
+        wrapper = self.wrapper
+        if len(wrapper.savepoint_ids) > self._depth:
+            raise UsageError(f"an atomic block of the database {wrapper.alias!r} is open: leave it before the commit")
+        if wrapper.needs_rollback:
+            cause = getattr(wrapper, "rollback_exc", None)
+            said = f" ({' '.join(str(cause).split())})" if cause else ""
+            return f"{wrapper.alias}: Django marked the transaction for rollback{said}", cause
+        return None
+
+    def leave(self, committed: bool) -> list[Callable[[], Any]]:
+        """Leave the block after the transaction has ended. Return the ``on_commit`` hooks of Django that are due."""
+        self.wrapper.execute_wrappers.remove(self._execute)
+        del owners[self.wrapper]
+        return self._exit(committed)
+
+    @abstractmethod
+    def _exit(self, committed: bool) -> list[Callable[[], Any]]: ...
+
+
+class _TestBlock(AtomicBlock):
+    """A block inside the transaction of a ``TestCase``. Django's hooks wait for the test, as after any ``atomic``."""
+
+    def __init__(self, tx: TransactionApi, wrapper: Any) -> None:
+        super().__init__(tx, wrapper)
+        self.name = f"connections[{wrapper.alias!r}]"
+        savepoints = tx._txn.savepoints
+        savepoints.stand_ins[self.name] = lambda statement: call(f"{self.name}: savepoint", self._send, statement)
+        tx.coordinator.executor.run(savepoints.extend_to(self.name))
+
+    def _send(self, statement: str) -> None:
+        with closing(self.wrapper.connection.cursor()) as cursor:
+            cursor.execute(statement)
+
+    def _exit(self, committed: bool) -> list[Callable[[], Any]]:
+        self.wrapper.needs_rollback = not committed
+        with Outside():
+            self._atomic.__exit__(None, None, None)
+        return []
+
+
+class _BranchBlock(AtomicBlock):
+    """The outermost atomic block of a connection that has a branch. The arguments are those of ``enlist``."""
+
+    def __init__(self, tx: TransactionApi, wrapper: Any, resource: Any, modes: BranchOptions) -> None:
+        super().__init__(tx, wrapper)
+        self._session: Session | None = None
         try:
             self.enlisted: EnlistedBranch = tx.coordinator.executor.run(
                 tx._txn.enlist(wrapper.connection, resource, modes)
@@ -119,8 +200,9 @@ class AtomicBlock:
                 # would keep using the connection.
                 with suppress(Exception):
                     wrapper.close()
-            self.leave(False)
+            self._exit(False)
             raise
+        self.name = self.enlisted.name
         self._session = database_of(self.enlisted).session_of(self.enlisted.branch)
         if self._session is not None:
             self._session.is_watched = True
@@ -129,29 +211,14 @@ class AtomicBlock:
         if self._session is not None:
             if self.wrapper.connection is not self._session.connection:
                 message = f"{self.wrapper.alias}: the connection was closed inside the transaction"
-                raise AbortedError(self._gtid, message)
+                raise AbortedError(self._tx.gtid, message)
             self._session.note_statement(statement)
-        result = execute(statement, *arguments)
-        self._savepoints.executed(self.enlisted.name, str(statement))
-        return result
+        return super()._execute(execute, statement, *arguments)
 
-    def why_not(self) -> tuple[str, BaseException | None] | None:
-        """Return the reason why Django would not commit, and its cause. Return None if it would commit."""
-        wrapper = self.wrapper
-        if wrapper.savepoint_ids:
-            raise UsageError(f"an atomic block of the database {wrapper.alias!r} is open: leave it before the commit")
-        if wrapper.needs_rollback:
-            cause = getattr(wrapper, "rollback_exc", None)
-            said = f" ({' '.join(str(cause).split())})" if cause else ""
-            return f"{wrapper.alias}: Django marked the transaction for rollback{said}", cause
-        return None
-
-    def leave(self, committed: bool) -> list[Callable[[], Any]]:
-        """Leave the block after the transaction has ended. Return Django's ``on_commit`` hooks if it committed."""
+    def _exit(self, committed: bool) -> list[Callable[[], Any]]:
         wrapper = self.wrapper
         hooks = [hook for _, hook, *_ in wrapper.run_on_commit] if committed else []
         wrapper.run_on_commit = []
-        wrapper.execute_wrappers.remove(self._execute)
         # Inner blocks that are still open must find that the transaction has ended.
         wrapper.savepoint_ids, wrapper.atomic_blocks = [], [self._atomic]
         if self._session is not None and self._session.state() != sessions.IDLE:
@@ -182,15 +249,24 @@ def enlist(tx: TransactionApi, blocks: list[AtomicBlock], what: Any, resource: A
     wrapper = connections[what.alias]
     if isinstance(what, BaseDatabaseWrapper) and what is not wrapper:
         raise UsageError(f"this connection is not the one that Django uses for {wrapper.alias!r} in this thread")
+    tx._txn.note_enlist()
     for block in blocks:
         if block.wrapper is wrapper:
-            tx._txn.branch_of(block.enlisted.participant, None, modes)
+            if isinstance(block, _BranchBlock):
+                tx._txn.branch_of(block.enlisted.participant, None, modes)
             return what
+    with Outside():  # Django runs statements of its own when it connects.
+        block = _TestBlock(tx, wrapper) if is_in_test_case(wrapper) else _begin(tx, wrapper, resource, modes)
+    block.watch()
+    blocks.append(block)
+    return what
+
+
+def _begin(tx: TransactionApi, wrapper: Any, resource: Any, modes: BranchOptions) -> AtomicBlock:
     if wrapper.in_atomic_block:
         raise UsageError(
             f"the database {wrapper.alias!r} is in an atomic block already, which Django would commit by itself: "
-            "enlist it outside of such blocks "
-            "(with ATOMIC_REQUESTS the view needs @transaction.non_atomic_requests; a test, TransactionTestCase)"
+            "enlist it outside of such blocks (with ATOMIC_REQUESTS the view needs @transaction.non_atomic_requests)"
         )
     try:
         wrapper.ensure_connection()
@@ -200,5 +276,4 @@ def enlist(tx: TransactionApi, blocks: list[AtomicBlock], what: Any, resource: A
         raise UsageError(
             f"the database {wrapper.alias!r} is not in autocommit mode, so it may already be in a transaction"
         )
-    blocks.append(AtomicBlock(tx, wrapper, resource, modes))
-    return what
+    return _BranchBlock(tx, wrapper, resource, modes)

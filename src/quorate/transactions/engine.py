@@ -74,6 +74,7 @@ from quorate.transactions.protocol.sweep_claims import claim_sweep
 from quorate.transactions.protocol.timings import AHEAD_MAX, GRACE, QUERY_TIMEOUT, ROLLBACK_TIMEOUT
 from quorate.transactions.savepoints import Savepoints
 from quorate.transactions.tracing import trace_of
+from quorate.transactions.writers import running
 
 log = logging.getLogger("quorate.transactions")
 
@@ -474,6 +475,12 @@ class TransactionState:
         self._trace = trace_of(gtid.text)
         self._is_heuristic = False
         self._block: current.Distributed | None = None
+        self.is_in_block = False
+        """True while the body of the application's outermost ``with`` block runs."""
+        self.inner_blocks = 0
+        """The number of open blocks that have joined the outermost one."""
+        self.prepare_error: BaseException | None = None
+        """The error of a failed ``prepare`` in a block, which the application may have caught."""
 
     @property
     def write_set(self) -> WriteSet | None:
@@ -535,12 +542,22 @@ class TransactionState:
     def enlist(self, what: Any, resource: Any, modes: BranchOptions) -> Flow[EnlistedBranch]:
         """Return the branch of a participant or a driver's connection, and begin it if necessary."""
         self.check_active()
+        self.note_enlist()
         participant, session = self.engine.find(what, resource)
         if participant is None:
             assert session is not None
             participant = yield from self.identify(session)
-        known = self.branch_of(participant, session, modes)
-        return known or (yield from self.begin(participant, session, None if session is None else what, modes))
+        enlisted = self.branch_of(participant, session, modes)
+        if enlisted is None:
+            enlisted = yield from self.begin(participant, session, None if session is None else what, modes)
+            yield from self.savepoints.extend_to(enlisted.name)
+        return enlisted
+
+    def note_enlist(self) -> None:
+        """Note who uses the transaction. A retried function inside the block would do its work in it twice."""
+        self.savepoints.note_use()
+        if self.is_in_block:
+            self._note_commit()
 
     def identify(self, session: Session) -> Flow[Participant]:
         """Run ``Engine.identify`` within the transaction's time limit."""
@@ -676,9 +693,10 @@ class TransactionState:
                     raise
             else:
                 self._borrowed.append((pool, session))
-                return cast(PooledSession, session).lend(Lease(self._is_active))
+                return cast(PooledSession, session).lend(Lease(self._accepts_statement))
 
-    def _is_active(self) -> bool:
+    def _accepts_statement(self) -> bool:
+        self.savepoints.note_use()
         return self.state == ACTIVE
 
     def sessions(self) -> list[Session | None]:
@@ -719,13 +737,14 @@ class TransactionState:
             self.busy = True
         started = time.perf_counter()
         try:
-            yield from self._check_savepoints()
+            yield from self._check_doomed()
             flow = prepare(self.gtid, self.branches, self.engine.log, self.engine.by, self.engine.enrollments)
             self.voted_yes = yield from self._observed(flow)
         except BaseException as error:
             # The transaction is certainly aborted, because only this process would write a commit decision for it.
             outcome = "heuristic" if isinstance(error, HeuristicOutcomeError) else "aborted"
             self._ended(ABORTED, outcome, started, error, logging.INFO)
+            self.prepare_error = error if self.is_in_block else None
             self.let_go()
             raise
         self.state = PREPARED
@@ -741,7 +760,7 @@ class TransactionState:
             if was_prepared:
                 flow = commit_prepared(self.gtid, self.voted_yes, decisions, by, attached_writes)
             else:
-                yield from self._check_savepoints()
+                yield from self._check_doomed()
                 flow = commit(self.gtid, self.branches, decisions, by, attached_writes, self.engine.enrollments)
             record = yield from self._observed(flow)
             yield from self._end_readers()
@@ -771,9 +790,14 @@ class TransactionState:
 
         current.note_commit(f"transaction {self.gtid.text}", remains)
 
-    def _check_savepoints(self) -> Flow[None]:
-        """Roll back and raise AbortedError if a rollback to a savepoint has undone only a part of its block."""
-        if reason := self.savepoints.why_not_atomic:
+    @property
+    def why_doomed(self) -> str:
+        """The reason why the transaction must not commit, or ""."""
+        return self.savepoints.why_not_atomic or ("an inner block is still open" if self.inner_blocks else "")
+
+    def _check_doomed(self) -> Flow[None]:
+        """Roll back and raise AbortedError if only a part of an inner block would be committed."""
+        if reason := self.why_doomed:
             decisions, by = self.engine.log, self.engine.by
             yield from self._observed(abort_transaction(self.gtid, self.branches, decisions, by, reason, self.branches))
             raise AbortedError(self.gtid.text, reason)
@@ -857,13 +881,19 @@ class TransactionState:
         attached_writes = None if self.write_set is None else self.write_set.attached_writes()
         return abort_prepared(self.gtid, self.voted_yes, self.engine.log, self.engine.by, reason, attached_writes)
 
-    def enter(self) -> None:
+    def enter(self, transaction: object) -> None:
         """Record that the application's ``with`` block has begun. Raises UsageError inside another transaction."""
-        name = f"transaction {self.gtid.text}"
-        block = current.Distributed(name, lambda: self.state in OPEN and not self.is_inherited)
+
+        def is_active() -> bool:
+            return (self.is_in_block or self.state in OPEN) and not self.is_inherited
+
+        if self.state not in OPEN:
+            self.check_open()
+        block = current.Distributed(f"transaction {self.gtid.text}", transaction, self, is_active)
         block.check()
         self._note_commit()
-        self._block = block.__enter__()
+        self._block, self.is_in_block = block.__enter__(), True
+        self.savepoints.owner = running()
         self.engine.metrics.begun()
         if self._trace is not None:
             self._trace.enter()

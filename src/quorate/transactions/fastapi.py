@@ -175,6 +175,7 @@ async def _admitted(request: HTTPConnection, seconds: float) -> AsyncIterator[No
 async def _ending_in_a_thread(tx: sync.Transaction) -> AsyncIterator[None]:
     """Do the same as ``with tx``, but commit or roll back in a thread. The span stays in the request's context."""
     tx.__enter__()
+    tx._txn.savepoints.changes_threads = True
     failure: BaseException | None = None
     try:
         yield
@@ -194,4 +195,4 @@ async def _ending_in_a_thread(tx: sync.Transaction) -> AsyncIterator[None]:
                     # Wait for the thread even though the request is cancelled. Otherwise other dependencies could close
                     # a session that the thread still uses.
                     await asyncio.gather(asyncio.shield(ending), return_exceptions=True)
-                tx._txn.leave()
+                tx._leave()

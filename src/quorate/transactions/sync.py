@@ -30,11 +30,10 @@ from quorate.transactions.admin.doctor import diagnose
 from quorate.transactions.admin.doctor.report import Diagnosis
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.coordinator import BATCH_DELAY, BaseCoordinator, BaseTransaction
-from quorate.transactions.engine import COMMITTED, ENDED
+from quorate.transactions.engine import ABORTED, COMMITTED, ENDED
 from quorate.transactions.errors import AbortedError
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.framework_api import DJANGO, SQLALCHEMY, framework_of
-from quorate.transactions.gtid import Gtid
 from quorate.transactions.participants.database import DEFAULT_OPTIONS, BranchOptions
 from quorate.transactions.participants.kv import SyncKv
 from quorate.transactions.protocol.records import DecisionRecord, amended
@@ -137,16 +136,18 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
     def transaction(self, timeout: float | None = None) -> "Transaction":
         """Create a transaction, for use with ``with``.
 
+        Inside a block of this coordinator, the new block joins that transaction and keeps its time limit.
+
         Args:
             timeout: The time limit in seconds (0.001 to 86,400), or None for the coordinator's. It starts now.
 
         Raises:
-            UsageError: An argument is invalid. Entering the block raises this error inside another transaction.
+            UsageError: An argument is invalid. Entering the block raises this error inside any other transaction.
         """
         if self._sweeping and self._helper is None:
             # This is a forked child, which has no background thread yet.
             self.start()
-        return Transaction(self, self.engine.new_gtid(timeout))
+        return Transaction(self, timeout)
 
     def mark_completed(self, record: DecisionRecord) -> None:
         """Record in the background that all participants have applied the decision, so recovery need not check them."""
@@ -245,13 +246,13 @@ class Transaction(BaseTransaction):
 
     Args:
         coordinator: The coordinator that created it.
-        gtid: The global transaction id, which includes the deadline.
+        timeout: The time limit in seconds, or None for the coordinator's.
     """
 
     coordinator: Coordinator
 
-    def __init__(self, coordinator: Coordinator, gtid: Gtid) -> None:
-        super().__init__(coordinator, gtid)
+    def __init__(self, coordinator: Coordinator, timeout: float | None) -> None:
+        super().__init__(coordinator, timeout)
         self._kv: SyncKv | None = None
         self._enlisted: EnlistedResources | None = None
         self._first_use = threading.Lock()
@@ -263,7 +264,7 @@ class Transaction(BaseTransaction):
 
     def __enter__(self) -> "Transaction":
         self._thread = self._thread or threading.get_ident()
-        self._txn.enter()
+        self._enter()
         return self
 
     def __exit__(
@@ -272,18 +273,23 @@ class Transaction(BaseTransaction):
         try:
             self._end(error)
         finally:
-            self._txn.leave()
+            self._leave()
 
     def _end(self, error: BaseException | None) -> None:
         """Commit, or roll back if the application's block has raised ``error``."""
-        if not self._must_end(error):
+        if self._outer is not None:
+            self._end_inner(error)
             return
-        with self._reporting_timeout(error):
-            if error is None:
+        with self._ending(error) as failure:
+            if failure is None:
                 self.commit()
-            else:
-                self._txn.cause = error
+            elif self._must_roll_back():
+                self._txn.cause = failure
                 self.rollback()
+            elif self.state == ABORTED:
+                if self._enlisted is not None:
+                    self._enlisted.abandon()
+                self._conclude()
 
     def _check_thread(self) -> None:
         """Raise UsageError if Django's connections would begin their atomic blocks in one thread and end in another."""
@@ -298,6 +304,8 @@ class Transaction(BaseTransaction):
 
         ``what`` may also be a Django connection: see ``quorate.transactions.django``.
         """
+        if self._outer is not None:
+            return self._outer.enlist(what, resource, isolation=isolation, read_only=read_only)
         modes = BranchOptions(isolation, read_only) if isolation or read_only else DEFAULT_OPTIONS
         framework = framework_of(what)
         if framework == DJANGO:
@@ -324,6 +332,8 @@ class Transaction(BaseTransaction):
         Raises:
             UsageError: The decision log is not in the key-value store, or the transaction is not active.
         """
+        if self._outer is not None:
+            return self._outer.kv
         with self._first_use:
             if self._kv is None:
                 self._kv = SyncKv(self._kv_client(Client))
@@ -355,8 +365,9 @@ class Transaction(BaseTransaction):
             NotYetAppliedError: The transaction is committed, but recovery must still notify some participants.
             InDoubtError: The outcome is unknown to this process. All participants will still reach the same one.
             HeuristicOutcomeError: A branch was ended against the decision, and the data must be repaired by hand.
-            UsageError: The transaction has already ended.
+            UsageError: The call is inside the transaction's block, or the transaction has already ended.
         """
+        self._refuse_in_block("commit")
         if self._blocks:
             self._check_thread()
         try:
@@ -403,8 +414,9 @@ class Transaction(BaseTransaction):
         Raises:
             HeuristicOutcomeError: A branch was committed outside the coordinator.
             InDoubtError: The transaction is prepared, and the decision log does not respond. Recovery ends it.
-            UsageError: The transaction has already ended, or was prepared and then committed by hand.
+            UsageError: The call is inside the block, the transaction has ended, or it was committed by hand.
         """
+        self._refuse_in_block("rollback")
         if self._blocks:
             self._check_thread()
         try:

@@ -105,8 +105,7 @@ class PooledMySqlSession(MySqlSession):
         return connection.charset, connection.cursorclass, connection.autocommit_mode, connection.thread_id()
 
     def _begin_request(self) -> None:
-        has_unread_rows = getattr(self.connection._result, "unbuffered_active", False)
-        if self.lease.requests or has_unread_rows:
+        if self.lease.requests or self.has_unread_rows:
             # The driver would return the response to the application's request as the response to this one.
             self.disconnect()
             raise ConnectionBrokenError("another task or thread is still using the connection, or rows are unread")

@@ -9,9 +9,9 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
-from quorate.sql.session import BROKEN, IDLE, Session, StatementResult
+from quorate.sql.session import BROKEN, FAILED, IDLE, OPEN, Session, StatementResult
 from quorate.transactions.connections import leave_to_parent
-from quorate.transactions.errors import BranchEndedError, ConnectionBrokenError
+from quorate.transactions.errors import BranchEndedError, ConnectionBrokenError, ParticipantError
 from quorate.transactions.gtid import check_name
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.protocol.flow import RUNNING, Flow
@@ -156,6 +156,13 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
     def reads(self, branch: Branch) -> bool:
         """Return True if the branch was declared read-only."""
         return self._begun[branch.gtid.text].read_only
+
+    def execute_in(self, branch: Branch, statement: str) -> Flow[StatementResult]:
+        """Execute a statement in an active branch, between those of the application. Raises ParticipantError."""
+        session = self.session_of(branch)
+        if session is None or session.state() not in (OPEN, FAILED) or session.has_unread_rows:
+            raise ParticipantError(f"{self.name}: the connection is busy or lost")
+        return (yield from self._execute(session, statement, "savepoint"))
 
     # ---- Sessions
 

@@ -17,38 +17,22 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from sqlalchemy import event, exc
+from sqlalchemy import exc
 from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from quorate.errors import UsageError
 from quorate.optimistic import AfterCommitError
+from quorate.sql.current import Outside
 from quorate.transactions.engine import COMMITTED, OPEN
 from quorate.transactions.errors import ConnectionBrokenError, HeuristicOutcomeError, NotYetAppliedError
 from quorate.transactions.framework_api import TransactionApi
 from quorate.transactions.sqlalchemy.reads import end_reads
-from quorate.transactions.sqlalchemy.scope import KEY, Scope, enlistment_of
+from quorate.transactions.sqlalchemy.scope import KEY, Scope, enlistment_of, names_of
 
-_EXPECTED = "quorate.expected"
-"""The key in ``Session.info`` of the function that ``expect`` was given."""
 _UNAVAILABLE = ("08", "53", "57P")
 """The prefixes of the SQLSTATEs with which PostgreSQL temporarily refuses a connection."""
-
-
-def expect(what: Any, forgotten: Callable[[], bool]) -> None:
-    """Guard a Session against a ``tx.enlist`` call that the application forgets to await.
-
-    The Session refuses to commit by itself while ``forgotten`` returns True.
-    """
-    if _is(what, "Session", "AsyncSession", "scoped_session", "async_scoped_session") and KEY not in what.info:
-        what.info[_EXPECTED] = forgotten
-
-
-@event.listens_for(Session, "before_commit", insert=True)
-def _before_commit(session: Session) -> None:
-    if (forgotten := session.info.get(_EXPECTED)) is not None and forgotten():
-        raise UsageError("the Session would commit outside its transaction, because tx.enlist() was not awaited")
 
 
 async def in_greenlet(function: Callable[..., Any], *arguments: Any) -> Any:
@@ -71,6 +55,7 @@ class EnlistedResources:
     def enlist(self, what: Any, resource: Any) -> Any:
         """Enlist an object and return it. For a factory or an engine, return the new Session or Connection instead."""
         self._scope.transaction._txn.check_active()
+        self._scope.transaction._txn.note_enlist()
         if isinstance(what, (sessionmaker, scoped_session)) or _is(what, "async_sessionmaker", "async_scoped_session"):
             created = what()
             self._session(created, resource, not hasattr(what, "registry"))
@@ -111,7 +96,8 @@ class EnlistedResources:
     def _connect(self, engine: Any, connect: Callable[[], Any]) -> Any:
         """Get a connection from an engine. Raises ConnectionBrokenError if its server is down or its pool is empty."""
         try:
-            return connect()
+            with Outside():  # The engine's listeners may set the connection up.
+                return connect()
         except Exception as error:
             if not (self.is_unavailable(error) or isinstance(error, OSError)):
                 raise
@@ -123,7 +109,6 @@ class EnlistedResources:
     def _session(self, what: Any, resource: Any, close: bool) -> None:
         session: Session = getattr(what, "sync_session", what)
         self._check_kind("session", session is not what)
-        session.info.pop(_EXPECTED, None)
         known = session.info.get(KEY)
         if known is not None and known[0] is self._scope:
             return
@@ -131,15 +116,16 @@ class EnlistedResources:
             raise UsageError("the Session takes part in another transaction, which has not ended")
         if session.twophase:
             raise UsageError("the Session has twophase=True, expected an ordinary one: the coordinator runs the phases")
-        connections = end_reads(session)
+        with Outside():
+            connections = end_reads(session)
         session.info[KEY] = (self._scope, resource)
         self._sessions.append((session, close))
-        self._scope.transaction._txn.savepoints.sessions.append(session)
+        self._scope.savepoints.sessions.append(session)
         if close:
             # Do not expire attributes at the commit, because the Session is then closed and cannot reload them.
             session.expire_on_commit = False
         for connection in connections:
-            self._scope.join(connection, resource)
+            self._scope.join_for_session(connection, resource)
 
     def _connection(self, connection: Connection, resource: Any, give_back: Any) -> None:
         enlistment = enlistment_of(connection)
@@ -162,6 +148,8 @@ class EnlistedResources:
                 give_back()
             raise
         self._connections.append((connection, give_back))
+        for name in names_of([connection]):
+            self._scope.run(self._scope.savepoints.extend_to(name))
 
     # ---- Commit and rollback
 
@@ -176,7 +164,7 @@ class EnlistedResources:
             for connection, _ in self._connections:
                 self._commit_connection(connection)
         except BaseException as error:
-            self._roll_back()
+            self.abandon()
             # Do not raise a listener's own error, because the caller would take it for a rollback.
             if scope.state == COMMITTED and isinstance(error, Exception):
                 raise AfterCommitError(f"{scope.transaction.gtid} was committed, but a hook has failed") from error
@@ -230,9 +218,9 @@ class EnlistedResources:
 
     def rollback(self) -> None:
         self._scope.transaction._txn.check_open()
-        self._roll_back()
+        self.abandon()
 
-    def _roll_back(self) -> None:
+    def abandon(self) -> None:
         """Roll back all branches unless the transaction is decided, and roll back SQLAlchemy's objects."""
         scope = self._scope
         scope.ending = True
@@ -260,7 +248,7 @@ class EnlistedResources:
             if give_back is not None:
                 give_back()
         self._sessions, self._connections = [], []
-        self._scope.transaction._txn.savepoints.sessions.clear()
+        self._scope.savepoints.sessions.clear()
 
 
 def _roll_back(session: Session) -> None:

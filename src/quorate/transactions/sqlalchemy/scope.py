@@ -5,7 +5,7 @@ find that the transaction has ended, so they only leave the scope.
 """
 
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from inspect import isawaitable
 from typing import Any
@@ -16,6 +16,7 @@ from sqlalchemy.util import await_only
 
 from quorate.errors import UsageError
 from quorate.sql import session as sessions
+from quorate.sql.current import Outside
 from quorate.sql.session import Session
 from quorate.sql.sqlalchemy import ENLISTED
 from quorate.transactions.engine import COMMITTING, OPEN, PREPARED, database_of
@@ -23,6 +24,7 @@ from quorate.transactions.errors import AbortedError, BranchEndedError, Configur
 from quorate.transactions.framework_api import TransactionApi
 from quorate.transactions.protocol.commit import EnlistedBranch, abort
 from quorate.transactions.protocol.flow import Failed, Flow, Value
+from quorate.transactions.statements import owners
 
 KEY = ENLISTED
 """The key of an enlistment in a pool entry's ``info``, and of a scope in a Session's ``info``."""
@@ -38,13 +40,16 @@ class Scope:
     Attributes:
         doomed: The reason why the transaction can no longer commit, or "".
         ending: True once the transaction is ending, so that SQLAlchemy's transactions may end too.
+        nesting: The connections on which a Session is setting the savepoint of a new nested transaction.
         next: The function that must run before SQLAlchemy may see a connection as committed.
     """
 
     def __init__(self, transaction: TransactionApi) -> None:
         self.transaction = transaction
+        self.savepoints = transaction._txn.savepoints
         self.doomed = ""
         self.ending = False
+        self.nesting: set[Connection] = set()
         self.next: Callable[[], None] | None = None
 
     @property
@@ -86,6 +91,11 @@ class Scope:
             if known is None:
                 self.bar(connection)
             raise
+
+    def join_for_session(self, connection: Connection, resource: Any) -> None:
+        """Do the same as ``join``, for a connection of an enlisted Session."""
+        self.join(connection, resource)
+        self.savepoints.in_sessions.update(names_of([connection]))
 
     def bar(self, connection: Connection) -> None:
         """Make the connection's statements raise AbortedError until the transaction has ended."""
@@ -151,7 +161,7 @@ class Enlistment:
             self._restore_adapter()
             _discard(connection, session, error)
             raise
-        _by_connection[connection] = self
+        _by_connection[connection], owners[connection] = self, txn
         connection.info[KEY] = self
         session.is_watched = True
         for name, listener in (
@@ -183,7 +193,7 @@ class Enlistment:
 
     def leave(self, connection: Connection) -> None:
         """Leave the scope. A connection that is broken, or still busy with the transaction, is invalidated."""
-        del _by_connection[connection]
+        del _by_connection[connection], owners[connection]
         self.scope.bar(connection)
         if connection.invalidated:
             return
@@ -212,6 +222,11 @@ def enlistment_of(connection: Connection) -> Enlistment | None:
     return _by_connection.get(connection)
 
 
+def names_of(connections: Iterable[Connection]) -> list[str]:
+    """Return the participants of those connections that are enlisted."""
+    return [enlistment.enlisted.name for enlistment in map(enlistment_of, connections) if enlistment is not None]
+
+
 def _discard(connection: Connection, session: Session, error: BaseException) -> None:
     """Invalidate the connection if it is the reason why the branch failed to begin.
 
@@ -224,7 +239,7 @@ def _discard(connection: Connection, session: Session, error: BaseException) -> 
     session.disconnect()
     if server_changed:
         # Let SQLAlchemy see the disconnect, so that the pool replaces its other connections too.
-        with suppress(exc.DBAPIError, OSError):
+        with suppress(exc.DBAPIError, OSError), Outside():
             connection.exec_driver_sql("select 1")
     connection.invalidate(error)
 
@@ -256,9 +271,22 @@ def _executing(connection: Connection, cursor: Any, statement: str, *_: Any) -> 
 
 
 def _executed(connection: Connection, cursor: Any, statement: str, parameters: Any, context: Any, many: bool) -> None:
-    if (enlistment := enlistment_of(connection)) is not None and context is not None:
-        # The context has the statement as it was before the application's listeners could add a comment.
-        enlistment.scope.transaction._txn.savepoints.executed(enlistment.enlisted.name, context.statement)
+    if (enlistment := enlistment_of(connection)) is None or context is None:
+        return
+    scope = enlistment.scope
+    # The context has the statement as it was before the application's listeners could add a comment.
+    following = scope.savepoints.executed(enlistment.enlisted.name, context.statement)
+    if following is not None and not _is_nesting(scope, connection):
+        scope.run(following)
+
+
+def _is_nesting(scope: Scope, connection: Connection) -> bool:
+    """Return True if a Session is adding the connection to a nested transaction, which ``listeners`` handles."""
+    for session in scope.savepoints.sessions:
+        nested = session.get_nested_transaction()
+        if nested is not None and connection in session.get_transaction().connections - nested.connections:
+            return True
+    return connection in scope.nesting
 
 
 def _closed(dbapi_connection: Any, record: Any) -> None:

@@ -288,7 +288,6 @@ def test_outcomes_can_be_queried_after_completion(bank: Bank, decisions: MemoryL
         for branch in record.branches:
             assert run(coordinator.engine.participants[branch.participant], "outcome", branch) is Outcome.COMMITTED
         tx = coordinator.transaction()
-        tx.__enter__()
         transfer(tx)
         branches = [enlisted.branch for enlisted in tx._txn.branches]
         for enlisted in tx._txn.branches:

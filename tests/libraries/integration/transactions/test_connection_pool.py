@@ -26,7 +26,7 @@ from tests.support.processes import free_ports
 
 from quorate.common.time_units import MINUTE
 from quorate.errors import UsageError
-from quorate.transactions import AbortedError, MariaDB, Postgres, aio
+from quorate.transactions import AbortedError, MariaDB, Postgres, aio, outside
 from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
 from quorate.transactions.sync import Coordinator
 
@@ -593,7 +593,7 @@ def test_pool_timeout_reports_max_open(bank: Bank, decisions: MemoryLog) -> None
     with Coordinator(decisions, [orders], sweep_every=None) as coordinator:
         with coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx:
             tx.enlist("orders")
-            with pytest.raises(AbortedError, match=r"orders: all 1 connections are in use \(max_open = 1\)"):
+            with outside(), pytest.raises(AbortedError, match=r"orders: all 1 connections are in use \(max_open = 1\)"):
                 coordinator.transaction(timeout=0.2).enlist("orders")
         with coordinator.transaction(timeout=TRANSACTION_TIMEOUT) as tx:
             tx.enlist("orders").execute("select 1")

@@ -339,7 +339,7 @@ def test_transaction_that_django_would_not_commit_is_aborted(
         (closed, AbortedError, "stock: Django marked the transaction for rollback"),
         (reconnected, AbortedError, "stock: the connection was closed inside the transaction"),
         (ended, AbortedError, "default: "),
-        (too_early, UsageError, "an atomic block of the database 'default' is open"),
+        (too_early, UsageError, "tx.commit() cannot be called inside the block"),
     ):
         with pytest.raises(error, match=re.escape(why)):
             run_transaction(sabotage)
@@ -349,13 +349,21 @@ def test_transaction_that_django_would_not_commit_is_aborted(
 
 def test_transaction_stays_in_one_thread(shop: tuple[Any, Any], coordinator: Coordinator) -> None:
     """Otherwise a thread's connection would stay in the atomic block, as under FastAPI or ``sync_to_async``."""
-    with ThreadPoolExecutor(1) as threads, coordinator.transaction() as tx:
-        with pytest.raises(UsageError, match="used by two threads"):
-            threads.submit(lambda: tx.enlist(connections["default"])).result()
+    with (
+        ThreadPoolExecutor(1) as threads,
+        coordinator.transaction() as tx,
+        pytest.raises(UsageError, match="two threads"),
+    ):
+        threads.submit(lambda: tx.enlist(connections["default"])).result()
+    with ThreadPoolExecutor(1) as threads:
+        tx = coordinator.transaction()
         tx.enlist(connections["default"])
         for end in (tx.commit, tx.rollback):
             with pytest.raises(UsageError, match="used by two threads"):
                 threads.submit(end).result()
+        with transaction.atomic(), pytest.raises(UsageError, match="atomic block of the database 'default' is open"):
+            tx.commit()
+        tx.commit()
     assert tx.state == "committed"
     assert not connections["default"].in_atomic_block
 
@@ -468,21 +476,82 @@ def test_connection_that_the_server_has_closed_is_replaced(
         work()
 
 
-@pytest.mark.parametrize("covered", [("default",), ("default", "stock")])
-def test_rolled_back_inner_block_aborts_a_transaction_with_two_writable_databases(
-    shop: tuple[Any, Any], coordinator: Coordinator, covered: tuple[str, ...]
+@pytest.mark.parametrize("covered", [("default",), ("stock",), ("default", "stock")])
+@pytest.mark.parametrize("failing", ["default", "stock"])
+def test_inner_block_covers_both_databases(
+    shop: tuple[Any, Any], coordinator: Coordinator, covered: tuple[str, ...], failing: str
 ) -> None:
     order, item = shop
-    tx = coordinator.transaction()
-    enlist(tx)
-    with contextlib.suppress(LookupError), contextlib.ExitStack() as blocks:
-        for alias in covered:
-            blocks.enter_context(transaction.atomic(alias))
-        order.objects.create(item="apples", amount=1)
-        item.objects.using("stock").update(left=9)
-        raise LookupError("no address")
-    with pytest.raises(AbortedError, match="inner block was rolled back"):
-        tx.commit()
+    called: list[str] = []
+    with coordinator.transaction() as tx:
+        enlist(tx)
+        for name in ("apples", "apples", "pears"):
+            with contextlib.suppress(IntegrityError), contextlib.ExitStack() as blocks:
+                for alias in covered:
+                    blocks.enter_context(transaction.atomic(alias))
+                for alias in ("default", "stock"):
+                    transaction.on_commit(partial(called.append, name), using=alias)
+                item.objects.using("stock").filter(name="apples").update(left=models.F("left") - 1)
+                if failing == "stock":
+                    item.objects.using("stock").create(name=f"box of {name}", left=1)
+                order.objects.create(item=name, amount=1)
+    assert sold(shop) == ({"apples": 1, "pears": 1}, 8)
+    assert sorted(called) == ["apples", "apples", "pears", "pears"]
+
+
+def test_statement_beside_the_block_is_refused(shop: tuple[Any, Any], coordinator: Coordinator) -> None:
+    order, item = shop
+    items = item.objects.using("stock")
+    with contextlib.suppress(LookupError), coordinator.transaction() as tx:
+        tx.enlist(connections["default"])
+        tx.enlist("stock")
+        with pytest.raises(UsageError, match=r"connections\['stock'\] is not enlisted"):
+            items.update(left=0)
+        connections["stock"].close()
+        with pytest.raises(UsageError, match="is not enlisted"):
+            items.count()
+        assert connections["stock"].connection is None
+        with transactions.outside():
+            items.update(left=9)
+            with pytest.raises(UsageError, match="cannot run outside"):
+                order.objects.create(item="audit", amount=1)
+        raise LookupError
+    assert sold(shop) == ({}, 9)
+
+
+def test_async_block_refuses_statements_in_threads(shop: tuple[Any, Any], decisions: MemoryLog) -> None:
+    def write() -> None:
+        with contextlib.closing(connections["default"]):
+            shop[0].objects.create(item="apples", amount=1)
+
+    async def main() -> None:
+        async with AsyncCoordinator(decisions, sweep_every=None) as coordinator, coordinator.transaction():
+            with pytest.raises(UsageError, match="is not enlisted"):
+                await asyncio.to_thread(write)
+
+    asyncio.run(main())
+
+
+def test_block_inside_atomic_is_refused(coordinator: Coordinator) -> None:
+    with transaction.atomic():
+        with pytest.raises(UsageError, match="would commit even if the atomic block"), coordinator.transaction():
+            pass
+        with transactions.outside(), coordinator.transaction() as tx:
+            tx.enlist("stock")
+
+
+def test_caught_failure_of_prepare_still_ends_the_block(shop: tuple[Any, Any], coordinator: Coordinator) -> None:
+    def work() -> None:
+        with coordinator.transaction() as tx:
+            enlist(tx)
+            connection.cursor().execute("notify orders")
+            with contextlib.suppress(AbortedError):
+                tx.prepare()
+            with pytest.raises(UsageError, match="accepts no further"):
+                shop[1].objects.using("stock").update(left=0)
+
+    with pytest.raises(AbortedError, match="NOTIFY"):
+        work()
     assert sold(shop) == ({}, 10)
 
 

@@ -57,7 +57,7 @@ def test_status_follows_the_outcome(
 
     @app.post("/")
     async def transfer(
-        tx: Annotated[Transaction, transactional(coordinator)], session: Annotated[AsyncSession, Depends(get_session)]
+        session: Annotated[AsyncSession, Depends(get_session)], tx: Annotated[Transaction, transactional(coordinator)]
     ) -> None:
         await tx.enlist(session)
         await session.execute(text("update accounts set balance = balance - 7 where id = 1"))

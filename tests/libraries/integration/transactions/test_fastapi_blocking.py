@@ -102,8 +102,8 @@ def test_status_follows_the_outcome(bank: Bank, coordinator: Coordinator) -> Non
     @app.post("/{fault}")
     def post(
         fault: str,
-        tx: Annotated[Transaction, transactional(coordinator)],
         session: Annotated[Session, Depends(get_session)],
+        tx: Annotated[Transaction, transactional(coordinator)],
     ) -> int | None:
         tx.enlist(session).execute(text(WITHDRAW))
         tx.enlist("stock").cursor().execute(DEPOSIT)
@@ -144,7 +144,7 @@ def test_request_that_waits_too_long_for_a_thread_gets_503(bank: Bank, coordinat
 
     @app.post("/nested", dependencies=[one, other])
     def nested() -> None:
-        """The second transaction is refused, and does not wait for the first one's thread."""
+        """The second transaction joins the first, and does not wait for the first one's thread."""
 
     @app.post("/slow")
     def slow(tx: Annotated[Transaction, one]) -> None:
@@ -159,8 +159,7 @@ def test_request_that_waits_too_long_for_a_thread_gets_503(bank: Bank, coordinat
     async def main() -> None:
         current_default_thread_limiter().total_tokens = 1
         async with in_process(app) as client:
-            with pytest.raises(UsageError, match="would commit even if"):
-                await client.post("/nested")
+            assert (await client.post("/nested")).status_code == 200
             first = asyncio.create_task(client.post("/slow"))
             try:
                 assert await asyncio.to_thread(entered.wait, TRANSACTION_TIMEOUT)
@@ -223,6 +222,25 @@ def test_cancelled_request_is_atomic(bank: Bank, coordinator: Coordinator, durin
     bank.check(moved=7 if during == "commit" else 0)
 
 
+def test_block_and_its_savepoints_span_the_threads_of_a_request(bank: Bank, coordinator: Coordinator) -> None:
+    app, engine = FastAPI(), create_engine(bank.postgres.url)
+
+    @app.post("/")
+    def post(tx: Annotated[Transaction, transactional(coordinator)]) -> None:
+        with pytest.raises(UsageError, match="is not enlisted"), engine.begin() as beside:
+            beside.execute(text(WITHDRAW))
+        with tx.enlist(engine).begin_nested() as savepoint:
+            transfer(tx)
+            savepoint.rollback()
+        with coordinator.transaction() as inner:
+            transfer(inner)
+
+    with served(app) as client:
+        assert client.post("/").status_code == 200
+    engine.dispose()
+    bank.check(moved=7)
+
+
 def test_coordinator_of_the_other_kind_is_refused(bank: Bank, coordinator: Coordinator) -> None:
     asynchronous = aio.Coordinator(MemoryLog(), bank.participants(), sweep_every=None, space="other")
     app, ran = FastAPI(), []
@@ -271,14 +289,10 @@ def test_session_does_not_commit_alone_after_a_forgotten_await(bank: Bank, decis
             aio.Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator,
             AsyncSession(engine) as session,
         ):
-            tx = coordinator.transaction(TRANSACTION_TIMEOUT)
-            forgotten = tx.enlist(session)
-            await session.execute(text(WITHDRAW))
-            with pytest.raises(UsageError, match=r"tx\.enlist\(\) was not awaited"):
-                await session.commit()
-            await session.rollback()
-            await tx.rollback()
-            # The session is free again when the transaction has ended.
+            with pytest.raises(UsageError, match=r"is not enlisted.*await"):  # noqa: PT012
+                async with coordinator.transaction(TRANSACTION_TIMEOUT) as tx:
+                    forgotten = tx.enlist(session)
+                    await session.execute(text(WITHDRAW))
             await session.commit()
             forgotten.close()
         await engine.dispose()

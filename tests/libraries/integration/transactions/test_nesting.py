@@ -4,14 +4,17 @@ import asyncio
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any
 
 import psycopg
+import pymysql
 import pytest
+from pymysql.cursors import SSCursor
 from sqlalchemy import Engine, create_engine, event, text
 from sqlalchemy.exc import IntegrityError
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session
 from tests.libraries.integration.transactions.test_sqlalchemy_usage import Account, url_of
 from tests.libraries.support.bank import TRANSACTION_TIMEOUT, Bank
@@ -20,6 +23,7 @@ from tests.libraries.unit.transactions.memory import Memory, MemoryLog, Store
 from quorate import optimistic, transactions
 from quorate.errors import UsageError
 from quorate.transactions import AbortedError, Branch
+from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.participants.kv import WriteSet
 from quorate.transactions.savepoints import Savepoint, Savepoints
 from quorate.transactions.sqlalchemy import enlisted
@@ -50,14 +54,16 @@ def transfer(tx: Transaction) -> None:
     tx.enlist("stock").cursor().execute(IN)
 
 
-def test_transaction_inside_another_is_refused(bank: Bank, coordinator: Coordinator, engines: list[Engine]) -> None:
+def test_transaction_inside_one_that_it_cannot_join_is_refused(
+    bank: Bank, coordinator: Coordinator, engines: list[Engine]
+) -> None:
     def transfer_alone() -> None:
         with coordinator.transaction() as tx:
             transfer(tx)
 
     with optimistic.transaction(engines[0]), pytest.raises(UsageError, match="would commit even if"):
         transfer_alone()
-    with coordinator.transaction() as outer:
+    with Coordinator(MemoryLog(), sweep_every=None) as other, other.transaction() as outer:
         with pytest.raises(UsageError, match=outer.gtid):
             transfer_alone()
         with pytest.raises(UsageError, match=outer.gtid), optimistic.transaction(engines[0]):
@@ -66,20 +72,60 @@ def test_transaction_inside_another_is_refused(bank: Bank, coordinator: Coordina
     bank.check(moved=7)
 
 
-def test_task_of_a_transaction_cannot_begin_another(bank: Bank, decisions: MemoryLog) -> None:
-    async def run() -> None:
+@pytest.mark.parametrize("failure", ["none", "outer", "inner"])
+def test_inner_block_shares_the_outcome(bank: Bank, coordinator: Coordinator, failure: str) -> None:
+    with suppress(LookupError, AbortedError), coordinator.transaction() as outer:
+        with suppress(KeyError), coordinator.transaction() as inner:
+            assert inner.gtid == outer.gtid
+            transfer(inner)
+            if failure == "inner":
+                raise KeyError
+        transfer(outer)
+        if failure == "outer":
+            raise LookupError
+    assert outer.state == inner.state == ("committed" if failure == "none" else "aborted")
+    bank.check(moved=14 if failure == "none" else 0)
+
+
+def test_blocks_of_tasks_join_and_must_end_first(bank: Bank, decisions: MemoryLog) -> None:
+    async def main() -> None:
+        debited, may_end = asyncio.Event(), asyncio.Event()
+
+        async def inner() -> None:
+            async with coordinator.transaction() as tx:
+                await (await tx.enlist("orders")).execute(OUT)
+                debited.set()
+                await may_end.wait()
+
+        async def leave_behind() -> None:
+            async with coordinator.transaction(TRANSACTION_TIMEOUT):
+                late.append(asyncio.create_task(inner()))
+                await debited.wait()
+
+        late: list[asyncio.Task[None]] = []
         async with transactions.Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+            with pytest.raises(AbortedError, match="inner block is still open"):
+                await leave_behind()
+            may_end.set()
+            with pytest.raises(AbortedError, match="ended before this inner block"):
+                await late[0]
+            async with coordinator.transaction(TRANSACTION_TIMEOUT) as tx:
+                await asyncio.gather(inner())
+                await (await tx.enlist("stock")).query(IN)
 
-            async def inner() -> None:
-                async with coordinator.transaction():
-                    pass
+    asyncio.run(main())
+    bank.check(moved=7)
 
-            async with coordinator.transaction():
-                with pytest.raises(UsageError, match="would commit even if"):
-                    await asyncio.gather(inner())
-            await asyncio.gather(inner(), inner())
 
-    asyncio.run(run())
+def test_retry_inside_a_block_does_not_repeat_its_work(bank: Bank, coordinator: Coordinator) -> None:
+    @optimistic.retry
+    def pay(tx: Transaction) -> None:
+        transfer(tx)
+        raise optimistic.ConflictError("the wallet has changed")
+
+    with pytest.raises(optimistic.PartialCommitError), coordinator.transaction() as tx:
+        pay(tx)
+    bank.check(moved=0)
 
 
 def test_retry_does_not_repeat_a_committed_transaction(bank: Bank, coordinator: Coordinator) -> None:
@@ -94,26 +140,46 @@ def test_retry_does_not_repeat_a_committed_transaction(bank: Bank, coordinator: 
     bank.check(moved=7)
 
 
-@pytest.mark.parametrize("write", ["statement", "unflushed", "enlisted again", "behind the session"])
-def test_nested_block_cannot_cover_another_session(
+@pytest.mark.parametrize("write", ["statement", "unflushed", "duplicate", "enlisted again", "behind the session"])
+def test_nested_block_covers_another_session(
     bank: Bank, coordinator: Coordinator, engines: list[Engine], write: str
 ) -> None:
-    with Session(engines[0]) as orders, Session(engines[1]) as stock:
-        tx = coordinator.transaction()
+    with Session(engines[0]) as orders, Session(engines[1]) as stock, coordinator.transaction() as tx:
         tx.enlist(orders)
-        tx.enlist(stock)
+        tx.enlist(stock).get_one(Account, 2).balance += 7
         writes: dict[str, Callable[[], object]] = {
             "statement": lambda: stock.execute(text(IN)),
             "unflushed": lambda: stock.add(Account(id=100, balance=7)),
-            "enlisted again": lambda: (stock.connection(), tx.enlist("stock").cursor().execute(IN)),
+            "duplicate": lambda: stock.add(Account(id=1, balance=7)),
+            "enlisted again": lambda: tx.enlist("stock").cursor().execute(IN),
             "behind the session": lambda: stock.connection().connection.cursor().execute(IN),
         }
-        with suppress(LookupError), orders.begin_nested():
-            orders.execute(text(OUT))
+        with suppress(LookupError, IntegrityError), orders.begin_nested():
+            with orders.begin_nested():
+                orders.execute(text(OUT))
             writes[write]()
-            raise LookupError("no address")
-        with pytest.raises(AbortedError, match="inner block"):
+            if write != "duplicate":
+                raise LookupError("no address")
+        orders.execute(text(OUT))
+    bank.check(moved=7)
+
+
+def test_nested_block_does_not_run_the_listeners_of_another_session(
+    bank: Bank, coordinator: Coordinator, engines: list[Engine]
+) -> None:
+    with Session(engines[0]) as orders, Session(engines[1]) as stock:
+        commits: list[Session] = []
+        event.listen(stock, "after_commit", commits.append)
+        tx = coordinator.transaction()
+        tx.enlist(orders)
+        tx.enlist(stock)
+        for ending in ("commit", "rollback"):
+            nested = orders.begin_nested()
+            stock.execute(text(IN))
+            getattr(nested, ending)()
+        with pytest.raises(AbortedError, match="written to stock"):
             tx.commit()
+    assert commits == []
     bank.check(moved=0)
 
 
@@ -228,18 +294,59 @@ def test_nested_block_is_seen_although_a_listener_rewrites_its_statements(
     bank.check(moved=0)
 
 
-def test_nested_block_cannot_cover_a_connection_of_a_driver(
+@pytest.mark.parametrize("leader", [0, 1])
+@pytest.mark.parametrize("is_late", [False, True])
+def test_savepoint_is_repeated_on_a_connection_of_a_driver(
+    bank: Bank, coordinator: Coordinator, engines: list[Engine], leader: int, is_late: bool
+) -> None:
+    """In the inner block, a statement also fails on the other connection."""
+    with coordinator.transaction() as tx:
+        connection, other = tx.enlist(engines[leader]), ("stock", "orders")[leader]
+        if not is_late:
+            tx.enlist(other)
+        with connection.begin_nested():
+            with suppress(psycopg.IntegrityError, pymysql.IntegrityError), connection.begin_nested():
+                transfer(tx)
+                tx.enlist(other).cursor().execute("insert into accounts values (1, 0)")
+            transfer(tx)
+    bank.check(moved=7)
+
+
+def test_savepoint_does_not_cut_an_unbuffered_result_short(
     bank: Bank, coordinator: Coordinator, engines: list[Engine]
 ) -> None:
-    tx = coordinator.transaction()
-    orders = tx.enlist(engines[0])
-    with suppress(LookupError), orders.begin_nested():
-        orders.execute(text(OUT))
-        tx.enlist("stock").cursor().execute(IN)
-        raise LookupError("no address")
-    with pytest.raises(AbortedError, match="written to stock"):
-        tx.commit()
-    bank.check(moved=0)
+    with bank.my() as own, coordinator.transaction() as tx, tx.enlist(own).cursor(SSCursor) as cursor:
+        cursor.execute("select id from accounts")
+        with tx.enlist(engines[0]).begin_nested():
+            assert len(list(cursor)) == bank.accounts
+
+
+@pytest.mark.parametrize("driver", ["asyncpg", "aiomysql"])
+@pytest.mark.parametrize("is_concurrent", [False, True])
+def test_async_savepoint_is_repeated_unless_it_could_undo_another_task(
+    bank: Bank, decisions: MemoryLog, driver: str, is_concurrent: bool
+) -> None:
+    async def main() -> None:
+        engine = create_async_engine(url_of(bank, driver))
+        name, own, other = ("stock", OUT, IN) if driver == "asyncpg" else ("orders", IN, OUT)
+
+        async def write() -> None:
+            async with connection.cursor() as cursor:
+                await cursor.execute(other)
+
+        async with transactions.Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
+            with pytest.raises(AbortedError, match="several tasks") if is_concurrent else nullcontext():
+                async with coordinator.transaction(TRANSACTION_TIMEOUT) as tx:
+                    session, connection = await tx.enlist(async_sessionmaker(engine)), await tx.enlist(name)
+                    await session.execute(text(own))
+                    await write()
+                    nested = await session.begin_nested()
+                    await (asyncio.create_task(write()) if is_concurrent else write())
+                    await nested.rollback()
+        await engine.dispose()
+
+    asyncio.run(main())
+    bank.check(moved=0 if is_concurrent else 7)
 
 
 @pytest.mark.parametrize("options", [{"isolation": "serializable"}, {"read_only": True}])
@@ -256,21 +363,21 @@ def test_nested_block_covers_the_keys() -> None:
     savepoints = Savepoints([])
     keys = savepoints.write_set = WriteSet()
     keys.put("kept", b"", None)
-    savepoint = savepoints.begin()
+    savepoint = BlockingExecutor().run(savepoints.begin([]))
     keys.saw("read", None)
     keys.put("dropped", b"", 3)
-    savepoints.roll_back(savepoint, ["orders"])
+    BlockingExecutor().run(savepoints.roll_back(savepoint, ["orders"]))
     assert (len(keys.writes()), len(keys.conditions()), savepoints.why_not_atomic) == (1, 1, "")
-    savepoints.roll_back(Savepoint(), ["orders"])
+    BlockingExecutor().run(savepoints.roll_back(Savepoint([]), ["orders"]))
     assert keys.writes() == []
 
 
 def test_nested_block_does_not_silently_discard_the_hook_of_another_thread() -> None:
     savepoints = Savepoints([])
-    savepoint = savepoints.begin()
+    savepoint = BlockingExecutor().run(savepoints.begin([]))
     with ThreadPoolExecutor(1) as thread:
         thread.submit(savepoints.hooks.add, list).result()
-    savepoints.roll_back(savepoint, ["orders"])
+    BlockingExecutor().run(savepoints.roll_back(savepoint, ["orders"]))
     assert "another task or thread" in savepoints.why_not_atomic
 
 
@@ -350,9 +457,9 @@ def test_statement_that_waits_for_its_connection_is_refused_after_the_rollback(
 def test_cleanup_after_the_commit_is_not_refused(coordinator: Coordinator) -> None:
     with coordinator.transaction() as tx:
         connection = tx.enlist("orders")
-        with connection.cursor("named") as cursor:
-            cursor.execute("select * from accounts")
-            tx.commit()
+        cursor = connection.cursor("named")
+        cursor.execute("select * from accounts")
+    cursor.close()
     connection.rollback()
 
 

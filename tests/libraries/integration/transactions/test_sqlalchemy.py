@@ -280,18 +280,20 @@ def test_direct_rollback_aborts_the_transaction(shop: Shop, misuse: Callable[[Se
 
 def test_usage_errors_are_raised_immediately(shop: Shop, bank: Bank) -> None:
     coordinator = shop.coordinator
-    with shop.session() as session, coordinator.transaction() as tx:
+    with shop.session() as session:
         session.get(Out, 1, with_for_update=True)
-        with pytest.raises(UsageError, match="the Session is in a transaction already"):
+        other = coordinator.transaction()
+        with coordinator.transaction() as tx:
+            with pytest.raises(UsageError, match="the Session is in a transaction already"):
+                tx.enlist(session)
+            session.rollback()
             tx.enlist(session)
-        session.rollback()
-        tx.enlist(session)
-        with pytest.raises(UsageError, match="another transaction"):
-            coordinator.transaction().enlist(session)
-    with shop.orders.connect() as connection, coordinator.transaction() as tx:
+            with pytest.raises(UsageError, match="another transaction"):
+                other.enlist(session)
+    with shop.orders.connect() as connection:
         connection.execute(text("select 1"))
         with pytest.raises(UsageError, match="the Connection is in a transaction already"):
-            tx.enlist(connection)
+            coordinator.transaction().enlist(connection)
     with pytest.raises(UsageError, match="cannot be enlisted"):
         coordinator.transaction().enlist(text("select 1"))
     asynchronous = create_async_engine(bank.postgres.url)

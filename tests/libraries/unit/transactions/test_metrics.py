@@ -168,13 +168,13 @@ def test_sweep_exports_participant_gauges() -> None:
         "q.shop.01kbn5x0000000000000000000.1e8/third",
     ]
     with Coordinator(MemoryLog(), [one, other], sweep_every=None, space="shop") as coordinator:
-        with coordinator.transaction() as tx:
-            tx.enlist(one)
-            tx.enlist(other)
-            other.vote = NO
-            one.rollback = _unreachable  # type: ignore[method-assign]  # simulates an outage during the rollback
-            with pytest.raises(AbortedError):
-                tx.commit()
+        other.vote = NO
+        one.rollback = _unreachable  # type: ignore[method-assign]  # simulates an outage during the rollback
+        tx = coordinator.transaction()
+        tx.enlist(one)
+        tx.enlist(other)
+        with pytest.raises(AbortedError):
+            tx.commit()
         coordinator.sweep()
         found = scraped(coordinator.metrics)
     assert found["in_doubt"] == {("one",): 1, ("other",): 0}
