@@ -27,6 +27,8 @@
   changes a setting locally, and the server reports each change of that setting by itself.
 - A session that is lost or closed cannot show how its transaction ended. Its branch counts as rolled back only if
   something rules a commit out (``PostgresBranch.may_have_committed``). Otherwise the outcome is reported as unknown.
+- A prepared transaction belongs to the current role, and only that role may end it. So a branch that has used SET ROLE
+  returns to the role that the setup has checked, after its deferred triggers have run as the application intended.
 
 Sources: the PostgreSQL 15 documentation of PREPARE TRANSACTION, COMMIT PREPARED, pg_prepared_xacts and pg_xact_status.
 """
@@ -160,6 +162,11 @@ The query fails if the current transaction is not the one that the branch began,
 prevents other work from being committed in place of the branch. If the session has turned ``synchronous_commit`` off,
 the configured value applies again.
 """
+_RESTORE_ROLE = (
+    "do $$ declare checked text := convert_from(decode('{user}', 'hex'), pg_client_encoding()); begin "
+    "if current_user <> checked then set constraints all immediate; perform set_config('role', checked, true); end if; "
+    "end $$"
+)
 _CONFIRM = (
     f"set local lock_timeout = '2s'; select pg_advisory_xact_lock(1364345172, 1), {WARNINGS_ON}, "
     "pg_logical_emit_message(true, 'quorate', '') where current_setting('synchronous_standby_names') <> ''"
@@ -256,6 +263,8 @@ class PostgresBranch(ActiveBranch):
         """True if the session's default is read-only, until the branch has committed or the rollback restores it."""
         self.allow_commit = ""
         """The SQL that must precede a commit or a prepare."""
+        self.user = ""
+        """The role whose prepared transactions recovery may end."""
 
     @property
     def has_reported_end(self) -> bool:
@@ -320,6 +329,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         options = f"{session.begin_options()} {modes.sql}".rstrip()
         # The branch also counts as declared read-only if the connection itself is set to read-only.
         begun = PostgresBranch(session, "read only" in options)
+        begun.user = self._setup.user(session)
         session.attach()
         try:
             # A pooler would give the session a different backend each time.
@@ -389,6 +399,8 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         prepare = f"{begun.allow_commit}prepare transaction '{gid(branch)}'"
         if self._witnesses is not None:
             prepare = f"{self._witnesses.insert(branch.gtid)}; {prepare}"
+        if begun.user:
+            prepare = f"{_RESTORE_ROLE.format(user=begun.user.encode(errors='surrogateescape').hex())}; {prepare}"
         if not begun.session.returns_all_rows:
             vote = yield from self._run_prepare(begun, _format_query(_VOTE_QUERY, branch))
             result = yield from self._run_prepare(begun, prepare)
@@ -631,6 +643,11 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
                 except ConnectionBrokenError:
                     self._drop(branch)
                     raise
+                except SqlError as error:
+                    # After a plain SET ROLE, the session no longer has the role that owns the branch.
+                    if error.code != _NOT_ALLOWED:
+                        raise
+                    yield from self.pool.use(lambda session: self._run_finish(session, statement))
                 self._release(branch)
                 return
             self._drop(branch)

@@ -108,6 +108,11 @@ class PostgresSetup:
         seen = self._seen.get(session.connection)
         return self._system if seen is None else seen.system
 
+    def user(self, session: Session) -> str:
+        """Return the role that the connection had when it was checked, or "" if the checks have been discarded."""
+        seen = self._seen.get(session.connection)
+        return "" if seen is None else seen.user
+
     def is_direct(self, session: Session) -> bool:
         """Return True if the connection has no pooler. A pooler such as PgBouncer reports a process id of its own."""
         seen = self._seen.get(session.connection)

@@ -89,7 +89,8 @@ def test_vote_is_read_from_the_command_tag(bank: Bank, decisions: MemoryLog) -> 
     def fails_late(tx: Transaction) -> None:
         tx.enlist("orders", isolation="serializable")  # At this level, no other statement precedes the prepare.
         transfer(tx)
-        session = cast(Any, coordinator.engine.participants["orders"]).session_of(tx._txn.branches[0].branch)
+        begun = cast(Any, coordinator.engine.participants["orders"])._begun[tx.gtid]
+        session, begun.user = begun.session, ""  # Nor does the statement that restores the role.
         # Check the state in a separate request before the prepare, as with asyncpg.
         session.returns_all_rows = False
         original = session.execute
