@@ -55,6 +55,7 @@ class MySQLParticipant(XaParticipant):
     """The XA protocol for MySQL."""
 
     _guards_own_steps = True
+    _waits_for_locks = True
     _setup_class = MySQLSetup
 
     def _script(self, *statements: str) -> str:

@@ -149,6 +149,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     """The qualified name of the table of decisions, if this participant holds the log."""
     _guards_own_steps: bool
     """True if the steps on a branch's own connection check that the server is writable."""
+    _waits_for_locks = False
+    """True if ``NO_WAIT`` still waits a second, which a fence would then spend on each prepared branch."""
     _setup_class: type[XaSetup]
     _setup: XaSetup
 
@@ -463,6 +465,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     def fence(self, branch: Branch) -> Flow[None]:
         """Ensure that no connection works for the branch, and that no later one can prepare it."""
         yield from self._owner_gone(branch)
+        if self._waits_for_locks and (yield from self._locked(branch)):
+            return
         # The row exists or is locked if the branch is fenced, committed or prepared.
         insert = partial(
             self._on_source, "fence", NO_WAIT, self._witness(branch, FENCE_ROW), ignore=(_DUPLICATE, LOCK_WAIT)

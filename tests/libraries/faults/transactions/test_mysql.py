@@ -616,6 +616,18 @@ def test_longest_names_have_their_locks_shown(mysql: XaServer) -> None:
         run(stock.rollback(branch))
 
 
+def test_fence_does_not_wait_for_a_prepared_branch(mysql: XaServer) -> None:
+    """MySQL waits at least a second for a row lock, and a sweep fences its branches one after another."""
+    waits = "show global status like 'Innodb_row_lock_waits'"
+    with opened(mysql) as stock:
+        branch = prepared(stock, ADD)
+        stock.let_go(branch)
+        before = mysql.query(waits)
+        run(stock.fence(branch))
+        assert mysql.query(waits) == before
+        run(stock.rollback(branch))
+
+
 def test_tidy_does_not_wait_for_locked_rows(mysql: XaServer) -> None:
     with opened(mysql) as stock, mysql.connect() as other:
         branch = prepared(stock, ADD)
