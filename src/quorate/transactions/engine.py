@@ -277,8 +277,9 @@ class Engine:
         yield from self.check_log_in(participant)
 
     def check_log_in(self, participant: Participant) -> Flow[None]:
-        """Create the tables of the decision log, if it is in this participant. Raises ConfigurationError."""
+        """Check the decision log and create its tables, if it is in this participant. Raises ConfigurationError."""
         if isinstance(self.log, DatabaseLog) and participant is self.log.last_resource:
+            yield from self.log.last_resource.check_durability()
             yield from self.log.check()
 
     @property

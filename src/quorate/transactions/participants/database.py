@@ -130,6 +130,10 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
         """Check that the server can take part. Raises ConfigurationError."""
         yield from self._setup.check_server()
 
+    def check_durability(self) -> Flow[None]:
+        """Check that the server flushes each commit, as the decision log needs. Raises ConfigurationError."""
+        yield from ()
+
     @abstractmethod
     def begin_on(
         self, branch: Branch, session: Session, seconds: float, modes: BranchOptions = DEFAULT_OPTIONS

@@ -202,6 +202,9 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         """Return the SQL that durably ends a prepared branch on a pooled session."""
         return f"XA {verb} {xid(branch)}"
 
+    def check_durability(self) -> Flow[None]:
+        return self._setup.check_durability()
+
     # ---- Begin and prepare
 
     def begin_on(

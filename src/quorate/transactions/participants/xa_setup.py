@@ -63,6 +63,7 @@ class XaSetup(ABC):
         self._user = ""
         """Recovery's user, or "" until the server has been checked."""
         self._may_kill = False
+        self._is_durable = False
         self._checking = Semaphore(1)
         """Lets concurrent first transactions share one check of the server."""
         self._seen: weakref.WeakSet[Any] = weakref.WeakSet()
@@ -98,6 +99,28 @@ class XaSetup(ABC):
                 yield from self._check_server()
         finally:
             self._checking.release()
+
+    def check_durability(self) -> Flow[None]:
+        """Check once that the server flushes each commit. Unlike PostgreSQL, it does not let a session ask for that.
+
+        A server without a doublewrite buffer only gets a warning. A power failure can corrupt it anyway, so it is set
+        up for temporary data, as those of ``quorate run`` are.
+        """
+        if self._is_durable:
+            return
+        result = yield from self._execute_pooled(
+            "SELECT @@innodb_flush_log_at_trx_commit, @@log_bin, @@sync_binlog, @@innodb_doublewrite", "check the flush"
+        )
+        flush, binary_log, sync_binlog, doublewrite = map(str, result.rows[0])
+        wrong = [f"innodb_flush_log_at_trx_commit is {flush}"] if flush in ("0", "2") else []
+        if binary_log in ("1", "ON") and sync_binlog != "1":
+            wrong.append(f"sync_binlog is {sync_binlog}")
+        if wrong:
+            message = f"{self._name}: {' and '.join(wrong)}, expected 1, because a power failure could lose decisions"
+            if doublewrite not in ("0", "OFF"):
+                raise ConfigurationError(message)
+            self.warnings.append(message)
+        self._is_durable = True
 
     def _execute_pooled(self, statement: str, what: str) -> Flow[StatementResult]:
         return self._pool.use(lambda session: self._execute(session, statement, what))

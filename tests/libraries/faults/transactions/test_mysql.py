@@ -628,6 +628,19 @@ def test_fence_does_not_wait_for_a_prepared_branch(mysql: XaServer) -> None:
         run(stock.rollback(branch))
 
 
+@pytest.mark.parametrize("setting", ["innodb_flush_log_at_trx_commit", "sync_binlog"])
+def test_log_that_is_not_flushed_is_refused(mysql: XaServer, setting: str) -> None:
+    mysql.query(f"set global {setting} = 2")
+    try:
+        with contextlib.closing(Coordinator(mysql.participant("stock"), sweep_every=None)) as coordinator:
+            with pytest.raises(ConfigurationError, match=f"{setting} is 2, expected 1"):
+                coordinator.start()
+            with pytest.raises(ConfigurationError, match=setting):
+                coordinator.transaction(TRANSACTION_TIMEOUT).enlist("stock")
+    finally:
+        mysql.query(f"set global {setting} = 1")
+
+
 def test_tidy_does_not_wait_for_locked_rows(mysql: XaServer) -> None:
     with opened(mysql) as stock, mysql.connect() as other:
         branch = prepared(stock, ADD)
