@@ -88,9 +88,10 @@ class Kafka(KafkaParticipant):
             transaction_timeout: The seconds after which Kafka aborts a prepared branch. It must not exceed the brokers'
                 ``transaction.max.timeout.ms``.
             retain_bytes: The size limit in bytes (at most 786,432) for keeping a transaction's events in the decision
-                log. If Kafka aborts the events after the decision to commit, they are published again from there. If
-                they were too large to keep, such an abort is a heuristic outcome. An event's size is 4/3 of the size of
-                its key, value and headers, plus the length of its topic's name, plus 40 bytes.
+                log. If Kafka aborts the events after the decision to commit, they are published again from there. A
+                transaction with larger events is aborted. With 0, there is no limit and no copy, so such an abort by
+                Kafka is a heuristic outcome. An event's size is 4/3 of the size of its key, value and headers, plus the
+                length of its topic's name, plus 40 bytes.
             max_open: The maximum number of this coordinator's Kafka transactions at a time. Further ones wait in order.
             **settings: The connection settings. A setting that would have no effect is an error.
 

@@ -247,7 +247,7 @@ def test_asyncio(shop: Shop) -> None:
 def test_large_transaction_keeps_its_order_and_fits_a_small_topic_limit(shop: Shop) -> None:
     topic = shop.new_topic(**{"max.message.bytes": "50000"})
     values = [b"%05d" % number * 2000 for number in range(200)]
-    with shop.coordinator().transaction() as tx:
+    with shop.coordinator(retain_bytes=0).transaction() as tx:
         for value in values:
             tx.enlist("events").send(topic, value, key="same")
     assert [record.value() for record in shop.read(topic)] == values
@@ -263,7 +263,7 @@ def test_large_transaction_keeps_its_order_and_fits_a_small_topic_limit(shop: Sh
     ],
 )
 def test_refused_record_is_a_no_vote(shop: Shop, record: dict[str, Any], message: str) -> None:
-    coordinator = shop.coordinator()
+    coordinator = shop.coordinator(retain_bytes=0)
     tx = coordinator.transaction()
     tx.enlist("events").send(shop.topic, "accepted", partition=0)
     tx.enlist("events").send(**{"topic": shop.topic, "partition": 0, **record})
@@ -427,8 +427,16 @@ def test_events_are_published_again_with_one_new_id_while_the_log_fails(shop: Sh
     assert len(shop.ids()) == 2
 
 
-def test_loss_of_events_beyond_the_limit_is_a_heuristic_outcome(shop: Shop) -> None:
-    tx = shop.coordinator(retain_bytes=100).transaction()
+def test_events_beyond_the_limit_are_refused(shop: Shop) -> None:
+    tx = shop.coordinator().transaction()
+    tx.enlist("events").send(shop.topic, "a" * 200_000)
+    with pytest.raises(AbortedError, match="exceed retain_bytes"):
+        tx.commit()
+    assert shop.values() == []
+
+
+def test_loss_of_events_that_are_not_kept_is_a_heuristic_outcome(shop: Shop) -> None:
+    tx = shop.coordinator(retain_bytes=0).transaction()
     tx.enlist("events").send(shop.topic, "a" * 100)
     tx.prepare()
     shop.end(tx, commit=False)

@@ -117,7 +117,7 @@ class KafkaParticipant(LogBackedParticipant):
         transaction_timeout: The seconds after which Kafka aborts a prepared branch by itself.
         retain_bytes: The maximum size of the events that are kept, to be published again after such an abort. The size
             is measured as encoded in the decision log: 4/3 of each event's key, value and headers, plus the topic's
-            name and about 40 bytes.
+            name and about 40 bytes. Larger events are refused. With 0, none are kept or refused.
         max_open: The maximum number of branches that this process prepares at a time. Further ones wait in order.
         unique: Returns a name of a-z and 0-9 that no process has used.
 
@@ -245,7 +245,7 @@ class KafkaParticipant(LogBackedParticipant):
         """Write the branch to an entry, and its events and offsets to an open Kafka transaction.
 
         Raises:
-            VotedNoError: Kafka has refused a record or an offset, or the consumer must rewind.
+            VotedNoError: The events are too large, Kafka refuses a record or an offset, or the consumer must rewind.
         """
         gtid = branch.gtid
         active = self._branches.get(gtid.text)
@@ -262,10 +262,15 @@ class KafkaParticipant(LogBackedParticipant):
                 )
         active.in_order = False
         events = yield from self._address(events, gtid)
+        kept = events if entries.fit(events, self._retain_bytes) else None
+        if kept is None and self._retain_bytes:
+            raise VotedNoError(
+                f"the events exceed retain_bytes ({self._retain_bytes}), so a late recovery could not publish them; "
+                "send fewer, raise the limit, or accept that risk with retain_bytes=0"
+            )
         yield from self._await_turn(active, offsets, gtid.deadline)
         republished = yield from self._republished_offsets(offsets)
         active.claimed = True
-        kept = events if entries.fit(events, self._retain_bytes) else None
         entry = active.entry = yield from self._claim(gtid, kept, offsets)
         try:
             position = yield from self._publish(entry, events, offsets, gtid.deadline)
