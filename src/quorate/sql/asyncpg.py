@@ -8,7 +8,7 @@ import asyncpg
 from quorate.errors import UsageError
 from quorate.sql import session
 from quorate.sql.adapter import BlockAdapter, Columns, numbered
-from quorate.sql.session import ConnectionBrokenError, PostgresSession, SqlError, StatementResult
+from quorate.sql.session import ConnectionBrokenError, PostgresSession, Protection, SqlError, StatementResult
 
 _WAITS_FOR_STANDBY = ("commit", "rollback prepared", "prepare transaction")
 
@@ -69,6 +69,12 @@ class AsyncpgSession(PostgresSession):
     @property
     def backend(self) -> int:
         return int(self.connection.get_server_pid())
+
+    @property
+    def protection(self) -> Protection:
+        parameters = getattr(self.connection, "_params", None)
+        is_optional = getattr(getattr(parameters, "sslmode", None), "name", "") in ("allow", "prefer")
+        return Protection.NONE if is_optional else Protection.of(getattr(parameters, "ssl", None))
 
     def reported(self, setting: str) -> str | None:
         try:

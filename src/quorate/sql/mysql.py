@@ -8,7 +8,7 @@ from abc import abstractmethod
 from typing import Any
 
 from quorate.sql import session
-from quorate.sql.session import ConnectionBrokenError, Script, Session, SqlError, StatementResult
+from quorate.sql.session import ConnectionBrokenError, Protection, Script, Session, SqlError, StatementResult
 
 _DISCONNECT_CODES = (0, 1053, 1317, 1927, 2006, 2013, 2014, 2027, 2055)
 """The errors that end the connection: client errors, a server shutdown, or a KILL."""
@@ -35,6 +35,10 @@ class MySqlSession(Session):
     @property
     def backend(self) -> int:
         return int(self.connection.thread_id())
+
+    @property
+    def protection(self) -> Protection:
+        return Protection.of(getattr(self.connection, "_ssl_context", None))
 
     @property
     def has_unread_rows(self) -> bool:

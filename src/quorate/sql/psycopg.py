@@ -16,13 +16,18 @@ from quorate.errors import UsageError
 from quorate.runtime.coroutines import enter, resolved
 from quorate.sql import session
 from quorate.sql.adapter import BlockAdapter, Columns
-from quorate.sql.session import ConnectionBrokenError, PostgresSession, SqlError, StatementResult
+from quorate.sql.session import ConnectionBrokenError, PostgresSession, Protection, SqlError, StatementResult
 
 _ACTIVE, _FATAL_ERROR = int(TransactionStatus.ACTIVE), int(ExecStatus.FATAL_ERROR)
 _STATES: dict[int, str] = {
     TransactionStatus.IDLE: session.IDLE,
     TransactionStatus.INTRANS: session.OPEN,
     TransactionStatus.INERROR: session.FAILED,
+}
+_SSL_MODES: dict[bytes | None, Protection] = {
+    b"require": Protection.ENCRYPTION,
+    b"verify-ca": Protection.CERTIFICATE,
+    b"verify-full": Protection.HOST_NAME,
 }
 _DISCONNECT_SQLSTATES = ("57P01", "57P02", "57P03", "57P05")
 """The errors after which the server closes the connection."""
@@ -121,6 +126,15 @@ class PsycopgSession(PostgresSession):
     @property
     def backend(self) -> int:
         return self._pgconn.backend_pid
+
+    @property
+    def protection(self) -> Protection:
+        if self._pgconn.host.startswith((b"/", b"@")):
+            return Protection.LOCAL
+        if not self._pgconn.ssl_in_use:
+            return Protection.NONE
+        mode = next(option.val for option in self._pgconn.info if option.keyword == b"sslmode")
+        return _SSL_MODES.get(mode, Protection.NONE)
 
     def reported(self, setting: str) -> str | None:
         try:

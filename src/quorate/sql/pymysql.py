@@ -8,6 +8,7 @@ from pymysql.cursors import Cursor
 from quorate.runtime.coroutines import resolved
 from quorate.sql.adapter import CursorAdapter
 from quorate.sql.mysql import BlockingMySqlSession
+from quorate.sql.session import Protection
 
 
 class PyMySql(CursorAdapter):
@@ -32,6 +33,15 @@ class PyMySqlSession(BlockingMySqlSession):
     """The session of a connection."""
 
     _cursor_class = Cursor
+
+    @property
+    def protection(self) -> Protection:
+        connection = self.connection
+        if connection.unix_socket:
+            return Protection.LOCAL
+        # Since version 1.2, PyMySQL has a context even if TLS is only preferred.
+        is_required = getattr(connection, "_ssl_required", connection.ssl)
+        return Protection.of(connection.ctx) if is_required else Protection.NONE
 
     def _is_open(self) -> bool:
         return bool(self.connection.open)

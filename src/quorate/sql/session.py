@@ -6,9 +6,11 @@ PREPARED as they are, reports the server's command tags, and can break a connect
 
 import re
 import socket
+import ssl
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from enum import IntEnum
 from itertools import groupby
 from typing import Any, Protocol
 
@@ -26,6 +28,26 @@ closes its connection and raises ConnectionBrokenError.
 """
 UNCONFIRMED = "the wait for the synchronous standby was cancelled"
 _ENDING = re.compile(r"\s*(?:--|/\*|commit|end|abort|prepare|rollback(?!\s+to\b))", re.IGNORECASE)
+
+
+class Protection(IntEnum):
+    """What the settings of a connection demand of its transport, from the weakest to the strongest."""
+
+    NONE = 0
+    ENCRYPTION = 1
+    CERTIFICATE = 2
+    HOST_NAME = 3
+    LOCAL = 4
+    """The connection uses a Unix socket."""
+
+    @classmethod
+    def of(cls, context: object) -> "Protection":
+        """Return the protection of a connection that requires TLS with this ``SSLContext``, if it is one."""
+        if not isinstance(context, ssl.SSLContext):
+            return cls.NONE
+        if context.verify_mode == ssl.CERT_NONE:
+            return cls.ENCRYPTION
+        return cls.HOST_NAME if context.check_hostname else cls.CERTIFICATE
 
 
 class ParticipantError(QuorateError):
@@ -130,6 +152,11 @@ class Session(ABC):
     def detach(self) -> None:
         """Note that the branch no longer uses the connection."""
         self._is_attached = False
+
+    @property
+    def protection(self) -> Protection:
+        """The protection that the connection's settings demand. It is NONE if the driver does not reveal them."""
+        return Protection.NONE
 
     @property
     def has_unread_rows(self) -> bool:

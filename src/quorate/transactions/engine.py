@@ -645,6 +645,7 @@ class TransactionState:
         return invoke(f"{participant.name}: begin", participant, participant.begin, enlisted.branch)
 
     def _begin_on_lent(self, enlisted: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[Any]:
+        yield from database_of(enlisted).check_protection(session)
         yield from self._begin_on(enlisted, session, modes)
         if hasattr(session, "restore"):
             self._to_restore.append(session)

@@ -55,7 +55,7 @@ async def connect(parameters: Mapping[str, Any], seconds: float) -> PooledMySqlS
     chosen = {key: value for key, value in parameters.items() if not key.startswith(("ssl", "read_default_"))}
     is_optional = False
     try:
-        if parameters.keys() - chosen.keys() - {"ssl_disabled"}:
+        if parameters.keys() - chosen.keys() - {"ssl_disabled"} or not parameters.get("ssl_disabled"):
             resolved, is_optional = await asyncio.to_thread(_resolved, parameters)
             chosen |= resolved
         chosen["db"] = chosen.pop("database")
@@ -79,10 +79,10 @@ def _resolved(parameters: Mapping[str, Any]) -> tuple[dict[str, Any], bool]:
     arguments.
     """
     names = ("host", "port", "unix_socket", "user", "password", "database", "charset", "ssl", "read_default_")
-    found, mode = unopened({key: value for key, value in parameters.items() if key.startswith(names)})
+    found, _ = unopened({key: value for key, value in parameters.items() if key.startswith(names)})
     is_optional = not found.client_flag & CLIENT.SSL
     return {
         **{name: getattr(found, name) for name in ("host", "port", "unix_socket", "user", "charset")},
         "password": found.password.decode("latin1"),
-        "ssl": found.ctx if mode == "PREFERRED" or not is_optional else None,
+        "ssl": found.ctx if found.ssl else None,
     }, is_optional

@@ -9,9 +9,9 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
-from quorate.sql.session import BROKEN, FAILED, IDLE, OPEN, Session, StatementResult
+from quorate.sql.session import BROKEN, FAILED, IDLE, OPEN, Protection, Session, StatementResult
 from quorate.transactions.connections import leave_to_parent
-from quorate.transactions.errors import BranchEndedError, ConnectionBrokenError, ParticipantError
+from quorate.transactions.errors import BranchEndedError, ConfigurationError, ConnectionBrokenError, ParticipantError
 from quorate.transactions.gtid import check_name
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.protocol.flow import RUNNING, Flow
@@ -22,6 +22,11 @@ LOCK_TIMEOUT = 2 * SECOND
 """The time for which a statement on Quorate's own tables waits for a lock."""
 OVERTAKEN = "its time was up, and the decision log no longer accepts its commit"
 ISOLATION = ("read uncommitted", "read committed", "repeatable read", "serializable")
+_DEMANDS = {
+    Protection.ENCRYPTION: "requires TLS",
+    Protection.CERTIFICATE: "verifies the server's certificate",
+    Protection.HOST_NAME: "verifies the server's host name",
+}
 
 
 class BranchOptions:
@@ -104,6 +109,7 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
         self.warnings: list[str] = []
         """Warnings about the server. The coordinator takes them from this list and logs them."""
         self._begun: dict[str, AnyBranch] = {}
+        self._protection: Protection | None = None
 
     def connect(self) -> Session:
         """Open a session for a blocking transaction. Raises ConnectionBrokenError."""
@@ -129,6 +135,22 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
     def check_server(self) -> Flow[None]:
         """Check that the server can take part. Raises ConfigurationError."""
         yield from self._setup.check_server()
+
+    def check_protection(self, session: Session) -> Flow[None]:
+        """Raise ConfigurationError if a connection of the application demands more of TLS than ours do.
+
+        SQLAlchemy's ``engine.url`` lacks the settings in ``connect_args``, so they are easily left out.
+        """
+        demanded = Protection.NONE if session.state() == BROKEN else session.protection
+        if demanded in (Protection.NONE, Protection.LOCAL):
+            return
+        if self._protection is None:
+            self._protection = yield from self.pool.use(_protection_of)
+        if self._protection < demanded:
+            raise ConfigurationError(
+                f"{self.name}: the connection {_DEMANDS[demanded]}, but the participant's own connections do not; "
+                "give the participant the same TLS settings, including those in SQLAlchemy's connect_args"
+            )
 
     def check_durability(self) -> Flow[None]:
         """Check that the server flushes each commit, as the decision log needs. Raises ConfigurationError."""
@@ -200,6 +222,11 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
 
     def close(self) -> None:
         self.pool.close()
+
+
+def _protection_of(session: Session) -> Flow[Protection]:
+    yield from ()
+    return session.protection
 
 
 def check_idle(session: Session, name: str) -> None:

@@ -391,6 +391,9 @@ class Bound(Memory):
         self.held: dict[str, Session] = {}
         self.warnings: list[str] = []
 
+    def check_protection(self, session: Session) -> Flow[None]:
+        yield from ()
+
     def begin_on(self, branch: Branch, session: Session, seconds: float, modes: BranchOptions) -> Flow[None]:
         yield from call("begin", lambda: None)
         self.store.branches[branch.gtid.text] = "active"
