@@ -96,10 +96,14 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
     def start(self) -> "asyncio.Task[None]":
         """Check the participants and start the recovery sweeps. Transactions also work without this call.
 
+        A coordinator that was closed can be started again, also on another event loop.
+
         Returns:
             The task of the check. Awaiting it raises ``ConfigurationError`` if a participant is misconfigured. That
             error is logged in any case.
         """
+        if self._is_closed:
+            self._open()
         if self._sweeper is None and self.engine.sweep_every is not None:
             self._sweeper = asyncio.create_task(self._sweep_forever(self.engine.sweep_every))
         checking = self.in_background(self._check())
@@ -131,6 +135,7 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
                 await closing
         if self._client is not None:
             await self._client.close()
+        self._is_closed = True
 
     # ---- Transactions
 
@@ -145,6 +150,8 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
         Raises:
             UsageError: An argument is invalid. Entering the block raises this error inside any other transaction.
         """
+        if self._has_moved():
+            raise UsageError("Django's settings name other databases now; close the coordinator and start it again")
         return Transaction(self, timeout)
 
     def in_background(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":

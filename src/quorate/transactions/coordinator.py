@@ -4,6 +4,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
@@ -20,6 +21,7 @@ from quorate.transactions.errors import AbortedError, is_lock_wait_timeout
 from quorate.transactions.executors.aio import AsyncExecutor, StepHook, no_hook
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.kv_log import KvLog
+from quorate.transactions.metrics import Metrics
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Flow, invoke
@@ -73,6 +75,27 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
         Raises:
             UsageError: An argument is invalid.
         """
+        self._decisions, self._participants, self._key = decisions, list(participants), key
+        self._new_engine = partial(
+            Engine,
+            space=space,
+            timeout=timeout,
+            sweep_every=sweep_every,
+            keep=keep,
+            asynchronous=self._asynchronous,
+            metrics=Metrics(),
+        )
+        self._space = space
+        self.executor: ExecutorT = self._executor_class(watch)
+        self._open()
+        fork.register(self)
+        statements.watch()
+
+    def _open(self) -> None:
+        """Create everything that ``close`` gives up. Nothing is remembered, because the servers may be others now."""
+        decisions, space = self._decisions, self._space
+        databases = [one for one in (decisions, *self._participants) if isinstance(one, DatabaseParticipant)]
+        self._locations = {one.settings: one.settings.apply(self) for one in databases if one.settings is not None}
         self._client: ClientT | None = None
         decision_log: DecisionLog
         if isinstance(decisions, DatabaseParticipant):
@@ -80,25 +103,19 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
         elif isinstance(decisions, Participant):
             raise UsageError(f"{decisions.name} cannot hold the decision log, expected PostgreSQL, MariaDB or MySQL")
         elif isinstance(decisions, str):
-            self._client = self._client_class(decisions, key=key)
+            self._client = self._client_class(decisions, key=self._key)
             decision_log = KvLog(self._client, space)
         elif hasattr(decisions, "decide"):
             decision_log = decisions
         else:
             raise UsageError(f'decisions is {decisions!r}, expected a database participant or "host:port" of the store')
-        self.engine = Engine(
-            decision_log,
-            participants,
-            space=space,
-            timeout=timeout,
-            sweep_every=sweep_every,
-            keep=keep,
-            asynchronous=self._asynchronous,
-        )
-        self.executor: ExecutorT = self._executor_class(watch)
+        self.engine = self._new_engine(decision_log, self._participants)
         self._init_process_state()
-        fork.register(self)
-        statements.watch()
+        self._is_closed = False
+
+    def _has_moved(self) -> bool:
+        """Return True if a framework's settings name another database now, as they do in Django's tests."""
+        return any(settings.location() != location for settings, location in self._locations.items())
 
     @classmethod
     def from_file(cls, file: str | Path, **options: Any) -> Self:

@@ -243,6 +243,7 @@ class MySQL(XaDatabase, MySQLParticipant):
         """
         with importing("mysql", f"the participant {self.name!r}"):
             import cryptography  # noqa: F401
+        super().open(asynchronous)
 
 
 Database = Postgres | MariaDB | MySQL

@@ -17,6 +17,7 @@ Django's ``TestCase`` keeps each test in a transaction that never commits. There
 ``participant`` creates the participant for a database in the settings.
 """
 
+import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import closing, suppress
@@ -28,6 +29,7 @@ from quorate.errors import UsageError
 from quorate.sql import session as sessions
 from quorate.sql.current import Outside
 from quorate.sql.session import Session
+from quorate.transactions.connections.urls import libpq_conninfo
 from quorate.transactions.databases import Database, MariaDB, MySQL, Postgres
 from quorate.transactions.engine import database_of
 from quorate.transactions.errors import AbortedError, ConfigurationError, ConnectionBrokenError
@@ -39,7 +41,8 @@ from quorate.transactions.statements import is_in_test_case, owners
 
 with importing("django", "quorate.transactions.django"):
     from django.db import Error, InterfaceError, OperationalError, connections, transaction
-    from django.db.backends.base.base import BaseDatabaseWrapper
+    from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
+    from django.db.backends.signals import connection_created
     from django.utils.connection import ConnectionProxy
 
 _MYSQL_KEYS = (
@@ -52,6 +55,8 @@ _KINDS: dict[str, type[MariaDB | MySQL]] = {"mariadb": MariaDB, "mysql": MySQL}
 
 def participant(alias: str = "default", name: str = "", kind: str = "mariadb", *, direct: str = "") -> Database:
     """Create the coordinator's participant for a database in ``settings.DATABASES``, without connecting to it.
+
+    The participant follows the alias when Django's test runner switches it to a test database.
 
     Args:
         alias: The database's alias.
@@ -79,18 +84,78 @@ def participant(alias: str = "default", name: str = "", kind: str = "mariadb", *
             tx.enlist(connections["default"]).cursor().execute("update stock set units = units - 1")
         ```
     """
-    wrapper = connections[alias]
-    parameters = {key: value for key, value in wrapper.get_connection_params().items() if value not in (None, "")}
-    if wrapper.vendor == "postgresql":
-        from quorate.transactions.connections.postgres import conninfo_of
+    return _Alias(alias, name or alias, kind, direct).participant
 
-        return Postgres(name or alias, conninfo_of(parameters), direct=direct)
-    if wrapper.vendor == "mysql":
+
+class _Alias:
+    """The ``database.FrameworkSettings`` of a participant. The arguments are those of ``participant``."""
+
+    def __init__(self, alias: str, name: str, kind: str, direct: str) -> None:
+        self._alias, self._name, self._kind, self._direct = alias, name, kind, direct
+        participant_class, arguments = self._describe(direct)
+        self.participant: Database = participant_class(name, **arguments)
+        self.participant.settings = self
+        self._applied = self.location()
+        self.coordinators: weakref.WeakSet[Any] = weakref.WeakSet()
+        _aliases.add(self)
+
+    def location(self) -> str:
+        return str(connections.settings[self._alias]["NAME"])
+
+    def apply(self, coordinator: Any) -> str:
+        self.coordinators.add(coordinator)
+        if self._applied != self.location():
+            self._applied = self.location()
+            self.participant.close()
+            # Keep the object, because the application may refer to it.
+            participant_class, arguments = self._describe(self._direct and _in_database(self._direct, self._applied))
+            participant_class.__init__(self.participant, self._name, **arguments)
+        return self._applied
+
+    @property
+    def is_in_test(self) -> bool:
+        """True if the participant points at one of Django's test databases."""
+        return self._applied.startswith("test_") or self._applied == connections.settings[self._alias]["TEST"]["NAME"]
+
+    def _describe(self, direct: str) -> tuple[Any, dict[str, Any]]:
+        """Return the participant's class, and its arguments after the name."""
+        wrapper = connections[self._alias]
+        parameters = {key: value for key, value in wrapper.get_connection_params().items() if value not in (None, "")}
+        if wrapper.vendor == "postgresql":
+            from quorate.transactions.connections.postgres import conninfo_of
+
+            return Postgres, {"conninfo": conninfo_of(parameters), "direct": direct}
+        if wrapper.vendor != "mysql":
+            found = wrapper.display_name
+            raise UsageError(f"the database {self._alias!r} is {found}, expected PostgreSQL, MariaDB or MySQL")
+        if self._kind not in _KINDS:
+            raise UsageError(f"kind is {self._kind!r}, expected one of {', '.join(_KINDS)}")
         chosen = {key: value for key, value in parameters.items() if key in _MYSQL_KEYS}
-        if kind not in _KINDS:
-            raise UsageError(f"kind is {kind!r}, expected one of {', '.join(_KINDS)}")
-        return _KINDS[kind](name or alias, database=wrapper.settings_dict["NAME"], **chosen)
-    raise UsageError(f"the database {alias!r} is {wrapper.display_name}, expected PostgreSQL, MariaDB or MySQL")
+        return _KINDS[self._kind], {"database": self.location(), **chosen}
+
+
+_aliases: "weakref.WeakSet[_Alias]" = weakref.WeakSet()
+
+
+def _in_database(address: str, name: str) -> str:
+    """Return a PostgreSQL address for another database of the same server."""
+    from psycopg.conninfo import make_conninfo
+
+    return make_conninfo(libpq_conninfo(name, address), dbname=name)
+
+
+def _leave_test_databases(connection: Any, **_: object) -> None:
+    """Disconnect before Django drops or copies its test databases, which PostgreSQL refuses while they are in use.
+
+    No signal announces that, but Django first opens a connection without a database.
+    """
+    if connection.alias == NO_DB_ALIAS:
+        for alias in [alias for alias in _aliases if alias.is_in_test]:
+            for coordinator in [one for one in alias.coordinators if not one.engine.asynchronous]:
+                coordinator.suspend()
+
+
+connection_created.connect(_leave_test_databases)
 
 
 class AtomicBlock(ABC):

@@ -100,6 +100,7 @@ class Engine:
         sweep_every: float | None,
         keep: float,
         asynchronous: bool,
+        metrics: Metrics,
     ) -> None:
         self.log = decisions
         self.asynchronous = asynchronous
@@ -110,7 +111,7 @@ class Engine:
         self.participants: dict[str, Participant] = {}
         self.pools: dict[str, Pool] = {}
         """The connection pools, by participant, for transactions that bring no connection."""
-        self.metrics = Metrics()
+        self.metrics = metrics
         self._identities: dict[str, str] = {}
         """The identity that each participant's server last reported."""
         self._identified: weakref.WeakKeyDictionary[Any, Participant] = weakref.WeakKeyDictionary()

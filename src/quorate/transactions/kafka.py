@@ -121,7 +121,12 @@ class Kafka(KafkaParticipant):
             max_open=max_open,
         )
         connections.capacity += max_open
+        self._connections = connections
         fork.register(self)
+
+    def open(self, asynchronous: bool) -> None:
+        """Allow connections again, if an earlier coordinator has closed them."""
+        self._connections.reopen()
 
 
 class _BrokerPool(Pool):
@@ -189,6 +194,10 @@ class PooledTransport:
     def forked(self) -> None:
         """Start without connections in a forked child. The inherited connections handle the fork themselves."""
         self._pools = {}
+
+    def reopen(self) -> None:
+        if self._closed:
+            self._pools, self._closed = {}, False
 
     def close(self) -> None:
         self._closed = True

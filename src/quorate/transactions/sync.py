@@ -69,8 +69,10 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
     _asynchronous = False
     _client_class = Client
     _executor_class = BlockingExecutor
-    _closing = False
     _sweeping = False
+    _is_suspended = False
+    _reopening = threading.RLock()
+    """Held while a coordinator is suspended or opened again. That is so rare that they all share one lock."""
 
     def _init_process_state(self) -> None:
         """Create the thread pool. Its threads start on demand."""
@@ -85,6 +87,7 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
         """Leave the threads and the connections to the parent after a fork."""
         fork.leave_to_parent(self.threads)
         self.engine.forked()
+        self._reopening = threading.RLock()
         self._init_process_state()
 
     def __enter__(self) -> "Coordinator":
@@ -103,11 +106,12 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
     def start(self) -> None:
         """Check the participants and start the recovery sweeps. Transactions also work without this call.
 
-        An unreachable participant is only logged.
+        An unreachable participant is only logged. A coordinator that was closed can be started again.
 
         Raises:
             ConfigurationError: A participant is misconfigured.
         """
+        self._reopen(even_if_closed=True)
         self.executor.run(self.engine.check())
         with self._lock:
             self._sweeping = self.engine.sweep_every is not None
@@ -115,10 +119,33 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
 
     def close(self) -> None:
         """Stop the sweeps and close all connections."""
+        self._is_suspended = False
+        self._disconnect()
+
+    def suspend(self) -> None:
+        """Do the same as ``close``, but only until the next use, so that Django can drop its test databases."""
+        with self._reopening:
+            self._is_suspended |= not self._is_closed
+            self._disconnect()
+
+    def _reopen(self, even_if_closed: bool = False) -> None:
+        """Open the coordinator again if it is suspended, or if its databases have moved."""
+
+        def is_due() -> bool:
+            return (even_if_closed or self._is_suspended) if self._is_closed else self._has_moved()
+
+        if is_due():
+            with self._reopening:
+                if is_due():
+                    self.suspend()
+                    self._open()
+                    self._is_suspended = False
+
+    def _disconnect(self) -> None:
         with self._lock:
-            if self._closing:
+            if self._is_closed:
                 return
-            self._closing = True
+            self._is_closed = True
             self._work_to_do.notify()
         if self._helper is not None:
             self._helper.join()
@@ -144,8 +171,9 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
         Raises:
             UsageError: An argument is invalid. Entering the block raises this error inside any other transaction.
         """
-        if self._sweeping and self._helper is None:
-            # This is a forked child, which has no background thread yet.
+        self._reopen()
+        if self._sweeping and self._helper is None and not self._is_closed:
+            # After a fork or a reopening, there is no background thread yet.
             self.start()
         return Transaction(self, timeout)
 
@@ -170,12 +198,12 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
         sweep_at = 0.0
         while True:
             with self._lock:
-                while not (self._completed or self._closing):
+                while not (self._completed or self._is_closed):
                     wait = None if not self._sweeping else sweep_at - time.monotonic()
                     if wait is not None and wait <= 0:
                         break
                     self._work_to_do.wait(wait)
-                closing = self._closing
+                closing = self._is_closed
                 if self._completed and not closing:
                     # Wait for more records, to write them in one batch.
                     self._work_to_do.wait(BATCH_DELAY / SECOND)
@@ -210,6 +238,7 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
         Raises:
             QuorateError: The decision log is unavailable.
         """
+        self._reopen()
         return self.executor.run(self.engine.sweep_now())
 
     def acknowledge(self, transactions: Iterable[str] | None, reason: str) -> list[str]:

@@ -78,6 +78,16 @@ class Setup(Protocol):
     def forked(self) -> None: ...
 
 
+class FrameworkSettings(Protocol):
+    """The settings of a framework from which a participant was made."""
+
+    def location(self) -> object:
+        """Return a value that changes when the settings name another database."""
+
+    def apply(self, coordinator: Any) -> object:
+        """Point the participant at the current database for a coordinator that is opening. Return the location."""
+
+
 class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
     """A SQL database as a participant.
 
@@ -100,6 +110,8 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
 
     With 0, applications must enlist their own connections.
     """
+    settings: FrameworkSettings | None = None
+    """The framework's settings that the participant follows, if any."""
     _setup: Setup
 
     def __init__(self, name: str, pool: Pool, database: str) -> None:
@@ -219,6 +231,9 @@ class DatabaseParticipant(ReplicatedParticipant, Generic[AnyBranch]):
         self._begun = {}
         self._setup.forked()
         self.pool.forked()
+
+    def open(self, asynchronous: bool) -> None:
+        self.pool.reopen()
 
     def close(self) -> None:
         self.pool.close()

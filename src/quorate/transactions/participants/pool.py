@@ -146,6 +146,9 @@ class Pool:
         self._idle = []
         self._open.forked()
 
+    def reopen(self) -> None:
+        self._closed = False
+
     def close(self) -> None:
         self._closed = True
         while self._idle:

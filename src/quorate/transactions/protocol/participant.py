@@ -223,6 +223,8 @@ class Participant(ABC):
     def open(self, asynchronous: bool) -> None:
         """Get ready for use by a coordinator. ``asynchronous`` is true for the asyncio coordinator.
 
+        It is called again after ``close`` if the coordinator is started again.
+
         Raises:
             UsageError: The participant does not work with this kind of coordinator.
         """

@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import importlib.util
 import io
+import os
 import re
 import subprocess
 import sys
@@ -183,22 +184,40 @@ class Item(models.Model):
 tell = print
 """
 _TESTS = """
-from unittest import mock
-from django.test import TransactionTestCase
+import pytest
+from django.db import DatabaseError
+from django.test import TestCase, TransactionTestCase
 from shop.views import *
 {}
-    def test_first(self):
+    def test_rollbacks(self):
         Item.objects.using("stock").create(name="apples", left=10)
-        sell("apples", 3)
-        assert (Order.objects.count(), Item.objects.using("stock").get().left) == (1, 7)
+        with self.assertRaises(KeyError), coordinator.transaction():
+            sell("apples", 3)
+            raise KeyError
+        with coordinator.transaction() as tx:
+            tx.enlist(connections["default"])
+            with self.assertRaises(KeyError), transaction.atomic():
+                sell("apples", 1)
+                raise KeyError
+            sell("apples", 2)
+        assert (Order.objects.count(), Item.objects.using("stock").get().left) == (1, 8)
 
-    test_after_a_flush = test_first
+
+class CommitTest(TransactionTestCase):
+    databases = SaleTest.databases
+    test_sale = test_after_a_flush = SaleTest.test_sale
+    test_rollbacks = SaleTest.test_rollbacks
+
+
+@pytest.mark.django_db(databases=["default", "stock"])
+def test_with_the_mark():
+    SaleTest.test_sale(None)
 """
 
 
-@pytest.mark.soak
-def test_documented_test_case_under_the_test_runner(bank: Bank, tmp_path: Path) -> None:
-    """The role is no superuser, and owns the test databases. Both are PostgreSQL."""
+@pytest.mark.parametrize("runner", ["django", "pytest"])
+def test_documented_test_case_under_the_test_runner(bank: Bank, tmp_path: Path, runner: str) -> None:
+    """The role is no superuser, and owns the test databases. The real ones do not exist. Both are PostgreSQL."""
     server = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": bank.postgres.port, "USER": "dev"}
     databases = {alias: {**server, "NAME": alias} for alias in ("default", "stock")}
     page = "guides/transactions/frameworks.md"
@@ -211,11 +230,17 @@ def test_documented_test_case_under_the_test_runner(bank: Bank, tmp_path: Path) 
         "shop/tests.py": _TESTS.format(snippets.snippet(page, "class SaleTest")),
     }.items():
         (tmp_path / name).write_text(text.replace('space="shop"', f'space="shop", timeout={TRANSACTION_TIMEOUT}'))
+    arguments, summary = {
+        "django": (["test", "--settings=settings", "--no-input"], "Ran 5 tests"),
+        "pytest": (["-p", "pytest_django.plugin", "--ds=settings", "shop/tests.py"], "6 passed"),
+    }[runner]
     bank.pg_run("create role dev login createdb")
-    command = [sys.executable, "-m", "django", "test", "--settings=settings", "--no-input"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert (done.returncode, "Ran 2 tests" in done.stderr) == (0, True), done.stderr
-    bank.pg_run("drop role dev")
+    environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    command = [sys.executable, "-m", runner, *arguments]
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+    output = done.stdout + done.stderr
+    assert (done.returncode, summary in output) == (0, True), output
+    bank.pg_run("drop role dev")  # This fails if a test database is left.
 
 
 def test_orm_works_as_in_an_atomic_block(shop: tuple[Any, Any], coordinator: Coordinator) -> None:

@@ -74,8 +74,7 @@ def test_tutorial_with_more_requests_than_threads(bank: Bank) -> None:
     names: dict[str, Any] = {"HEROES_URL": bank.postgres.url, "STOCK_URL": bank.mariadb.url}
     names["XaDatabase"] = type(bank.participants()[1])
     code = snippets.snippet("guides/transactions/frameworks.md", "class Hero").replace("MariaDB(", "XaDatabase(")
-    exec(code, names)
-    names["coordinator"].engine.timeout = TRANSACTION_TIMEOUT
+    exec(code.replace('space="heroes"', f'space="heroes", timeout={TRANSACTION_TIMEOUT}'), names)
     try:
         with served(names["app"]) as client, ThreadPoolExecutor(80) as threads:
             responses = list(threads.map(lambda n: client.post("/heroes/", json={"name": str(n)}), range(80)))
@@ -83,6 +82,10 @@ def test_tutorial_with_more_requests_than_threads(bank: Bank) -> None:
         created = {(one.json()["id"], one.json()["name"]) for one in responses if one.status_code == 200}
         assert set(bank.pg_run("select id, name from hero")) == created
         assert bank.my_run("select amount from capes") == [(0,)]
+        bank.my_run("update capes set amount = 2")
+        exec(snippets.snippet("guides/transactions/frameworks.md", "def test_create_hero"), names)
+        for _ in range(2):
+            names["test_create_hero"]()
     finally:
         names["engine"].dispose()
         bank.pg_run("drop table hero")

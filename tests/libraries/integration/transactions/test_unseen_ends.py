@@ -14,6 +14,7 @@ import pytest
 import sqlalchemy
 from sqlalchemy.ext.asyncio import create_async_engine
 from tests.libraries.support.bank import ACCOUNTS, START, TRANSACTION_TIMEOUT, Bank
+from tests.libraries.support.decisions import drop_database_logs
 from tests.libraries.support.dropping_proxy import DroppingProxy
 from tests.libraries.unit.transactions.memory import MemoryLog
 
@@ -127,6 +128,7 @@ def test_commit_without_a_response_is_not_an_abort(
                 connection.execute("commit")
             with pytest.raises(HeuristicOutcomeError, match="perhaps committed"):
                 tx.commit()
+    drop_database_logs(bank)
     assert debited(bank) == 7
 
 

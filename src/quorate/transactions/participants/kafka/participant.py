@@ -149,6 +149,7 @@ class KafkaParticipant(LogBackedParticipant):
         self._client = Client(name, transport, bootstrap)
         self._timeout_ms = round(transaction_timeout * 1000)
         self._retain_bytes = retain_bytes
+        self._has_coordinator = False
         self._slots = Slots(f"kafka {name}", max_open)
         self._unique = unique
         self._log: DecisionLog | None = None
@@ -173,9 +174,9 @@ class KafkaParticipant(LogBackedParticipant):
     def use_log(self, log: DecisionLog, space: str) -> None:
         if not hasattr(log, "write_register"):
             raise UsageError(f"{self.name} needs a decision log with registers, and {type(log).__name__} has none")
-        if self._log is not None:
+        if self._has_coordinator:
             raise UsageError(f"{self.name} already belongs to a coordinator; create one participant for each")
-        self._log, self._space = log, space
+        self._log, self._space, self._has_coordinator = log, space, True
 
     def check_server(self) -> Flow[None]:
         try:
@@ -204,6 +205,7 @@ class KafkaParticipant(LogBackedParticipant):
                     yield from self._write(entry)
 
     def close(self) -> None:
+        self._has_coordinator = False
         self._transport.close()
 
     def forked(self) -> None:
