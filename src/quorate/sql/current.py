@@ -22,6 +22,8 @@ class _Scope:
     _is_open = False
     is_repeated = False
     """True for an attempt that has been given up. It stays in the record of the tasks that it has left behind."""
+    is_aborted = False
+    """True for a two-phase commit whose block has ended with an abort. It stays in the record of those tasks too."""
 
     def __enter__(self) -> Self:
         self._parent, self._is_open = next(_open_scopes(), None), True
@@ -64,19 +66,36 @@ class Block(_Scope):
 
 
 class Distributed(_Scope):
-    """The ``with`` block of a two-phase commit. ``transaction`` is the application's object, ``state`` its state."""
+    """The ``with`` block of a two-phase commit. ``transaction`` is the application's object, ``state`` its state.
 
-    def __init__(self, name: str, transaction: Any, state: object, is_active: Callable[[], bool]) -> None:
+    ``has_abandoned`` returns True if the transaction was aborted, and the running task is one that its block started.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        transaction: Any,
+        state: object,
+        is_active: Callable[[], bool],
+        has_abandoned: Callable[[], bool],
+    ) -> None:
         self.name = name
         self.transaction = transaction
         self.state = state
         self.is_active = is_active
+        self.has_abandoned = has_abandoned
 
     def check(self) -> None:
         """Raise UsageError if any other transaction encloses the running code."""
         refuse_inside_distributed(self.name)
         if blocks():
             raise UsageError(f"{self.name} would commit even if the transaction around it fails; expected only one")
+        for scope in _visible_scopes():
+            if isinstance(scope, Distributed) and scope.has_abandoned():
+                raise UsageError(
+                    f"{self.name} is in a task of {scope.name}, which was aborted, so it would commit alone; use "
+                    "`with transactions.outside():` for independent work"
+                )
 
 
 class Outside(_Scope):
@@ -138,6 +157,6 @@ def _visible_scopes() -> Iterator[_Scope]:
 def _open_scopes() -> Iterator[_Scope]:
     scope = _innermost.get()
     while scope is not None:
-        if scope._is_open or scope.is_repeated:
+        if scope._is_open or scope.is_repeated or scope.is_aborted:
             yield scope
         scope = scope._parent

@@ -890,9 +890,12 @@ class TransactionState:
         def is_active() -> bool:
             return (self.is_in_block or self.state in OPEN) and not self.is_inherited
 
+        def has_abandoned() -> bool:
+            return self.state == ABORTED and running() is not self.savepoints.owner
+
         if self.state not in OPEN:
             self.check_open()
-        block = current.Distributed(f"transaction {self.gtid.text}", transaction, self, is_active)
+        block = current.Distributed(f"transaction {self.gtid.text}", transaction, self, is_active, has_abandoned)
         block.check()
         self._note_commit()
         self._block, self.is_in_block = block.__enter__(), True
@@ -903,6 +906,7 @@ class TransactionState:
 
     def leave(self) -> None:
         if self._block is not None:
+            self._block.is_aborted = self.state == ABORTED
             self._block.__exit__()
             self._block = None
         if self._trace is not None:

@@ -117,6 +117,33 @@ def test_blocks_of_tasks_join_and_must_end_first(bank: Bank, decisions: MemoryLo
     bank.check(moved=7)
 
 
+@pytest.mark.parametrize("is_independent", [False, True])
+def test_task_of_an_aborted_block_does_not_commit_alone(bank: Bank, decisions: MemoryLog, is_independent: bool) -> None:
+    async def main() -> None:
+        has_ended = asyncio.Event()
+        made = transactions.Coordinator(decisions, bank.participants(), sweep_every=None)
+
+        async def late() -> None:
+            await has_ended.wait()
+            with transactions.outside() if is_independent else nullcontext():
+                async with made.transaction(TRANSACTION_TIMEOUT) as tx:
+                    await (await tx.enlist("orders")).execute(OUT)
+                    await (await tx.enlist("stock")).query(IN)
+
+        async with made:
+            with suppress(KeyError):
+                async with made.transaction(TRANSACTION_TIMEOUT):
+                    task = asyncio.create_task(late())
+                    raise KeyError
+            has_ended.set()
+            with nullcontext() if is_independent else pytest.raises(UsageError, match="was aborted"):
+                await task
+            await asyncio.create_task(late())
+
+    asyncio.run(main())
+    bank.check(moved=14 if is_independent else 7)
+
+
 def test_retry_inside_a_block_does_not_repeat_its_work(bank: Bank, coordinator: Coordinator) -> None:
     @optimistic.retry
     def pay(tx: Transaction) -> None:
