@@ -162,6 +162,7 @@ class BaseTransaction:
         joins = block is not None and block.transaction.coordinator is coordinator
         self._outer: Self | None = block.transaction if block is not None and joins else None
         """The transaction of the outermost block, if this one joins it."""
+        self._savepoints_around: set[str] = set()
         engine = coordinator.engine
         self._txn: TransactionState = (
             self._outer._txn if self._outer else TransactionState(engine, engine.new_gtid(timeout))
@@ -198,6 +199,7 @@ class BaseTransaction:
             txn.check_active()
             txn.note_enlist()
             txn.inner_blocks += 1
+            self._savepoints_around = txn.savepoints.open_names()
             return
         statements.watch()
         statements.refuse_inside_atomic(txn)
@@ -211,7 +213,7 @@ class BaseTransaction:
         """End a block that has joined another. Raises AbortedError if the outer one has ended first."""
         txn = self._txn
         if error is not None:
-            txn.savepoints.doom(f"an inner block has failed with {type(error).__name__}, and was not rolled back")
+            txn.savepoints.failed_blocks.append((type(error).__name__, self._savepoints_around))
         txn.inner_blocks -= 1
         if error is None and txn.state not in OPEN:
             raise AbortedError(self.gtid, "it has ended before this inner block")

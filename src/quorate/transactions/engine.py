@@ -796,6 +796,8 @@ class TransactionState:
     @property
     def why_doomed(self) -> str:
         """The reason why the transaction must not commit, or ""."""
+        if failed := self.savepoints.failed_blocks:
+            return f"an inner block has failed with {failed[0][0]}, and was not rolled back"
         return self.savepoints.why_not_atomic or ("an inner block is still open" if self.inner_blocks else "")
 
     def _check_doomed(self) -> Flow[None]:

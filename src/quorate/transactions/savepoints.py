@@ -84,6 +84,7 @@ class Savepoints:
         owner: The task or thread that has begun the transaction.
         changes_threads: True if the block's code moves from thread to thread, as FastAPI's does.
         is_shared: True once another task or thread has used the transaction.
+        failed_blocks: For each joined block that has failed, its error's name and the savepoints that can undo it.
         why_not_atomic: The reason why the transaction must not commit, or "".
     """
 
@@ -97,6 +98,7 @@ class Savepoints:
         self.owner = running()
         self.changes_threads = False
         self.is_shared = False
+        self.failed_blocks: list[tuple[str, set[str]]] = []
         self.why_not_atomic = ""
         self._branches = branches
         self._named: dict[tuple[str, str], Savepoint] = {}
@@ -110,6 +112,10 @@ class Savepoints:
     def doom(self, why: str) -> None:
         """Keep the transaction from committing."""
         self.why_not_atomic = self.why_not_atomic or why
+
+    def open_names(self) -> set[str]:
+        """Return the names of the savepoints whose rollback would undo everything from now on."""
+        return set(self._open)
 
     def executed(self, name: str, statement: str) -> Flow[object] | None:
         """Return what must follow a framework's statement in this participant. None means that it is no savepoint."""
@@ -154,6 +160,7 @@ class Savepoints:
         except BaseException:
             self.doom("the rollback of an inner block was interrupted")
             raise
+        self.failed_blocks = [(error, around) for error, around in self.failed_blocks if savepoint.name not in around]
         others = [name for name in self._written() if name not in covered and name not in undone]
         if any(one.new or one.dirty or one.deleted for one in self.sessions):
             others.append("a Session")

@@ -524,6 +524,30 @@ def test_inner_block_covers_both_databases(
     assert sorted(called) == ["apples", "apples", "pears", "pears"]
 
 
+def test_atomic_undoes_the_failure_of_a_joined_block(shop: tuple[Any, Any], coordinator: Coordinator) -> None:
+    def sell(name: str) -> None:
+        with coordinator.transaction() as tx:
+            enlist(tx)
+            shop[1].objects.using("stock").update(left=models.F("left") - 1)
+            shop[0].objects.create(item=name, amount=1)
+
+    with coordinator.transaction() as tx:
+        tx.enlist(connections["default"])
+        for name in ("apples", "apples", "pears"):
+            with contextlib.suppress(IntegrityError), transaction.atomic():
+                sell(name)
+
+    def fail_around_a_savepoint() -> None:
+        with coordinator.transaction(), contextlib.suppress(KeyError), coordinator.transaction():
+            sell("plums")
+            with transaction.atomic():
+                raise KeyError
+
+    with pytest.raises(AbortedError, match="inner block has failed"):
+        fail_around_a_savepoint()
+    assert sold(shop) == ({"apples": 1, "pears": 1}, 8)
+
+
 def test_statement_beside_the_block_is_refused(shop: tuple[Any, Any], coordinator: Coordinator) -> None:
     order, item = shop
     items = item.objects.using("stock")
