@@ -81,8 +81,14 @@ class _PooledConnection(Lendable):
 
     def _note_close(self) -> None:
         """Note whether the transaction has ended, because a closed connection no longer shows that."""
-        if not self.closed and self.pgconn.transaction_status == pq.TransactionStatus.IDLE:
+        if self.closed or self.lease is None:
+            return
+        status = self.pgconn.transaction_status
+        if status == pq.TransactionStatus.IDLE:
             self._note_end()
+        elif status != pq.TransactionStatus.ACTIVE and not self.lease.requests:
+            # A commit of the branch would have turned this setting off (see ``PostgresBranch.may_have_committed``).
+            self.lease.may_have_sent_end &= self.pgconn.parameter_status(b"default_transaction_read_only") != b"on"
 
 
 class _Connection(_PooledConnection, psycopg.Connection[Any]):

@@ -63,6 +63,22 @@ def test_with_block_of_a_pooled_connection_joins_the_transaction(
     bank.check(moved=7)
 
 
+@pytest.mark.parametrize("level", LEVELS)
+@pytest.mark.parametrize(("last", "error"), [("select 1", KeyError), ("select 1 / 0", psycopg.DataError)])
+def test_error_in_the_with_block_of_a_pooled_connection_is_a_rollback(
+    bank: Bank, coordinator: Coordinator, level: str, last: str, error: type[Exception]
+) -> None:
+    def debit() -> None:
+        with coordinator.transaction() as tx, tx.enlist("orders", isolation=level) as connection:
+            connection.execute(psycopg.sql.SQL(DEBIT))
+            connection.execute(f"-- A comment could hide a commit.\n{last}")
+            raise KeyError
+
+    with pytest.raises(error):
+        debit()
+    bank.check(moved=0)
+
+
 def test_async_with_block_of_a_pooled_connection_joins_the_transaction(bank: Bank, decisions: MemoryLog) -> None:
     async def main() -> None:
         async with AsyncCoordinator(decisions, bank.participants(), **OPTIONS) as coordinator:
