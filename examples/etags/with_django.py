@@ -43,6 +43,8 @@ class PageView(View):
             return super().dispatch(request, number)
         except Page.DoesNotExist:
             return HttpResponse(status=404)
+        except optimistic.VersionRequiredError:
+            return HttpResponse("Send the page's ETag in If-Match.", status=428)
         except optimistic.VersionMismatchError:
             return HttpResponse(status=412)
 
@@ -51,11 +53,9 @@ class PageView(View):
 
     @optimistic.retry
     def put(self, request, number):
-        if (if_match := request.headers.get("If-Match")) is None:
-            return HttpResponse("Send the page's ETag in If-Match.", status=428)
         with optimistic.transaction(connection):
             page = Page.objects.get(pk=number)
-            optimistic.check_version(page, if_match)
+            optimistic.check_version(page, request.headers.get("If-Match"))
             page.text = json.loads(request.body)["text"]
             page.save(update_fields=["text", "version"])
         return respond(page)

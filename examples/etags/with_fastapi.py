@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from fastapi import Body, FastAPI, Header, HTTPException, Response
+from fastapi import Body, FastAPI, Header, Response
 from fastapi.responses import JSONResponse
 from sqlalchemy import create_engine
 from sqlalchemy.exc import NoResultFound
@@ -19,6 +19,7 @@ with engine.begin() as connection:
 
 app.add_exception_handler(NoResultFound, lambda *_: Response(status_code=404))
 app.add_exception_handler(optimistic.VersionMismatchError, lambda *_: Response(status_code=412))
+app.add_exception_handler(optimistic.VersionRequiredError, lambda *_: Response(status_code=428))
 
 
 class Base(DeclarativeBase):
@@ -46,8 +47,6 @@ def show(number: int):
 @app.put("/pages/{number}")
 @optimistic.retry
 def edit(number: int, text: Annotated[str, Body(embed=True)], if_match: Annotated[str | None, Header()] = None):
-    if if_match is None:
-        raise HTTPException(428, "Send the page's ETag in If-Match.")
     with optimistic.transaction(Session) as session:
         page = session.get_one(Page, number)
         optimistic.check_version(page, if_match)

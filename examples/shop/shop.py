@@ -41,10 +41,10 @@ def publish(topic, item):
         raise KafkaException(error)
 
 
-def serve(function):
+def serve(function, autocommit=False):
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self):
-            with psycopg.connect(DATABASE) as db:
+            with psycopg.connect(DATABASE, autocommit=autocommit) as db:
                 function(db, "apples")
             self.send_response(200)
             self.end_headers()
@@ -54,7 +54,7 @@ def serve(function):
 
 if os.environ.get("FIXED") == "1":
     with outbox.Relay(DATABASE, KAFKA):
-        serve(sell_fixed)
+        serve(sell_fixed, autocommit=True)  # optimistic.update runs its own transaction.
 else:
     producer = Producer({"bootstrap.servers": KAFKA, "enable.idempotence": True, "max.in.flight": 1})
     serve(sell)

@@ -4,13 +4,15 @@ Example::
 
     from quorate import optimistic
 
-    apples = optimistic.Row(connection, "stock", {"item": "apples"})
+    apples = optimistic.Row(engine, "stock", {"item": "apples"})
     optimistic.update(apples, lambda row: {"units": row["units"] - 1})
 
 ``core``
     ``read``, ``update`` and ``delete``, and the base class of the resources, each of which has a module.
 ``conflicts``
     Recognizes the exceptions that mean a conflict with a concurrent transaction.
+``ownership``
+    Decides whether an update commits, or joins the application's transaction.
 ``retry``
     The decorator, with its backoff, deadline and counters.
 ``transactions``
@@ -32,6 +34,7 @@ from quorate.optimistic.errors import (
     OutcomeUnknownError,
     PartialCommitError,
     VersionMismatchError,
+    VersionRequiredError,
 )
 from quorate.optimistic.kv_key import KvKey
 from quorate.optimistic.redis_key import RedisKey
@@ -57,6 +60,7 @@ __all__ = [
     "Row",
     "RowValues",
     "VersionMismatchError",
+    "VersionRequiredError",
     "Versioned",
     "Znode",
     "adelete",

@@ -100,31 +100,34 @@ async def aread(resource: Resource[Value]) -> Versioned[Value]:
 
 
 def update(
-    resource: Resource[Value], change: Callable[[Value], Any], *, version: str | None = None, retry: Retry | None = None
+    resource: Resource[Value], change: Callable[[Value], Any], *, version: str | None = "*", retry: Retry | None = None
 ) -> Versioned[Value]:
     """Change a value without losing a concurrent update, and return what was written.
 
-    If the connection of a ``Row`` has an open transaction, the update joins it. It then makes one attempt, and leaves
-    the commit to you. Otherwise it commits by itself, and starts again after a conflict.
+    With a key, an engine, a session maker or a connection in autocommit mode, the update commits by itself, and starts
+    again after a conflict. In a transaction that you have declared, for example with ``transaction``, it makes one
+    attempt, and leaves the commit to that block. Any other connection or session is refused.
 
     Args:
         resource: The row or key.
         change: Gets the value, and returns the new one. It may raise to abort, and runs again after a conflict.
-        version: The version that the value must have, or an ``If-Match`` header: see ``check_version``.
+        version: The version that the value must have, or an ``If-Match`` header. ``*`` accepts any version.
         retry: The policy for conflicts outside a transaction. The default gives up after 10 seconds.
 
     Raises:
         ConflictError: Another writer has changed the row, and you have to repeat your transaction.
         VersionMismatchError: The value does not have ``version``.
+        VersionRequiredError: ``version`` is None.
         MissingValueError: The row or key does not exist.
         NotWritableError: A policy or a trigger prevents the write, or ``change`` has written the row itself.
         OutcomeUnknownError: The write was sent, but not confirmed.
         AfterCommitError: The write has committed, but a hook of the session or of Django has failed.
         RetriesExhaustedError: Every attempt conflicted.
-        UsageError: The client is for asyncio, the row has no version, or ``change`` has ended the transaction.
+        UsageError: The connection is refused or is for asyncio, the row has no version, or ``change`` has ended the
+            transaction.
 
     Examples:
-        >>> apples = optimistic.Row(connection, "stock", {"item": "apples"})
+        >>> apples = optimistic.Row(engine, "stock", {"item": "apples"})
         >>> optimistic.update(apples, lambda row: {"units": row["units"] - 1})
         Versioned(value={'item': 'apples', 'units': 9, 'version': 2}, version='2')
     """
@@ -133,7 +136,7 @@ def update(
 
 
 async def aupdate(
-    resource: Resource[Value], change: Callable[[Value], Any], *, version: str | None = None, retry: Retry | None = None
+    resource: Resource[Value], change: Callable[[Value], Any], *, version: str | None = "*", retry: Retry | None = None
 ) -> Versioned[Value]:
     """Change a value without losing a concurrent update. This is the asyncio variant of ``update``.
 
@@ -147,7 +150,7 @@ async def aupdate(
 
     Examples:
         >>> import psycopg
-        >>> async with await psycopg.AsyncConnection.connect(postgres_url) as database:
+        >>> async with await psycopg.AsyncConnection.connect(postgres_url, autocommit=True) as database:
         ...     apples = optimistic.Row(database, "stock", {"item": "apples"})
         ...     sold = await optimistic.aupdate(apples, lambda row: {"units": row["units"] - 1})
         >>> sold.value["units"]
@@ -160,15 +163,15 @@ async def aupdate(
 def delete(resource: Resource[Value], *, version: str | None, retry: Retry | None = None) -> Versioned[Value]:
     """Delete a row if it still has the given version, and return what was deleted.
 
-    Like ``update``, it joins an open transaction. It also raises the same errors.
+    Like ``update``, it joins a declared transaction. It also raises the same errors.
 
     Args:
         resource: A ``Row``.
-        version: The version that the row must have, or an ``If-Match`` header. None accepts any version.
+        version: The version that the row must have, or an ``If-Match`` header. ``*`` accepts any version.
         retry: The policy for conflicts outside a transaction.
 
     Examples:
-        >>> optimistic.delete(optimistic.Row(connection, "stock", {"item": "apples"}), version="1").value
+        >>> optimistic.delete(optimistic.Row(engine, "stock", {"item": "apples"}), version="1").value
         {'item': 'apples', 'units': 10, 'version': 1}
     """
     _require_blocking(resource)
@@ -185,7 +188,7 @@ async def adelete(resource: Resource[Value], *, version: str | None, retry: Retr
 
     Examples:
         >>> import psycopg
-        >>> async with await psycopg.AsyncConnection.connect(postgres_url) as database:
+        >>> async with await psycopg.AsyncConnection.connect(postgres_url, autocommit=True) as database:
         ...     apples = optimistic.Row(database, "stock", {"item": "apples"})
         ...     deleted = await optimistic.adelete(apples, version="1")
         >>> deleted.value["units"]

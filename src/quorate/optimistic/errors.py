@@ -22,6 +22,10 @@ class VersionMismatchError(QuorateError):
     __optimistic_conflict__ = False
 
 
+class VersionRequiredError(VersionMismatchError):
+    """The version is None, as when a request has no ``If-Match`` header. Nothing was written. Respond with 428."""
+
+
 class NotWritableError(QuorateError):
     """The write matched no row, although no other writer has changed it. Nothing was written."""
 

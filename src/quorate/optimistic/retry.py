@@ -104,7 +104,7 @@ class Retry:
 
     Examples:
         >>> policy = optimistic.Retry(deadline=5, attempts=10)
-        >>> apples = optimistic.Row(connection, "stock", {"item": "apples"})
+        >>> apples = optimistic.Row(engine, "stock", {"item": "apples"})
         >>> optimistic.update(apples, lambda row: {"units": row["units"] - 1}, retry=policy).value["units"]
         9
     """

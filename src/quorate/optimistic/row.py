@@ -18,6 +18,7 @@ from typing import Any, Final, TypeAlias
 from quorate.errors import UsageError
 from quorate.optimistic.core import Resource, Versioned
 from quorate.optimistic.errors import ConflictError, NotWritableError
+from quorate.optimistic.ownership import joins_transaction
 from quorate.optimistic.retry import Retry
 from quorate.optimistic.statements import Address, Statements
 from quorate.optimistic.transactions import committing, joining, unbroken
@@ -69,7 +70,7 @@ class Row(Resource[Any]):
         >>> def sell(row):
         ...     outbox.add(row.connection, "stock", row["item"], "sold", {"units": 1})
         ...     return {"units": row["units"] - 1}
-        >>> optimistic.update(optimistic.Row(connection, "stock", {"item": "apples"}), sell).version
+        >>> optimistic.update(optimistic.Row(engine, "stock", {"item": "apples"}), sell).version
         '2'
     """
 
@@ -100,11 +101,13 @@ class Row(Resource[Any]):
         async with drivers.connected(self._source) as adapter:
             with _exclusive(adapter.connection):
                 attempt = partial(self._attempt, adapter, write, version)
-                if not await adapter.in_transaction():
+                # A session from a factory is only in a transaction if it is bound to a connection, as in tests.
+                is_own = drivers.is_factory(self._source)
+                if not await (adapter.in_transaction() if is_own else joins_transaction(adapter, self)):
                     return await self._repeat(partial(attempt, joins=False), retry)
                 if retry is not None:
                     warnings.warn(
-                        "retry= has no effect in an open transaction; retry the whole transaction", stacklevel=5
+                        "retry= has no effect in a declared transaction; retry the whole transaction", stacklevel=5
                     )
                 async with joining(adapter, str(self)):
                     return await attempt(joins=True)

@@ -20,6 +20,7 @@ from quorate.common.time_units import MILLISECOND
 from quorate.errors import QuorateError, UsageError
 from quorate.optimistic.conflicts import causes, is_conflict, is_missing_savepoint, sqlstate
 from quorate.optimistic.errors import AfterCommitError, ConflictError, OutcomeUnknownError
+from quorate.optimistic.ownership import declaring
 from quorate.runtime.coroutines import run_blocking
 from quorate.sql import current, drivers
 from quorate.sql.adapter import Adapter, Stage, savepoint_name
@@ -169,7 +170,7 @@ async def committing(adapter: Adapter, name: object) -> AsyncIterator[None]:
     is_undone = False
     current.note_commit(name, lambda: not is_undone)
     try:
-        with _sqlite_conflicts(name):
+        with _sqlite_conflicts(name), declaring(adapter.connection):
             async with adapter.transaction():
                 with current.Block(adapter.connection):
                     yield

@@ -7,7 +7,7 @@ Unlike RFC 9110, section 13.1.1, the comparison accepts a weak ETag. The reason 
 from typing import Any
 
 from quorate.errors import UsageError
-from quorate.optimistic.errors import ConflictError, VersionMismatchError
+from quorate.optimistic.errors import ConflictError, VersionMismatchError, VersionRequiredError
 from quorate.sql import current
 from quorate.sql.drivers import class_names
 
@@ -22,10 +22,11 @@ def check_version(instance: Any, expected: str | None) -> None:
     Args:
         instance: An instance of a SQLAlchemy model with ``version_id_col``, or of a Django model with a field from
             django-concurrency. With any other ORM, pass the stored version, and write it conditionally yourself.
-        expected: A version, or an ``If-Match`` header with one or more ETags. ``*`` and None accept any version.
+        expected: A version, or an ``If-Match`` header with one or more ETags. ``*`` accepts any version.
 
     Raises:
         VersionMismatchError: The version does not match. Respond with status 412.
+        VersionRequiredError: ``expected`` is None. Respond with status 428.
         ConflictError: Another writer has changed Django's row since it was read.
         UsageError: ``expected`` is not a ``str``, the model has no version, or a version was passed in place of an
             instance of SQLAlchemy or Django.
@@ -51,7 +52,9 @@ def check_version(instance: Any, expected: str | None) -> None:
 
 def compare(stored: object, expected: str | None, name: object) -> None:
     """Raise VersionMismatchError unless ``expected`` accepts the stored version, or UsageError if it is invalid."""
-    if expected is None or expected == "*":
+    if expected is None:
+        raise VersionRequiredError(f"the version of {name} is missing, expected the one that the client has read")
+    if expected == "*":
         return
     if not isinstance(expected, str):
         raise UsageError(f"version is of type {type(expected).__name__}, expected the str that read returns")

@@ -13,6 +13,7 @@ from contextlib import suppress
 from enum import IntEnum
 from itertools import groupby
 from typing import Any, Protocol
+from weakref import WeakValueDictionary
 
 from quorate.errors import QuorateError
 
@@ -26,6 +27,8 @@ REPLICATION_WAIT = "SyncRepWaitForLSN"
 PostgreSQL then reports success, although the standby has not confirmed the commit. So a session that sees this warning
 closes its connection and raises ConnectionBrokenError.
 """
+attached: "WeakValueDictionary[int, Session]" = WeakValueDictionary()
+"""The sessions that have a branch, by the ``id`` of the driver's connection."""
 UNCONFIRMED = "the wait for the synchronous standby was cancelled"
 _ENDING = re.compile(r"\s*(?:--|/\*|commit|end|abort|prepare|rollback(?!\s+to\b))", re.IGNORECASE)
 
@@ -147,10 +150,12 @@ class Session(ABC):
 
     def attach(self) -> None:
         """Note that a branch begins on the connection."""
+        attached[id(self.connection)] = self
         self._is_attached = True
 
     def detach(self) -> None:
         """Note that the branch no longer uses the connection."""
+        attached.pop(id(self.connection), None)
         self._is_attached = False
 
     @property

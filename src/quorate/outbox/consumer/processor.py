@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 from uuid import uuid4
 
+from quorate.optimistic.ownership import declaring
 from quorate.optimistic.retry import Retry, repeat
 from quorate.outbox.consumer.claims import EndedTransactionError, claim_of
 from quorate.outbox.consumer.event import Event, from_json, span, to_json
@@ -131,7 +132,7 @@ class Processor:
     async def _handle(self, transaction: Transaction, event: Event) -> None:
         async with transaction.lend() as connection:
             try:
-                with current.Block(connection):
+                with current.Block(connection), declaring(connection):
                     result = self._handler(connection, event)
                     if self._is_async:
                         if not inspect.isawaitable(result):

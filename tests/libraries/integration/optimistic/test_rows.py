@@ -9,7 +9,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import AsyncExitStack, contextmanager, suppress
 from contextvars import Context
 from pathlib import Path
 from types import NoneType
@@ -32,16 +32,19 @@ from tests.support.limits import TIMEOUT_S
 
 from quorate import optimistic, outbox
 from quorate.errors import UsageError
-from quorate.runtime.coroutines import resolved
+from quorate.runtime.coroutines import enter, resolved
 from quorate.testing import Cluster, PostgresService
 
 pytestmark = pytest.mark.slow
 
 SQLALCHEMY = ["core", "core-aio", "orm", "orm-aio"]
-PSYCOPG = ["psycopg", "psycopg-auto", "psycopg-aio", "psycopg2", "psycopg2-auto"]
+PSYCOPG = ["psycopg", "psycopg-auto", "psycopg-aio", "psycopg-aio-auto", "psycopg2", "psycopg2-auto"]
 POSTGRESQL = [f"postgresql-{name}" for name in (*PSYCOPG, "asyncpg", *SQLALCHEMY)]
-MYSQL = [f"mysql-{name}" for name in ("pymysql", "pymysql-auto", "aiomysql", *SQLALCHEMY)]
-ALL = [*POSTGRESQL, *MYSQL, *(f"sqlite-{name}" for name in ("sqlite3", *SQLALCHEMY))]
+MYSQL = [f"mysql-{name}" for name in ("pymysql", "pymysql-auto", "aiomysql", "aiomysql-auto", *SQLALCHEMY)]
+ALL = [*POSTGRESQL, *MYSQL, *(f"sqlite-{name}" for name in ("sqlite3", "sqlite3-auto", *SQLALCHEMY))]
+AUTOCOMMIT = [name for name in ALL if name.endswith(("-auto", "asyncpg"))]
+OWNED = [name for name in ALL if name in AUTOCOMMIT or name.partition("-")[2] in SQLALCHEMY]
+"""The clients with which ``Shop.update`` commits by itself."""
 ASYNC_DRIVERS = {"postgresql": "asyncpg", "mysql": "aiomysql", "sqlite": "aiosqlite"}
 UNCHANGED = (10, 1, 0)
 
@@ -115,7 +118,14 @@ class Shop:
         async_url = rival.url.set(drivername=f"{rival.name}+{ASYNC_DRIVERS[rival.name]}")
         self.async_engine = create_async_engine(async_url, poolclass=NullPool)
         self.connection = self.wait(self._connect())
-        self.row = optimistic.Row(self.connection, "stock", {"id": 1})
+        factories = {
+            "core": self.engine,
+            "core-aio": self.async_engine,
+            "orm": sessionmaker(self.engine),
+            "orm-aio": async_sessionmaker(self.async_engine),
+        }
+        self.source = factories.get(client, self.connection)
+        self.row = optimistic.Row(self.source, "stock", {"id": 1})
 
     def _connect(self) -> Any:
         url, autocommit = self.rival.url, self.client.endswith("-auto")
@@ -128,7 +138,7 @@ class Shop:
             "asyncpg": lambda: asyncpg.connect(dsn),
             "pymysql": lambda: pymysql.connect(database="test", **login),
             "aiomysql": lambda: aiomysql.connect(db="test", **login),
-            "sqlite3": lambda: sqlite3.connect(str(url.database)),
+            "sqlite3": lambda: sqlite3.connect(str(url.database), isolation_level=None if autocommit else "DEFERRED"),
             "core": self.engine.connect,
             "core-aio": self.async_engine.connect,
             "orm": lambda: Session(self.engine),
@@ -156,7 +166,7 @@ class Shop:
     def read(self) -> Any:
         return self.wait(optimistic.aread(self.row)) if self.row.is_async else optimistic.read(self.row)
 
-    def update(self, change: Callable[[Any], Any], version: str | None = None) -> Any:
+    def update(self, change: Callable[[Any], Any], version: str | None = "*") -> Any:
         """Apply a change, and add an event in the same attempt."""
 
         def with_event(value: Any) -> Any:
@@ -173,7 +183,7 @@ class Shop:
             return self.wait(optimistic.aupdate(self.row, with_async_event, version=version))
         return optimistic.update(self.row, with_event, version=version)
 
-    def delete(self, version: str) -> Any:
+    def delete(self, version: str | None) -> Any:
         delete: Any = optimistic.adelete if self.row.is_async else optimistic.delete
         return self.wait(delete(self.row, version=version))
 
@@ -186,11 +196,14 @@ class Shop:
         block: Any = optimistic.transaction(self.connection)
         enter, leave = (block.__aenter__, block.__aexit__) if self.row.is_async else (block.__enter__, block.__exit__)
         self.wait(enter())
+        outside, self.row = self.row, optimistic.Row(self.connection, "stock", {"id": 1})
         try:
             yield
         except BaseException:
             self.wait(leave(*sys.exc_info()))
             raise
+        finally:
+            self.row = outside
         self.wait(leave(None, None, None))
 
     def sell_after_rival(self, value: Any) -> Any:
@@ -215,7 +228,7 @@ def clients(*names: str) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("shop", names, indirect=True)
 
 
-@clients(*ALL)
+@clients(*OWNED)
 def test_a_conflict_rolls_the_whole_attempt_back(shop: Shop) -> None:
     with pytest.raises(optimistic.VersionMismatchError, match="'2', expected '1'"):
         shop.update(shop.sell_after_rival, version=shop.read().version)
@@ -227,13 +240,17 @@ def test_a_conflict_rolls_the_whole_attempt_back(shop: Shop) -> None:
     assert shop.update(lambda value: value, version="3").version == "4"
 
 
-@clients(*ALL)
+@clients(*OWNED)
 def test_misuse_gets_a_clear_error(shop: Shop) -> None:
     other: Any = optimistic.update if shop.row.is_async else optimistic.aupdate
     with pytest.raises(UsageError, match="the client of"):
         shop.wait(other(shop.row, sell))
     with pytest.raises(UsageError, match="change returned"):
         shop.update(lambda _: None)
+    with pytest.raises(optimistic.VersionRequiredError):
+        shop.update(sell, version=None)
+    with pytest.raises(optimistic.VersionRequiredError):
+        shop.delete(None)
     assert shop.state() == UNCHANGED
     shop.sql("update stock set version = null")
     with pytest.raises(UsageError, match="is NULL"):
@@ -243,7 +260,7 @@ def test_misuse_gets_a_clear_error(shop: Shop) -> None:
         shop.update(sell)
 
 
-@clients(*POSTGRESQL)
+@clients(*(name for name in OWNED if name in POSTGRESQL))
 def test_a_commit_is_repeated_only_after_a_conflict(shop: Shop, server: PostgresService) -> None:
     with server.faults.error("COMMIT", "serialization_failure", table="stock"):
         shop.update(sell)
@@ -263,10 +280,10 @@ def test_a_lost_response_before_the_commit_is_a_failure(shop: Shop, server: Post
     assert shop.state() == UNCHANGED
 
 
-@clients("postgresql-psycopg-aio", "postgresql-asyncpg", "postgresql-orm-aio", "mysql-aiomysql")
+@clients("postgresql-psycopg-aio-auto", "postgresql-asyncpg", "postgresql-orm-aio", "mysql-aiomysql-auto")
 def test_cancellation_rolls_back(shop: Shop) -> None:
-    async def canceled(_value: Any) -> None:
-        await outbox.aadd(shop.connection, "stock", 1, "sold", {})
+    async def canceled(value: Any) -> None:
+        await outbox.aadd(value.connection, "stock", 1, "sold", {})
         task.cancel()
         await asyncio.Event().wait()
 
@@ -290,7 +307,7 @@ def test_cancellation_during_begin_leaves_no_transaction(shop: Shop) -> None:
     assert shop.connection.is_closed() if shop.client == "asyncpg" else shop.connection.closed
 
 
-@clients("postgresql-psycopg")
+@clients("postgresql-psycopg-auto")
 def test_threads_cannot_use_a_connection_at_once(shop: Shop) -> None:
     def change(value: Any) -> Any:
         shop.read()
@@ -305,7 +322,7 @@ def test_threads_cannot_use_a_connection_at_once(shop: Shop) -> None:
     assert shop.state() == (8, 3, 2)
 
 
-@clients("sqlite-sqlite3")
+@clients("sqlite-sqlite3-auto")
 def test_what_cannot_be_updated_safely_is_refused(shop: Shop) -> None:
     shop.sql("insert into stock values (2, 10, 1)")
     refused: dict[str, Any] = {
@@ -313,7 +330,7 @@ def test_what_cannot_be_updated_safely_is_refused(shop: Shop) -> None:
         "no column revision": optimistic.Row(shop.engine, "stock", {"id": 1}, version_column="revision"),
         "not a name": optimistic.Row(shop.engine, "stock", {"`id": 1}),
         "AUTOCOMMIT": optimistic.Row(shop.rival, "stock", {"id": 1}),
-        "level AUTOCOMMIT": optimistic.Row(Session(shop.rival), "stock", {"id": 1}),
+        "level AUTOCOMMIT": optimistic.Row(sessionmaker(shop.rival), "stock", {"id": 1}),
     }
     for message, row in refused.items():
         with pytest.raises(UsageError, match=message):
@@ -334,16 +351,16 @@ def test_tasks_share_an_engine_or_a_sessionmaker(shop: Shop) -> None:
     assert shop.state() == (6, 5, 0)
 
 
-@clients("mysql-pymysql", "mysql-pymysql-auto", "mysql-core", "mysql-orm")
+@clients("mysql-pymysql-auto", "mysql-core", "mysql-orm")
 def test_a_swallowed_deadlock_is_no_success(shop: Shop) -> None:
-    def execute(sql: str) -> None:
-        if "pymysql" in shop.client:
-            shop.connection.query(sql)
-        else:
-            shop.connection.execute(text(sql))
-
     def change(value: Any) -> Any:
-        outbox.add(shop.connection, "stock", 1, "sold", {})
+        def execute(sql: str) -> None:
+            if "pymysql" in shop.client:
+                value.connection.query(sql)
+            else:
+                value.connection.execute(text(sql))
+
+        outbox.add(value.connection, "stock", 1, "sold", {})
         swallow_a_deadlock(shop.rival, execute)
         return sell(value)
 
@@ -352,14 +369,12 @@ def test_a_swallowed_deadlock_is_no_success(shop: Shop) -> None:
     assert shop.state() == UNCHANGED
 
 
-@clients(
-    *(name for name in ALL if not any(part in name for part in ("aio", "asyncpg", "-psycopg"))), "postgresql-psycopg2"
-)
+@clients(*(name for name in OWNED if not any(part in name for part in ("aio", "asyncpg", "-psycopg"))))
 @pytest.mark.parametrize("ending", ["commit", "rollback"])
 def test_a_change_that_ends_the_transaction_is_not_repeated(shop: Shop, ending: str) -> None:
     def change(value: Any) -> Any:
-        outbox.add(shop.connection, "stock", 1, "sold", {})
-        getattr(shop.connection, ending)()
+        outbox.add(value.connection, "stock", 1, "sold", {})
+        getattr(value.connection, ending)()
         return shop.sell_after_rival(value) if ending == "commit" else sell(value)
 
     with pytest.raises(UsageError, match="ended early"):
@@ -371,8 +386,8 @@ def test_a_change_that_ends_the_transaction_is_not_repeated(shop: Shop, ending: 
 def test_a_savepoint_of_change_commits_nothing(shop: Shop) -> None:
     def change(value: Any) -> Any:
         shop.sql("update stock set units = 5, version = 2 where version = 1")
-        with shop.connection.begin_nested():
-            outbox.add(shop.connection, "stock", 1, "sold", {})
+        with value.connection.begin_nested():
+            outbox.add(value.connection, "stock", 1, "sold", {})
         return sell(value)
 
     optimistic.update(shop.row, change)
@@ -419,6 +434,42 @@ def test_the_guide_books_a_seat_once(shop: Shop) -> None:
 
 
 # ---- Inside the caller's transaction
+
+
+@clients(*(name for name in ALL if name not in AUTOCOMMIT))
+def test_a_transaction_that_was_not_declared_is_refused_with_or_without_an_earlier_statement(shop: Shop) -> None:
+    with shop.transaction():
+        pass
+    shop.row = optimistic.Row(shop.connection, "stock", {"id": 1})
+    for _ in range(2):
+        with pytest.raises(UsageError, match="not in a declared transaction"):
+            shop.update(sell)
+        with pytest.raises(UsageError, match="not in a declared transaction"):
+            shop.delete("1")
+        shop.add_event()
+    shop.wait(shop.connection.commit())
+    assert shop.state() == (10, 1, 2)
+
+
+@clients(*(name for name in POSTGRESQL if name != "postgresql-psycopg2"))
+def test_an_update_joins_the_block_of_its_driver(shop: Shop) -> None:
+    connection = shop.connection
+    begin: Any = getattr(connection, "transaction", None) or getattr(connection, "begin", lambda: connection)
+    row = optimistic.Row(connection, "stock", {"id": 1})
+    update: Any = optimistic.aupdate if row.is_async else optimistic.update
+
+    async def request(fails: bool) -> None:
+        async with AsyncExitStack() as stack:
+            await enter(stack, begin())
+            await resolved(update(row, sell))
+            if fails:
+                raise KeyError
+
+    with pytest.raises(KeyError):
+        shop.wait(request(fails=True))
+    assert shop.state() == UNCHANGED
+    shop.wait(request(fails=False))
+    assert shop.state() == (9, 2, 0)
 
 
 @clients(*ALL)
@@ -473,13 +524,14 @@ def test_a_session_forgets_the_instances_of_a_failed_change(shop: Shop, flushes:
 
     session, commits = shop.connection, list[object]()
     event.listen(session, "after_commit", lambda _: commits.append(1))
-    shop.read()
+    row = optimistic.Row(session, "stock", {"id": 1})
+    session.begin()
     modified, deleted, added_again = (Stock(id=number, units=number) for number in (2, 3, 4))
     session.add_all([modified, deleted])
     with pytest.raises(KeyError):
-        optimistic.update(shop.row, change)
+        optimistic.update(row, change)
     with pytest.warns(UserWarning, match="retry= has no effect"):
-        optimistic.update(shop.row, sell, retry=optimistic.Retry())
+        optimistic.update(row, sell, retry=optimistic.Retry())
     with pytest.raises(UsageError, match="already open"), optimistic.transaction(session):
         pass
     assert not commits
@@ -489,7 +541,7 @@ def test_a_session_forgets_the_instances_of_a_failed_change(shop: Shop, flushes:
     assert session.scalars(text("select units from stock order by id")).all() == [9, 2, 13, 4]
 
 
-@clients("postgresql-psycopg-aio")
+@clients("postgresql-psycopg-aio-auto")
 def test_a_task_cannot_join_the_attempt_of_another(shop: Shop) -> None:
     calls = [optimistic.aupdate(shop.row, lambda row: asyncio.sleep(0, sell(row))) for _ in range(2)]
     first, second = shop.wait(asyncio.gather(*calls, return_exceptions=True))
@@ -543,7 +595,7 @@ def test_a_block_that_hides_an_error_does_not_report_success(shop: Shop) -> None
         shop.connection.execute("select 1 / 0")
 
 
-@clients("postgresql-psycopg", "postgresql-asyncpg", "postgresql-core-aio")
+@clients("postgresql-psycopg-auto", "postgresql-asyncpg", "postgresql-core-aio")
 def test_an_update_survives_a_new_column(shop: Shop) -> None:
     for _ in range(5):
         shop.update(sell)
@@ -557,7 +609,7 @@ def test_an_update_survives_a_new_column(shop: Shop) -> None:
 # ---- What is written
 
 
-@clients(*ALL)
+@clients(*OWNED)
 def test_only_the_current_version_is_deleted(shop: Shop) -> None:
     with pytest.raises(optimistic.VersionMismatchError):
         shop.delete("2")
@@ -566,7 +618,7 @@ def test_only_the_current_version_is_deleted(shop: Shop) -> None:
         shop.delete("1")
 
 
-@clients("postgresql-psycopg", "mysql-pymysql")
+@clients("postgresql-psycopg-auto", "mysql-pymysql-auto")
 def test_an_unchanged_column_is_not_written_and_the_version_cannot_be_set(shop: Shop) -> None:
     def change(row: Any) -> Any:
         shop.sql("update stock set units = 7")
@@ -575,7 +627,7 @@ def test_an_unchanged_column_is_not_written_and_the_version_cannot_be_set(shop: 
     assert shop.update(change) == ({"id": 1, "units": 7, "version": 2}, "2")
 
 
-@clients(*ALL)
+@clients(*OWNED)
 def test_json_columns(shop: Shop) -> None:
     def append(row: Any) -> Any:
         if isinstance(row["content"], str):
@@ -584,24 +636,24 @@ def test_json_columns(shop: Shop) -> None:
         return row
 
     shop.sql("delete from carts", "insert into carts values (1, '[]', 1)")
-    shop.row = optimistic.Row(shop.connection, "carts", {"id": 1})
+    shop.row = optimistic.Row(shop.source, "carts", {"id": 1})
     shop.update(append)
     with Session(shop.engine) as session:
         assert session.get_one(Cart, 1).content == [{"item": "tea"}]
 
 
-@clients("postgresql-psycopg", "postgresql-asyncpg", "postgresql-core-aio")
+@clients("postgresql-psycopg-auto", "postgresql-asyncpg", "postgresql-core-aio")
 def test_a_list_can_be_an_array_or_json(shop: Shop) -> None:
     shop.sql(
         "drop table if exists lists",
         "create table lists as select 1 as id, 1 as version, array[0] as numbers, jsonb '[1]' as flags",
     )
-    shop.row = optimistic.Row(shop.connection, "lists", {"id": 1})
+    shop.row = optimistic.Row(shop.source, "lists", {"id": 1})
     written = shop.update(lambda _: {"numbers": [1], "flags": [True]}).value
     assert (written["numbers"], str(written["flags"]).lower()) == ([1], "[true]")
 
 
-@clients("postgresql-psycopg")
+@clients("postgresql-psycopg-auto")
 @pytest.mark.parametrize(
     ("body", "error"),
     [
@@ -626,7 +678,7 @@ def test_triggers(shop: Shop, body: str, error: type[Exception] | None) -> None:
         shop.sql("drop function intercept cascade")
 
 
-@clients("postgresql-psycopg", "mysql-pymysql", "sqlite-sqlite3")
+@clients("postgresql-psycopg-auto", "mysql-pymysql-auto", "sqlite-sqlite3-auto")
 def test_a_write_of_change_itself_is_no_conflict(shop: Shop) -> None:
     with pytest.raises(optimistic.NotWritableError, match="change has itself"):
         shop.update(lambda _: optimistic.update(shop.row, sell).value)

@@ -113,7 +113,7 @@ class Store:
     def resource(self, **options: Any) -> Any:
         return RESOURCES[self.service](self.client, self.key, **options)
 
-    def update(self, change: Callable[[Any], Any], version: str | None = None, **options: Any) -> Any:
+    def update(self, change: Callable[[Any], Any], version: str | None = "*", **options: Any) -> Any:
         resource, retry = self.resource(**options), optimistic.Retry(deadline=60)
         if "aio" in self.traits:
             return self.loop.run(optimistic.aupdate(resource, change, version=version, retry=retry))

@@ -13,7 +13,7 @@ from quorate import optimistic, outbox
 
 @pytest.fixture
 def names() -> Iterator[dict[str, Any]]:
-    with closing(sqlite3.connect(":memory:")) as connection:
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
         connection.executescript(
             "create table stock (item text primary key, units int, version int);"
             "insert into stock values ('apples', 10, 1), ('pears', 10, 1);" + ";".join(outbox.ddl("sqlite"))

@@ -56,7 +56,7 @@ NOT_CALLED_DIRECTLY = {
     "quorate.clients.zookeeper.connection.Client",  # It needs the runtime of Quorate's servers.
 }
 NEEDS_MYSQL = re.compile(r"mysql_url|Cluster\(mysql=")
-FIXTURES = ("cluster", "connection", "mysql_url", "postgres_url", "store", "tmp_path", "zk")
+FIXTURES = ("cluster", "connection", "engine", "mysql_url", "postgres_url", "store", "tmp_path", "zk")
 PROGRAM = re.compile(r"```python\n(.*?)```", re.DOTALL)
 STOCK_TABLE = (
     "create table stock (item text primary key, units int, version int)",
@@ -106,6 +106,13 @@ def connection() -> Iterator[sqlite3.Connection]:
     with closing(sqlite3.connect(":memory:")) as database:
         database.executescript(";".join([*STOCK_TABLE, *outbox.ddl("sqlite")]))
         yield database
+
+
+@pytest.fixture
+def engine(connection: sqlite3.Connection) -> object:
+    from sqlalchemy import create_engine
+
+    return create_engine("sqlite://", creator=lambda: connection)
 
 
 @pytest.fixture

@@ -77,6 +77,7 @@ def test_the_cured_shop_of_the_readme_loses_no_update_and_announces_once(
     postgres.run((ROOT / "examples/shop/schema.sql").read_text())
     try:
         with postgres.connect() as seller, ThreadPoolExecutor(1) as pool, postgres.connect() as rival:
+            seller.autocommit = True  # As in examples/shop/shop.py.
             waiting = f"select 1 from pg_locks where pid = {seller.info.backend_pid} and not granted"
             rival.execute("update stock set amount = amount - 1, version = version + 1")
             sale = pool.submit(sell, seller, "apples")

@@ -1,0 +1,100 @@
+"""Decides whether an update commits by itself, or leaves the commit to a transaction that the application declared.
+
+Most drivers begin a transaction at the first statement, so an open transaction may only mean that something was read.
+An idle connection says just as little, because ``with connection:`` sends nothing when it is entered. The decision
+therefore never rests on that state. Without autocommit, a connection must be in a declared transaction.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+from quorate.errors import UsageError
+from quorate.sql import session
+from quorate.sql.adapter import Adapter
+from quorate.sql.drivers import class_names
+
+_declared: Final[set[int]] = set()
+"""The ``id`` of each connection or session in one of Quorate's blocks.
+
+This is not a context variable, because FastAPI runs a dependency and its endpoint in different contexts.
+"""
+
+
+@contextmanager
+def declaring(connection: object) -> Iterator[None]:
+    """Note that the transaction of a connection or session belongs to the enclosing block of Quorate."""
+    is_outermost = id(connection) not in _declared
+    _declared.add(id(connection))
+    try:
+        yield
+    finally:
+        if is_outermost:
+            _declared.remove(id(connection))
+
+
+def is_managed(connection: Any) -> bool:
+    """Return whether Quorate ends the transaction of a connection or session, in a block or in two-phase commit."""
+    if id(connection) in _declared or id(connection) in session.attached:
+        return True
+    if not _is_sqlalchemy(connection):
+        return False
+    from quorate.sql.sqlalchemy import ENLISTED
+
+    return ENLISTED in connection.info
+
+
+async def joins_transaction(adapter: Adapter, name: object) -> bool:
+    """Return True for a declared transaction, and False for an idle connection in autocommit mode.
+
+    Raises:
+        UsageError: The connection is in neither state.
+    """
+    connection = adapter.connection
+    if _is_sqlalchemy(connection):
+        if is_managed(connection) or _is_in_begin_block(connection):
+            return True
+        remedy = "pass the engine or the session maker"
+    elif is_managed(connection) or await _begins_only_on_request(adapter):
+        return await adapter.in_transaction()
+    elif getattr(connection, "_num_transactions", 0):  # psycopg counts the blocks of ``connection.transaction()``.
+        return True
+    else:
+        setting = "isolation_level=None" if adapter.vendor == "sqlite" else "autocommit=True"
+        remedy = f"use a connection with {setting}"
+    raise UsageError(
+        f"it is not clear who commits the write to {name}, because its {type(connection).__name__} is not in a "
+        f"declared transaction; write inside `with optimistic.transaction(...)`, or {remedy} to commit at once"
+    )
+
+
+def _is_sqlalchemy(connection: object) -> bool:
+    return any(name.startswith("sqlalchemy.") for name in class_names(connection))
+
+
+def _is_in_begin_block(connection: Any) -> bool:
+    """Return whether the application has called ``begin`` on SQLAlchemy's session or connection."""
+    blocking = getattr(connection, "sync_session", None) or getattr(connection, "sync_connection", connection)
+    if (transaction := blocking.get_transaction()) is None:
+        return False
+    if hasattr(transaction, "origin"):
+        return bool(transaction.origin.name == "BEGIN")
+    # A connection does not say why its transaction began. It only remembers the ``with`` block.
+    return getattr(blocking, "_trans_context_manager", None) is not None
+
+
+async def _begins_only_on_request(adapter: Adapter) -> bool:
+    """Return whether no statement, but only the application, decides if a transaction is open."""
+    connection = adapter.connection
+    names = class_names(connection)
+    if "django.BaseDatabaseWrapper" in names or any(name.startswith("asyncpg.") for name in names):
+        return True
+    if adapter.vendor == "sqlite":
+        # With autocommit=False, which is new in Python 3.12, a transaction is always open.
+        return isinstance(getattr(connection, "autocommit", None), bool) or connection.isolation_level is None
+    if adapter.vendor == "mysql":
+        return bool(connection.get_autocommit())
+    if "psycopg2.connection" in names and connection.autocommit:
+        # Inside ``with connection:``, psycopg2 begins a transaction at the first statement despite autocommit.
+        await adapter.execute("show transaction_isolation")
+    return bool(connection.autocommit)
