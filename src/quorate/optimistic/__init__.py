@@ -15,6 +15,8 @@ Example::
     Decides whether an update commits, or joins the application's transaction.
 ``retry``
     The decorator, with its backoff, deadline and counters.
+``attempts``
+    Records what an attempt writes through an ORM, as ``django_hooks`` and ``sqlalchemy_hooks`` report it.
 ``transactions``
     Makes sure that an attempt has left nothing behind before it is repeated.
 ``versions``

@@ -24,18 +24,19 @@ This is not a context variable, because FastAPI runs a dependency and its endpoi
 @contextmanager
 def declaring(connection: object) -> Iterator[None]:
     """Note that the transaction of a connection or session belongs to the enclosing block of Quorate."""
-    is_outermost = id(connection) not in _declared
-    _declared.add(id(connection))
+    key = id(_blocking(connection))
+    is_outermost = key not in _declared
+    _declared.add(key)
     try:
         yield
     finally:
         if is_outermost:
-            _declared.remove(id(connection))
+            _declared.remove(key)
 
 
 def is_managed(connection: Any) -> bool:
     """Return whether Quorate ends the transaction of a connection or session, in a block or in two-phase commit."""
-    if id(connection) in _declared or id(connection) in session.attached:
+    if id(_blocking(connection)) in _declared or id(connection) in session.attached:
         return True
     if not _is_sqlalchemy(connection):
         return False
@@ -72,9 +73,14 @@ def _is_sqlalchemy(connection: object) -> bool:
     return any(name.startswith("sqlalchemy.") for name in class_names(connection))
 
 
+def _blocking(connection: Any) -> Any:
+    """Return the object that SQLAlchemy's asyncio session or connection wraps, or else the argument."""
+    return getattr(connection, "sync_session", getattr(connection, "sync_connection", connection))
+
+
 def _is_in_begin_block(connection: Any) -> bool:
     """Return whether the application has called ``begin`` on SQLAlchemy's session or connection."""
-    blocking = getattr(connection, "sync_session", None) or getattr(connection, "sync_connection", connection)
+    blocking = _blocking(connection)
     if (transaction := blocking.get_transaction()) is None:
         return False
     if hasattr(transaction, "origin"):

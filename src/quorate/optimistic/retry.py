@@ -1,8 +1,8 @@
 """A decorator that retries a function after a conflict, with exponential backoff, a deadline and counters.
 
 The *whole* function is retried. It must read, compute, write and commit in its own transaction, so that a failed
-attempt leaves nothing behind. An attempt in which Quorate has committed anything is never repeated (``sql.current``).
-Other exceptions, including cancellation, propagate immediately.
+attempt leaves nothing behind. An attempt in which Quorate, Django or SQLAlchemy has committed anything is never
+repeated (``attempts``). Other exceptions, including cancellation, propagate immediately.
 
 Source of the backoff: Brooker, "Exponential Backoff And Jitter" (2015). With "full jitter", each pause is a random
 fraction of a bound that doubles.
@@ -12,11 +12,14 @@ import asyncio
 import functools
 import inspect
 import random
+import sys
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from importlib import import_module
 from typing import Any, ParamSpec, TypeVar, overload
 
 from quorate.errors import QuorateError, UsageError
+from quorate.optimistic.attempts import WatchedAttempt
 from quorate.optimistic.conflicts import is_conflict, is_lock_timeout
 from quorate.optimistic.errors import PartialCommitError
 from quorate.runtime.coroutines import resolved, run_blocking
@@ -166,10 +169,11 @@ class Retry:
         """
         self.metrics.calls += 1
         began = self._clock()
+        new_record = self._recorder(began, (*arguments, *named.values()))
         attempt = 1
         while True:
             try:
-                with self._record(began) as record:
+                with new_record(attempt) as record:
                     value = function(*arguments, **named)
             except Exception as error:
                 self._sleep(self._pause(function, attempt, began, error, record))
@@ -180,7 +184,7 @@ class Retry:
             raise _is_generator(function)
         if inspect.isawaitable(value):
             again = functools.partial(function, *arguments, **named)
-            awaited = self._awaited(function, again, attempt, began, (value, record))
+            awaited = self._awaited(function, again, new_record, attempt, began, (value, record))
             # A task runs whether or not it is awaited, so its retries must run too.
             found: Any = asyncio.ensure_future(awaited) if asyncio.isfuture(value) else awaited
             return found  # type: ignore[no-any-return]  # Value is the awaitable here
@@ -199,13 +203,16 @@ class Retry:
         """
         self.metrics.calls += 1
         again = functools.partial(function, *arguments, **named)
-        value: Value = await self._awaited(function, again, 1, self._clock())
+        began = self._clock()
+        new_record = self._recorder(began, (*arguments, *named.values()))
+        value: Value = await self._awaited(function, again, new_record, 1, began)
         return value
 
     async def _awaited(
         self,
         function: Callable[..., object],
         again: Callable[[], Any],
+        new_record: Callable[[int], Attempt],
         attempt: int,
         began: float,
         started: tuple[Any, Attempt] | None = None,
@@ -213,7 +220,7 @@ class Retry:
         """Retry an async function. ``started`` has the awaitable and the record of an attempt that has begun."""
         while True:
             try:
-                with self._record(began) if started is None else started[1] as record:
+                with new_record(attempt) if started is None else started[1] as record:
                     value = again() if started is None else started[0]
                     if inspect.isawaitable(value):
                         value = await value
@@ -225,8 +232,22 @@ class Retry:
                 return value
             attempt += 1
 
-    def _record(self, began: float) -> Attempt:
-        return Attempt(lambda: None if self._deadline is None else self._deadline - (self._clock() - began))
+    def _recorder(self, began: float, arguments: Iterable[object]) -> Callable[[int], Attempt]:
+        """Return a function that prepares the attempt with a number, from 1, and returns its record."""
+        django_hooks = _watch_orms()
+        saved_instances = django_hooks.save_instances(arguments) if django_hooks else []
+
+        def seconds_left() -> float | None:
+            return None if self._deadline is None else self._deadline - (self._clock() - began)
+
+        def new_record(attempt: int) -> Attempt:
+            if attempt == 1:
+                return WatchedAttempt(seconds_left)
+            for saved in saved_instances:
+                saved.restore()
+            return WatchedAttempt(seconds_left, {id(saved.instance) for saved in saved_instances})
+
+        return new_record
 
     def _pause(
         self, function: Callable[..., object], attempt: int, began: float, error: Exception, record: Attempt
@@ -263,6 +284,7 @@ class Retry:
         Raises:
             TypeError: The function is a generator. Its caller would see some items before a conflict appears.
         """
+        _watch_orms()  # Begin early, so that the connections of other threads are watched too.
         # For a callable object, its ``__call__`` method shows which kind of function it is.
         kinds = (function, getattr(function, "__call__", None))  # noqa: B004  # the method itself is inspected
         if any(inspect.isgeneratorfunction(kind) or inspect.isasyncgenfunction(kind) for kind in kinds):
@@ -291,6 +313,18 @@ async def repeat(policy: Retry, attempt: Callable[[], Coroutine[Any, Any, Value]
     call.__qualname__ = name  # This name appears in the message of RetriesExhaustedError.
     value: Value = await resolved(policy.call(call))
     return value
+
+
+def _watch_orms() -> Any:
+    """Add the hooks to each ORM that the application has imported. Return the module of Django's hooks, or None."""
+    if "sqlalchemy.engine" in sys.modules:
+        import_module("quorate.optimistic.sqlalchemy_hooks")
+    if "django.db" not in sys.modules:
+        return None
+    from quorate.optimistic import django_hooks
+
+    django_hooks.watch_connections()
+    return django_hooks
 
 
 def _name(function: Callable[..., object]) -> str:

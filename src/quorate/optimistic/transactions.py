@@ -102,7 +102,6 @@ async def _transaction(source: Any) -> AsyncIterator[Any]:
             async with _nested_in_django(adapter):
                 with current.Block(adapter.connection):
                     yield adapter.connection
-            _note_in_django(adapter, "the block")
         else:
             raise UsageError(
                 "a transaction is already open, and a retry would not repeat its earlier writes; call commit() "
@@ -113,13 +112,6 @@ async def _transaction(source: Any) -> AsyncIterator[Any]:
 
 def _is_django(adapter: Adapter) -> bool:
     return "django.BaseDatabaseWrapper" in drivers.class_names(adapter.connection)
-
-
-def _note_in_django(adapter: Adapter, name: object) -> None:
-    """Note a write that lasts as long as the ``atomic`` block around it, which may outlive the attempt."""
-    connection = adapter.connection
-    depth = len(connection.atomic_blocks)
-    current.note_commit(name, lambda: len(connection.atomic_blocks) >= depth)
 
 
 def _refuse_nesting(adapter: Adapter, name: object) -> None:
@@ -207,8 +199,6 @@ async def joining(adapter: Adapter, row: str) -> AsyncIterator[None]:
             if len(_conflict_marks) > _MARKS_MAX:
                 _conflict_marks.popitem(last=False)
         raise
-    if _is_django(adapter):
-        _note_in_django(adapter, row)
 
 
 @asynccontextmanager

@@ -153,9 +153,10 @@ class Shop:
         return self.runner.run(resolved(result)) if inspect.isawaitable(result) else result
 
     def sql(self, *statements: str) -> None:
+        """Run statements as another request would, outside the running attempt."""
         with self.rival.connect() as connection:
             for statement in statements:
-                connection.exec_driver_sql(statement)
+                Context().run(connection.exec_driver_sql, statement)
 
     def state(self) -> tuple[int, ...]:
         """Return the units, the version and the number of events."""
@@ -695,6 +696,50 @@ def test_an_attempt_that_has_committed_is_not_repeated(shop: Shop) -> None:
     with pytest.raises(optimistic.PartialCommitError, match="because the row"):
         charge_and_sell()
     assert shop.state() == (9, 2, 1)
+
+
+@clients("postgresql-core", "mysql-core", "sqlite-core")
+@pytest.mark.parametrize("way", ["session", "autocommit", "asyncio"])
+@pytest.mark.parametrize(
+    ("statement", "is_repeated"),
+    [
+        ("/* sale */ UPDATE stock set units = units - 1", False),
+        ("insert into stock (id, units) values (2, 9) returning id", False),
+        ("update stock set units = 0 where id = 2", True),
+        ("with found as (select 1 as updated) select * from found", True),
+    ],
+)
+def test_a_function_that_has_committed_through_sqlalchemy_is_not_repeated(
+    shop: Shop, way: str, statement: str, is_repeated: bool
+) -> None:
+    @optimistic.retry(attempts=2)
+    async def request() -> None:
+        sources = {"session": sessionmaker(shop.engine), "autocommit": shop.rival, "asyncio": shop.async_engine}
+        source: Any = sources[way]
+        async with AsyncExitStack() as stack:
+            connection = await enter(stack, source.connect() if way == "autocommit" else source.begin())
+            (await resolved(connection.execute(text(statement)))).close()
+        raise optimistic.ConflictError("a later write has met a conflict")
+
+    with pytest.raises(optimistic.RetriesExhaustedError if is_repeated else optimistic.PartialCommitError):
+        shop.wait(request())
+
+
+@clients("postgresql-orm")
+def test_a_write_that_was_rolled_back_or_refused_at_the_commit_is_repeated(shop: Shop, server: PostgresService) -> None:
+    conflicts = [StaleDataError()]
+
+    @optimistic.retry
+    def request() -> None:
+        with Session(shop.engine) as session, session.begin():
+            session.get_one(Stock, 1).units -= 1
+            session.flush()
+            if conflicts:
+                raise conflicts.pop()
+
+    with server.faults.error("COMMIT", "serialization_failure", table="stock"):
+        request()
+    assert shop.state() == (9, 2, 0)
 
 
 @clients("postgresql-orm", "mysql-orm", "sqlite-orm")

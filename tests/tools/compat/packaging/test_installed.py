@@ -241,7 +241,8 @@ def test_no_other_module_needs_an_extra(installed: Installation) -> None:
     failed = installed.run("python", "-W", "error", "-c", IMPORT_ALL).replace("quorate.", "").split()
     demos = [f"demos.{mechanism.demo}" for mechanism in MECHANISMS.values() if mechanism.client]
     pipelines = [f"clients.sentinel.{name}" for name in ("aio", "batch", "sync")]
-    assert set(failed) <= {"cluster.certificates", "alembic_plugin", *drivers, *demos, *pipelines}
+    hooks = {"optimistic.django_hooks", "optimistic.sqlalchemy_hooks"}
+    assert set(failed) <= {"cluster.certificates", "alembic_plugin", *hooks, *drivers, *demos, *pipelines}
 
 
 def test_actionlint_accepts_the_workflows() -> None:

@@ -1,0 +1,81 @@
+"""Attempts that also learn what Django and SQLAlchemy write inside them.
+
+``sql.current`` only knows of Quorate's own commits. The modules ``django_hooks`` and ``sqlalchemy_hooks`` report those
+of the application here, so that a function is not repeated after a part of its work has become permanent.
+"""
+
+import re
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any, Final, Protocol, Self
+
+from quorate.sql.current import Attempt
+
+_WRITE: Final = re.compile(
+    r"(?>\s+|\(|--[^\n]*|/\*.*?\*/)*"
+    r"(?:(?:insert|update|delete|merge|replace|call)\b|with\b.*[()]\s*(?:insert|update|delete|merge)\b)",
+    re.IGNORECASE | re.DOTALL,
+)
+
+
+class OrmWrite(Protocol):
+    """What an attempt has written in one transaction of an ORM."""
+
+    def remains(self) -> bool:
+        """After the attempt, return False if the writes are known to be undone."""
+
+    def detach(self) -> None:
+        """Remove any trace from the application's connection, because the attempt has ended."""
+
+
+class WatchedAttempt(Attempt):
+    """An attempt with the writes of the ORMs.
+
+    Attributes:
+        orm_writes: The writes, by a key that the ORM's module chooses.
+        safe_instances: In a repetition, the ``id`` of each Django instance that no earlier attempt can have changed.
+            None in a first attempt.
+    """
+
+    def __init__(self, seconds_left: Callable[[], float | None], safe_instances: set[int] | None = None) -> None:
+        super().__init__(seconds_left)
+        self.orm_writes: dict[object, OrmWrite] = {}
+        self.safe_instances = safe_instances
+        self.is_running = False
+        self._enclosing: list[WatchedAttempt] = []
+
+    def __enter__(self) -> Self:
+        self._enclosing, self.is_running = running_attempts(), True
+        _attempts.set((*self._enclosing, self))
+        return super().__enter__()
+
+    def __exit__(self, *error: object) -> None:
+        self.is_running = False
+        _attempts.set(tuple(self._enclosing))
+        for write in self.orm_writes.values():
+            write.detach()
+        super().__exit__(*error)
+
+    @property
+    def committed(self) -> str:
+        return super().committed or next((str(write) for write in self.orm_writes.values() if write.remains()), "")
+
+
+_attempts: Final[ContextVar[tuple[WatchedAttempt, ...]]] = ContextVar("quorate_attempts", default=())
+
+
+def running_attempts() -> list[WatchedAttempt]:
+    """Return the attempts around the running code."""
+    return [attempt for attempt in _attempts.get() if attempt.is_running]
+
+
+def has_written(statement: object, cursor: Any, vendor: str) -> bool:
+    """Return whether a statement has changed rows.
+
+    Neither ORM says so, and the DB-API gives a query a row count too. So the statement's verb has to decide, which
+    misses a function that writes inside a SELECT.
+    """
+    if not _WRITE.match(str(statement)):
+        return False
+    # With RETURNING, sqlite3 counts the rows only when they are fetched.
+    return bool(cursor.rowcount != 0 or (vendor == "sqlite" and cursor.description))
