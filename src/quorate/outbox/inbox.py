@@ -1,4 +1,8 @@
-"""Lets a consumer apply each event once, by recording its id in the transaction that applies it."""
+"""Lets a consumer apply each event once, by recording its id in the transaction that applies it.
+
+An event is recorded as ``TOPIC/UUID``, because a service may pass the id of one event on to an event in another topic.
+A row with only the UUID, as earlier versions wrote it, stands for that id in all topics until it expires.
+"""
 
 import time
 from contextlib import suppress
@@ -7,7 +11,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from quorate.outbox.connections import join_transaction
-from quorate.outbox.dialects import POSTGRESQL, SQLITE, checked_name, dialect_of
+from quorate.outbox.dialects import MYSQL, POSTGRESQL, SQLITE, checked_name, dialect_of
 from quorate.runtime.coroutines import run_blocking
 from quorate.sql.adapter import Adapter
 
@@ -50,27 +54,55 @@ class Inbox:
 
         Args:
             connection: A connection or session, as for ``add``.
-            message: A message of confluent-kafka, kafka-python or aiokafka. Its id is the UUID in its header ``id``,
-                or else its topic, partition, offset and timestamp. A ``str`` or ``UUID`` is itself the id.
+            message: A message of confluent-kafka, kafka-python or aiokafka. Its id is its topic and the UUID in its
+                header ``id``, or else its topic, partition, offset and timestamp. A ``str`` or ``UUID`` is itself the
+                id.
 
         Raises:
             NoTransactionError: The connection is in autocommit mode, and no transaction is open.
             TypeError: The connection or the message has an unsupported type.
             ValueError: The message is an error of confluent-kafka, or an id of the wrong length.
         """
-        return run_blocking(self._record(connection, id_of(message), is_async=False))
+        return run_blocking(self._record(connection, message, is_async=False))
 
     async def arecord(self, connection: Any, message: Any) -> bool:
         """Record a message's id on a connection or session for asyncio. See ``Inbox.record``."""
-        return await self._record(connection, id_of(message), is_async=True)
+        return await self._record(connection, message, is_async=True)
 
-    async def _record(self, connection: Any, message_id: str, *, is_async: bool) -> bool:
+    async def _record(self, connection: Any, message: Any, *, is_async: bool) -> bool:
+        message_id = row_id = id_of(message)
+        if not isinstance(message, str | UUID):
+            row_id = row_id_of(message.topic() if callable(message.topic) else message.topic, message_id)
         adapter = await join_transaction(connection, is_async=is_async)
-        sql = dialect_of(adapter.vendor).insert_new.format("quorate_inbox (consumer, id) values (%s, %s)")
-        if not await adapter.execute(sql, self._consumer, message_id):
+        if not await _insert_new(adapter, self._consumer, row_id):
+            return False
+        if row_id != message_id and await has_row(adapter, self._consumer, message_id):
             return False
         await self._expiry.purge_if_due(adapter)
         return True
+
+
+def row_id_of(topic: str, event_id: str) -> str:
+    """Return the id of an event's row in the inbox. An id that is not a UUID already contains the topic."""
+    return event_id if "/" in event_id else f"{topic}/{event_id}"
+
+
+async def has_row(adapter: Adapter, consumer: str, row_id: str) -> bool:
+    """Return whether the inbox has a row, without changing what the transaction's later statements see."""
+    row = "from quorate_inbox where consumer = %s and id = %s"
+    if dialect_of(adapter.vendor) is not MYSQL:
+        return bool(await adapter.fetch(f"select 1 {row}", consumer, row_id))
+    # In InnoDB, a plain read would take the snapshot before the handler has its locks, and a locking read would block
+    # inserts into the gap. An insert does neither.
+    if not await _insert_new(adapter, consumer, row_id):
+        return True
+    await adapter.execute(f"delete {row}", consumer, row_id)
+    return False
+
+
+async def _insert_new(adapter: Adapter, consumer: str, row_id: str) -> bool:
+    sql = dialect_of(adapter.vendor).insert_new.format("quorate_inbox (consumer, id) values (%s, %s)")
+    return bool(await adapter.execute(sql, consumer, row_id))
 
 
 class Expiry:
@@ -112,7 +144,7 @@ class Expiry:
 
 
 def id_of(message: Any) -> str:
-    """Return the id under which the inbox records a message."""
+    """Return the id of a message's event."""
     if isinstance(message, str | UUID):
         return checked_name("the id", str(message))
     fields = ("headers", "topic", "partition", "offset", "timestamp")

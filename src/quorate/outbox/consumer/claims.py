@@ -13,7 +13,9 @@ from abc import ABC, abstractmethod
 from typing import Final
 
 from quorate.optimistic.conflicts import causes, sqlstate
+from quorate.outbox.consumer.event import Event
 from quorate.outbox.dialects import MYSQL, POSTGRESQL, SQLITE, dialect_of
+from quorate.outbox.inbox import has_row, row_id_of
 from quorate.sql.adapter import Adapter
 
 _NO_SUCH_CURSOR: Final = "34000"
@@ -40,13 +42,19 @@ class EndedTransactionError(Exception):
 
 
 class Claim(ABC):
-    """The claim of one consumer on one event, in an open transaction."""
+    """The claim of one consumer on one event, in an open transaction.
 
-    def __init__(self, adapter: Adapter, group: str, event_id: str, is_replay: bool) -> None:
+    ``replayed_id`` is the id of the event's dead letter if that is being replayed, and otherwise None.
+    """
+
+    def __init__(self, adapter: Adapter, group: str, event: Event, replayed_id: str | None) -> None:
         self._adapter = adapter
         self._dialect = dialect_of(adapter.vendor)
-        self._key = (group, event_id)
-        self._is_replay = is_replay
+        self._key = (group, row_id_of(event.topic, event.id))
+        self._is_replay = replayed_id is not None
+        self._dead_letter_key = (group, replayed_id or self._key[1])
+        self._key_without_topic = None if self._is_replay or event.id == self._key[1] else (group, event.id)
+        """The key under which an earlier version may have recorded the event."""
 
     async def acquire(self) -> bool:
         """Claim the event, and return whether it still needs to be handled.
@@ -55,14 +63,18 @@ class Claim(ABC):
         """
         if self._is_replay:
             lock = "" if self._dialect is SQLITE else "for update nowait"
-            if not await self._adapter.fetch(f"select 1 {_DEAD_LETTER} and replay = true {lock}", *self._key):
+            sql = f"select 1 {_DEAD_LETTER} and replay = true {lock}"
+            if not await self._adapter.fetch(sql, *self._dead_letter_key):
                 return False
             sql = f"delete from quorate_inbox where consumer = %s and id = %s and received_at <> {_UNCONFIRMED}"
             await self._adapter.execute(sql, *self._key)
         return await self._insert()
 
     async def delete_dead_letter(self) -> None:
-        await self._adapter.execute(f"delete {_DEAD_LETTER}", *self._key)
+        await self._adapter.execute(f"delete {_DEAD_LETTER}", *self._dead_letter_key)
+
+    async def _was_recorded_without_topic(self) -> bool:
+        return self._key_without_topic is not None and await has_row(self._adapter, *self._key_without_topic)
 
     @abstractmethod
     async def confirm(self) -> None:
@@ -83,7 +95,8 @@ class _PostgresClaim(Claim):
     """
 
     async def _insert(self) -> bool:
-        if not await self._adapter.execute_two(_INSERT_WITH_TIMEOUT, self._key, _FORBID_COMMIT):
+        is_new = await self._adapter.execute_two(_INSERT_WITH_TIMEOUT, self._key, _FORBID_COMMIT)
+        if not is_new or await self._was_recorded_without_topic():
             await self.confirm()
             return False
         if self._is_replay:
@@ -110,12 +123,16 @@ class _DatedClaim(Claim):
         if self._dialect is MYSQL:
             await self._adapter.execute("set @quorate_wait = @@innodb_lock_wait_timeout, innodb_lock_wait_timeout = 1")
         is_new = await self._adapter.execute(self._dialect.insert_new.format(row), *self._key)
+        has_older_row = is_new and await self._was_recorded_without_topic()
         if self._dialect is MYSQL:  # Restore the timeout. An error skips this, but the connection is then closed.
             await self._adapter.execute("set innodb_lock_wait_timeout = @quorate_wait")
-        if is_new:
+        if is_new and not has_older_row:
             return True
-        if await self._adapter.fetch(f"select 1 from quorate_inbox where {_UNCONFIRMED_ROW}", *self._key):
+        key = (has_older_row and self._key_without_topic) or self._key
+        if await self._adapter.fetch(f"select 1 from quorate_inbox where {_UNCONFIRMED_ROW}", *key):
             raise EndedTransactionError
+        if is_new:
+            await self.confirm()
         return False
 
     async def confirm(self) -> None:
@@ -126,8 +143,8 @@ class _DatedClaim(Claim):
             await self.delete_dead_letter()
 
 
-def claim_of(adapter: Adapter, group: str, event_id: str, is_replay: bool) -> Claim:
+def claim_of(adapter: Adapter, group: str, event: Event, replayed_id: str | None) -> Claim:
     """Return the kind of claim that suits the database. Raises UsageError if that is not supported."""
     if dialect_of(adapter.vendor) is POSTGRESQL:
-        return _PostgresClaim(adapter, group, event_id, is_replay)
-    return _DatedClaim(adapter, group, event_id, is_replay)
+        return _PostgresClaim(adapter, group, event, replayed_id)
+    return _DatedClaim(adapter, group, event, replayed_id)

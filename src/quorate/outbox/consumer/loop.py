@@ -187,11 +187,12 @@ class _Loop:
         """Retry one dead letter that is marked for replay. In an idle consumer, this also checks the database."""
         self._replay_error = ""
         try:
-            if event := await self._processor.next_replay(self._topics):
+            if found := await self._processor.next_replay(self._topics):
+                replayed_id, event = found
                 try:
-                    await self._processor.apply(event, is_replay=True)
+                    await self._processor.apply(event, replayed_id)
                 except HandlerError as error:
-                    await self._processor.store_dead_letter(event, error, is_replay=True)
+                    await self._processor.store_dead_letter(event, error, replayed_id)
                 return
             self._dead_letters = await self._processor.count_dead_letters()
         except (TypeError, UsageError):

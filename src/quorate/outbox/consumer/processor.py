@@ -15,12 +15,13 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 from uuid import uuid4
 
+from quorate.optimistic.attempts import WatchedAttempt
 from quorate.optimistic.ownership import declaring
 from quorate.optimistic.retry import Retry, repeat
 from quorate.outbox.consumer.claims import EndedTransactionError, claim_of
 from quorate.outbox.consumer.event import Event, from_json, span, to_json
 from quorate.outbox.consumer.transactions import Transaction, Transactions
-from quorate.outbox.inbox import Expiry
+from quorate.outbox.inbox import Expiry, row_id_of
 from quorate.sql import current
 from quorate.sql.drivers import class_names
 
@@ -36,11 +37,16 @@ The deadline allows for the one second that PostgreSQL takes to detect a deadloc
 
 
 class HandlerError(Exception):
-    """An attempt has failed although the database works. Only such an attempt counts towards a dead letter."""
+    """An attempt has failed although the database works. Only such an attempt counts towards a dead letter.
 
-    def __init__(self, error: Exception) -> None:
-        super().__init__(describe(error))
-        self.is_final = isinstance(error, EndedTransactionError)
+    Attributes:
+        is_final: True if the handler may have committed something, so that it must not be called again.
+    """
+
+    def __init__(self, error: Exception, committed: str = "") -> None:
+        warning = f"the handler is not repeated, because {committed} may have taken effect: " if committed else ""
+        super().__init__(warning + describe(error))
+        self.is_final = bool(committed) or isinstance(error, EndedTransactionError)
 
 
 class _HandlerKindError(TypeError):
@@ -70,7 +76,7 @@ class Processor:
     async def close(self) -> None:
         await self._transactions.close()
 
-    async def apply(self, event: Event, *, is_replay: bool = False) -> None:
+    async def apply(self, event: Event, replayed_id: str | None = None) -> None:
         """Try once to apply an event. After a normal return, its offset may be committed. Raises HandlerError."""
         has_called_handler = False
 
@@ -78,32 +84,36 @@ class Processor:
             nonlocal has_called_handler
             async with self._transactions.begin() as transaction:
                 adapter = transaction.adapter
-                claim = claim_of(adapter, self._group, event.id, is_replay)
-                if await claim.acquire():
-                    await self._expiry.purge_if_due(adapter)
-                    has_called_handler = True
-                    await self._handle(transaction, event)
-                    await claim.confirm()
+                with declaring(adapter.connection):
+                    claim = claim_of(adapter, self._group, event, replayed_id)
+                    if await claim.acquire():
+                        await self._expiry.purge_if_due(adapter)
+                        has_called_handler = True
+                        await self._handle(transaction, event)
+                        await claim.confirm()
 
+        record = WatchedAttempt(lambda: None)
         try:
-            with span(event, self._group):
+            with span(event, self._group), record:
                 await repeat(_CONFLICTS, attempt, "the handler", self._is_async)
         except _HandlerKindError:
             raise
         except Exception as error:
-            if not isinstance(error, EndedTransactionError):
+            failure = HandlerError(error, record.committed)
+            if not failure.is_final:
                 if not has_called_handler:
                     raise
                 await self._check_database()
-            raise HandlerError(error) from error
+            raise failure from error
 
-    async def store_dead_letter(self, event: Event, error: HandlerError, *, is_replay: bool = False) -> None:
+    async def store_dead_letter(self, event: Event, error: HandlerError, replayed_id: str | None = None) -> None:
         """Store an event as a dead letter. After a normal return, its offset may be committed."""
         insert = "insert into quorate_dead_letters (consumer, id, topic, event, error) values (%s, %s, %s, %s, %s)"
+        row_id = replayed_id or row_id_of(event.topic, event.id)
         reason = str(error)[:_ERROR_MAX].encode("unicode_escape").decode()
         async with self._transactions.begin() as transaction:
             adapter = transaction.adapter
-            claim = claim_of(adapter, self._group, event.id, is_replay)
+            claim = claim_of(adapter, self._group, event, replayed_id)
             try:
                 if not await claim.acquire():
                     log.warning("%s: %s has been handled, despite an error", self._group, event, exc_info=error)
@@ -113,7 +123,7 @@ class Processor:
             await claim.confirm()
             # An older dead letter for this event may still exist, even if its id has expired from the inbox.
             await claim.delete_dead_letter()
-            await adapter.execute(insert, self._group, event.id, event.topic, to_json(event), reason)
+            await adapter.execute(insert, self._group, row_id, event.topic, to_json(event), reason)
         log.error("%s: %s is now in quorate_dead_letters", self._group, event, exc_info=error)
 
     async def count_dead_letters(self) -> int:
@@ -121,13 +131,13 @@ class Processor:
             [row] = await transaction.adapter.fetch(f"select count(*) as total {_DEAD_LETTERS}", self._group)
         return int(row["total"])
 
-    async def next_replay(self, topics: Sequence[str]) -> Event | None:
-        """Return the oldest dead letter that an operator has marked for replay."""
+    async def next_replay(self, topics: Sequence[str]) -> tuple[str, Event] | None:
+        """Return the id and the event of the oldest dead letter that an operator has marked for replay."""
         marked = f"{_DEAD_LETTERS} and replay = true and topic in ({', '.join(['%s'] * len(topics))})"
-        sql = f"select event {marked} order by failed_at limit 1"
+        sql = f"select id, event {marked} order by failed_at limit 1"
         async with self._transactions.begin() as transaction:
             rows = await transaction.adapter.fetch(sql, self._group, *topics)
-        return from_json(rows[0]["event"]) if rows else None
+        return (rows[0]["id"], from_json(rows[0]["event"])) if rows else None
 
     async def _handle(self, transaction: Transaction, event: Event) -> None:
         async with transaction.lend() as connection:

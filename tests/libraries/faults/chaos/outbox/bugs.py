@@ -1,14 +1,17 @@
 """The usual mistakes in an outbox, which the bank test must detect. Each function plants one in its process."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from unittest.mock import patch
 from uuid import uuid4
 
 from quorate.outbox.consumer import processor
-from quorate.outbox.consumer.claims import claim_of
+from quorate.outbox.consumer.claims import Claim, claim_of
+from quorate.outbox.consumer.event import Event
 from quorate.outbox.core.messages import Page, Read, Row, Series
 from quorate.outbox.publisher import Publisher
 from quorate.outbox.table import Table
+from quorate.sql.adapter import Adapter
 
 _read, _send = Table.read, Publisher.send
 
@@ -45,9 +48,10 @@ def newest_first() -> None:
 
 
 def no_inbox() -> None:
-    patch.object(
-        processor, "claim_of", lambda adapter, group, *_: claim_of(adapter, group, str(uuid4()), False)
-    ).start()
+    def claim_anew(adapter: Adapter, group: str, event: Event, _replayed_id: str | None) -> Claim:
+        return claim_of(adapter, group, replace(event, id=str(uuid4())), None)
+
+    patch.object(processor, "claim_of", claim_anew).start()
 
 
 BUGS = {bug.__name__: bug for bug in (cursor, early_delete, newest_first, no_inbox)}

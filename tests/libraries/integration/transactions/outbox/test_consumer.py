@@ -1,6 +1,7 @@
 """``Consumer`` and ``AsyncConsumer``, with real databases and a real broker."""
 
 import asyncio
+import json
 import signal
 import subprocess
 import sys
@@ -152,7 +153,7 @@ def test_each_event_is_applied_once_or_is_a_dead_letter_until_its_replay(shop: S
         show, replay, discard = commands.splitlines()
         shop.database.run(replay)
         until(lambda: shop.database.run("select replay from quorate_dead_letters") == [False])
-        assert shop.database.run(show) == [calls[0].id]
+        assert [one.endswith(calls[0].id) for one in shop.database.run(show)] == [True]
         is_fixed = True
         shop.database.run(replay)
         until(lambda: consumer.dead_letters == 0 and not consumer.error)
@@ -312,6 +313,55 @@ def test_a_conflict_repeats_the_whole_transaction_and_is_no_failure(shop: Shop) 
     assert (shop.effects(), shop.dead_letters()) == (["row!", "a"], [])
 
 
+@pytest.mark.slow
+@kinds("url", "url mysql", among=["url", "url mysql"])
+def test_an_id_is_a_duplicate_only_in_its_topic_or_if_an_earlier_version_has_recorded_it(shop: Shop) -> None:
+    other = Shop(shop.kind, shop.database, shop.hosts)
+    shared, old, dead = (str(uuid4()) for _ in range(3))
+    fields = {"id": dead, "key": "k", "value": "dead", "headers": {}, "topic": shop.topic, "partition": 0, "offset": 0}
+    shop.database.run(
+        f"insert into quorate_inbox (consumer, id) values ('{shop.topic}', '{old}'), ('{shop.topic}', '{dead}')",
+        "insert into quorate_dead_letters (consumer, id, topic, event, error, failed_at) "
+        f"values ('{shop.topic}', '{dead}', '{shop.topic}', '{json.dumps(fields)}', 'KeyError', '2020-01-01')",
+    )
+    shop.send("old", headers={"id": old})
+    shop.send("dead", headers={"id": dead})
+    for source, name in (shop, "order"), (other, "payment"):
+        source.send(name, name, headers={"id": shared})
+        source.send("last")
+    with shop.consuming(apply, topics=[shop.topic, other.topic]):
+        until(lambda: shop.effects().count("last") == 2)
+        assert sorted(shop.effects()) == ["last", "last", "order", "payment"]
+        shop.database.run("update quorate_dead_letters set replay = true")
+        until(lambda: not shop.dead_letters())
+    assert shop.effects()[4:] == ["dead"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["update", "sqlalchemy"])
+def test_a_handler_that_has_committed_elsewhere_is_not_repeated(shop: Shop, way: str) -> None:
+    import sqlalchemy
+
+    ledger = sqlalchemy.create_engine(shop.url, poolclass=sqlalchemy.NullPool)
+
+    async def handle(connection: Any, event: outbox.Event) -> None:
+        if way == "update":
+            optimistic.update(optimistic.Row(ledger, "effects", {"id": 1}), lambda row: {"name": row["name"] + "!"})
+        else:
+            with ledger.begin() as second:
+                second.exec_driver_sql("update effects set name = name || '!'")
+        if name_of(event) == "conflict":
+            raise optimistic.ConflictError
+        await execute(connection, name_of(event))
+
+    shop.database.run("alter table effects add version int default 1", "insert into effects (name) values ('paid')")
+    shop.send("conflict", "select nothing", "select pg_terminate_backend(pg_backend_pid())")
+    with shop.consuming(handle):
+        until(lambda: len(shop.dead_letters()) == 3)
+    assert shop.effects() == ["paid!!!"]
+    assert shop.database.run("select replay from quorate_dead_letters") == [False] * 3
+
+
 @kinds("url", among=["url", "async url"])
 def test_a_driver_cannot_hide_an_exception_of_the_handler(shop: Shop) -> None:
     async def handle(connection: Any, event: outbox.Event) -> None:
@@ -366,7 +416,7 @@ def test_a_second_copy_of_an_event_waits_for_the_handler_of_the_first(shop: Shop
                 "set innodb_lock_wait_timeout = 1" if "mysql" in shop.kind else "set lock_timeout = 1"
             )
             with pytest.raises(second.OperationalError, match="timeout"):
-                outbox.Inbox(shop.topic).record(second, held)
+                outbox.Inbox(shop.topic).record(second, f"{shop.topic}/{held}")
         finally:
             may_finish.set()
     assert shop.effects() == ["first"]
@@ -516,7 +566,7 @@ def test_a_frozen_instance_holds_up_only_its_partition(shop: Shop) -> None:
 
     shop.send("held", headers={"id": (held := str(uuid4()))})
     with shop.database.connect() as frozen:
-        outbox.Inbox(shop.topic).record(frozen, held)
+        outbox.Inbox(shop.topic).record(frozen, f"{shop.topic}/{held}")
         with shop.consuming(handle, attempts=1) as consumer:
             try:
                 until(lambda: held in consumer.error)

@@ -533,7 +533,10 @@ def test_each_clients_messages_have_the_same_ids(postgres: Database, kafka: Kafk
     with postgres.connect() as connection:
         found = [[inbox.record(connection, message) for message in messages] for messages in clients]
         assert found == [[True, False, *[True] * 5], [False] * 7, [False] * 7]
-        assert not inbox.record(connection, UUID(event_id))
+        assert inbox.record(connection, clients[1][0]._replace(topic="another"))
+        # An earlier version has recorded only the UUID.
+        assert Inbox("shipping").record(connection, UUID(event_id))
+        assert not Inbox("shipping").record(connection, clients[0][0])
         # A topic that is created again has other records at the same offsets.
         last = clients[1][-1]
         assert inbox.record(connection, last._replace(timestamp=last.timestamp + 1))
