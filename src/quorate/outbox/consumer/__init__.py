@@ -12,6 +12,10 @@ The logic is written once, as coroutines. With blocking drivers they never suspe
     Opens the connections, and lends them to the handler.
 ``claims``
     Marks an event as done only if its handler has returned.
+``dead_letters``
+    Keeps a failed event, and the later events of its key behind it.
+``replays``
+    Retries the dead letters.
 ``event``
     The record, as a handler and the table of dead letters see it.
 """

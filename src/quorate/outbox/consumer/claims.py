@@ -56,13 +56,15 @@ class Claim(ABC):
         self._key_without_topic = None if self._is_replay or event.id == self._key[1] else (group, event.id)
         """The key under which an earlier version may have recorded the event."""
 
-    async def acquire(self) -> bool:
+    async def acquire(self, *, insists: bool = False) -> bool:
         """Claim the event, and return whether it still needs to be handled.
+
+        A dead letter that another instance is replaying is skipped. With ``insists``, it raises the database's error.
 
         Raises EndedTransactionError if the handler of an earlier attempt committed part of its work.
         """
         if self._is_replay:
-            lock = "" if self._dialect is SQLITE else "for update nowait"
+            lock = "" if self._dialect is SQLITE else f"for update {'nowait' if insists else 'skip locked'}"
             sql = f"select 1 {_DEAD_LETTER} and replay = true {lock}"
             if not await self._adapter.fetch(sql, *self._dead_letter_key):
                 return False

@@ -1,7 +1,7 @@
 """The consumer's loop, blocking and for asyncio.
 
 The loop never sleeps after a failure. It pauses that partition and goes on polling, so it stays in its group, and
-serves the other partitions.
+serves the other partitions. After a few attempts, the event becomes a dead letter, which holds up only its key.
 """
 
 import asyncio
@@ -22,6 +22,7 @@ from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
 from quorate.outbox.consumer.event import Event, from_message
 from quorate.outbox.consumer.processor import HandlerError, Processor, describe
+from quorate.outbox.consumer.replays import Replays
 from quorate.outbox.consumer.subscription import Partition, Subscription, checked_settings, partition_of
 from quorate.outbox.dialects import checked_name
 from quorate.outbox.inbox import RETENTION, Expiry
@@ -31,7 +32,9 @@ log = logging.getLogger(__name__)
 
 _POLL_TIMEOUT: Final = 100 * MILLISECOND
 _PAUSE_MAX: Final = 30 * SECOND
-_REPLAY_INTERVAL: Final = 5 * SECOND
+_OUTAGE: Final = 30 * SECOND
+"""For this long after an event has used up its attempts, another one gets only one, so that an outage of something that
+many keys need does not hold up the partition for each of them."""
 _STUCK_AFTER: Final = 60 * SECOND
 _TOPIC: Final = re.compile(r"[A-Za-z0-9._-]{1,249}")
 
@@ -63,7 +66,7 @@ class _Loop:
         group: str,
         topics: Sequence[str],
         handler: Callable[[Any, Event], object],
-        attempts: int | None = 10,
+        attempts: int | None = 3,
         retry_pause: float = 0.5,
         retention: timedelta = RETENTION,
     ) -> None:
@@ -81,7 +84,8 @@ class _Loop:
         # retried forever.
         self._deliveries: dict[Partition, _Delivery] = {}
         self._polled_at: int | None = None
-        self._replay_at = self._dead_letters = 0
+        self._replays = Replays(self._processor, self._topics)
+        self._outage_ends = 0
         self._error = self._replay_error = ""
         self._is_stopping = False
 
@@ -100,7 +104,7 @@ class _Loop:
     @property
     def dead_letters(self) -> int:
         """The number of the group's dead letters. A running consumer counts them every five seconds."""
-        return self._dead_letters
+        return self._replays.count
 
     def stop(self) -> None:
         """Make ``run`` return after the current event. It does not wait, and any thread or handler may call it."""
@@ -123,9 +127,9 @@ class _Loop:
 
     async def _turn(self, subscription: Subscription, call: _Call) -> None:
         """Handle at most one replay, one new message and one retry, so that no kind starves the others."""
-        if time.monotonic_ns() >= self._replay_at:
+        if time.monotonic_ns() >= self._replays.due_at:
             await self._replay()
-        due_at = min([self._replay_at, *(one.retry_at for one in self._waiting(subscription))])
+        due_at = min([self._replays.due_at, *(one.retry_at for one in self._waiting(subscription))])
         timeout = max(0, min(due_at - time.monotonic_ns(), _POLL_TIMEOUT))
         if (message := await call(subscription.poll, timeout / SECOND)) is not None:
             await self._attempt(self._delivery_of(message), subscription, call)
@@ -174,33 +178,27 @@ class _Loop:
         """Apply an event, or store it as a dead letter after its last attempt."""
         if delivery.final_failure is None:
             try:
-                await self._processor.apply(event)
+                await self._processor.apply_in_order(event)
                 return
             except HandlerError as error:
                 delivery.failures += 1
-                if delivery.failures != self._attempts and not error.is_final:
-                    raise
+                if not error.is_final:
+                    now = time.monotonic_ns()
+                    if self._attempts is None or (delivery.failures < self._attempts and now >= self._outage_ends):
+                        raise
+                    self._outage_ends = now + _OUTAGE
                 delivery.final_failure = error
         await self._processor.store_dead_letter(event, delivery.final_failure)
 
     async def _replay(self) -> None:
-        """Retry one dead letter that is marked for replay. In an idle consumer, this also checks the database."""
         self._replay_error = ""
         try:
-            if found := await self._processor.next_replay(self._topics):
-                replayed_id, event = found
-                try:
-                    await self._processor.apply(event, replayed_id)
-                except HandlerError as error:
-                    await self._processor.store_dead_letter(event, error, replayed_id)
-                return
-            self._dead_letters = await self._processor.count_dead_letters()
+            await self._replays.step()
         except (TypeError, UsageError):
             raise
         except Exception as error:
             self._replay_error = f"the database has failed: {describe(error)}"
             log.warning("%s: %s", self._group, self._replay_error)
-        self._replay_at = time.monotonic_ns() + _REPLAY_INTERVAL
 
 
 class Consumer(_Loop):
@@ -214,8 +212,9 @@ class Consumer(_Loop):
         topics: The names of the topics. They need not exist yet.
         handler: A function that takes the transaction's connection or session, and an ``Event``. If it raises an
             exception, the event is retried.
-        attempts: The number of handler failures after which an event becomes a dead letter, or None for no limit.
-            A failure counts only if the database then commits a write on a fresh connection.
+        attempts: The number of handler failures for which the whole partition waits, or None for no limit. The event
+            then becomes a dead letter, which is retried about every ten seconds, and holds up only its key. A failure
+            counts only if the database then commits a write on a fresh connection.
         retry_pause: The seconds before the first retry. The pause doubles, up to 30 seconds.
         retention: How long the inbox keeps an id.
 

@@ -1,6 +1,6 @@
 """Applies an event in one transaction with the inbox, or stores it as a dead letter.
 
-The dead letters are in the inbox's database, so an event becomes either applied or a dead letter, and never both.
+The dead letters are in the inbox's database, so an event is either applied or a dead letter, and never both.
 
 An error does not say whether the event or the database is to blame: a handler that is too slow can lose its connection
 just as it does in a failover. So after each failure, the processor tries a write on a fresh connection. If that works,
@@ -11,7 +11,8 @@ import asyncio
 import inspect
 import logging
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Any, Final
 from uuid import uuid4
 
@@ -19,16 +20,17 @@ from quorate.optimistic.attempts import WatchedAttempt
 from quorate.optimistic.ownership import declaring
 from quorate.optimistic.retry import Retry, repeat
 from quorate.outbox.consumer.claims import EndedTransactionError, claim_of
-from quorate.outbox.consumer.event import Event, from_json, span, to_json
+from quorate.outbox.consumer.dead_letters import DeadLetters
+from quorate.outbox.consumer.event import Event, span
 from quorate.outbox.consumer.transactions import Transaction, Transactions
-from quorate.outbox.inbox import Expiry, row_id_of
+from quorate.outbox.inbox import Expiry
 from quorate.sql import current
 from quorate.sql.drivers import class_names
 
 log = logging.getLogger(__name__)
 
 _ERROR_MAX: Final = 2000
-_DEAD_LETTERS: Final = "from quorate_dead_letters where consumer = %s"
+_WAITING: Final = "an earlier event with this key has failed"
 _CONFLICTS: Final = Retry(deadline=3, longest_pause=0.05)
 """The policy for retrying conflicts immediately. If they continue until the deadline, they count as one failure.
 
@@ -65,6 +67,8 @@ class Processor:
     def __init__(self, database: Any, group: str, expiry: Expiry, handler: Callable[..., Any], is_async: bool) -> None:
         self._transactions = Transactions(database, is_async)
         self._group, self._expiry, self._handler, self._is_async = group, expiry, handler, is_async
+        self._unblocked: dict[tuple[str, int], int] = {}
+        """For each partition, the offset of an event that is known to have no dead letter before it."""
         is_generator = inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler)
         if is_generator or (inspect.iscoroutinefunction(handler) and not is_async):
             raise _HandlerKindError
@@ -76,17 +80,21 @@ class Processor:
     async def close(self) -> None:
         await self._transactions.close()
 
-    async def apply(self, event: Event, replayed_id: str | None = None) -> None:
-        """Try once to apply an event. After a normal return, its offset may be committed. Raises HandlerError."""
-        has_called_handler = False
+    async def apply(self, event: Event, replayed_id: str | None = None) -> bool:
+        """Try once to apply an event, and return False if it was skipped. Raises HandlerError.
+
+        After a normal return, the event's offset may be committed.
+        """
+        has_called_handler = is_applied = False
 
         async def attempt() -> None:
-            nonlocal has_called_handler
+            nonlocal has_called_handler, is_applied
             async with self._transactions.begin() as transaction:
                 adapter = transaction.adapter
                 with declaring(adapter.connection):
                     claim = claim_of(adapter, self._group, event, replayed_id)
-                    if await claim.acquire():
+                    is_applied = await claim.acquire()
+                    if is_applied:
                         await self._expiry.purge_if_due(adapter)
                         has_called_handler = True
                         await self._handle(transaction, event)
@@ -105,39 +113,50 @@ class Processor:
                     raise
                 await self._check_database()
             raise failure from error
+        return is_applied
 
-    async def store_dead_letter(self, event: Event, error: HandlerError, replayed_id: str | None = None) -> None:
-        """Store an event as a dead letter. After a normal return, its offset may be committed."""
-        insert = "insert into quorate_dead_letters (consumer, id, topic, event, error) values (%s, %s, %s, %s, %s)"
-        row_id = replayed_id or row_id_of(event.topic, event.id)
-        reason = str(error)[:_ERROR_MAX].encode("unicode_escape").decode()
+    async def apply_in_order(self, event: Event) -> None:
+        """Apply a new event, or store it behind the dead letters of its key. Raises HandlerError."""
+        partition = (event.topic, event.partition)
+        is_unblocked = self._unblocked.pop(partition, None) == event.offset
+        if not is_unblocked and event.key is not None:
+            async with self.dead_letters() as letters:
+                is_unblocked = await letters.is_empty()
+                must_wait = not is_unblocked and await letters.first_of_key(event) is not None
+            if must_wait:
+                await self.store_dead_letter(event, None)
+                return
+        # A skipped event, or a gap in the offsets, may be a dead letter that another instance has stored.
+        if await self.apply(event) and is_unblocked:
+            self._unblocked[partition] = event.offset + 1
+
+    async def store_dead_letter(self, event: Event, error: HandlerError | None, replayed_id: str | None = None) -> None:
+        """Store an event that has failed, or that has to wait. After a normal return, its offset may be committed."""
+        reason = _WAITING if error is None else str(error)[:_ERROR_MAX].encode("unicode_escape").decode()
+        is_final = error is not None and error.is_final
         async with self._transactions.begin() as transaction:
-            adapter = transaction.adapter
-            claim = claim_of(adapter, self._group, event, replayed_id)
+            claim = claim_of(transaction.adapter, self._group, event, replayed_id)
             try:
-                if not await claim.acquire():
-                    log.warning("%s: %s has been handled, despite an error", self._group, event, exc_info=error)
+                if not await claim.acquire(insists=True):
+                    if error is not None:
+                        log.warning("%s: %s has been handled, despite an error", self._group, event, exc_info=error)
                     return
             except EndedTransactionError as ended:
-                reason = reason if error.is_final else f"{ended}: {reason}"
+                reason, is_final = reason if is_final else f"{ended}: {reason}", True
             await claim.confirm()
             # An older dead letter for this event may still exist, even if its id has expired from the inbox.
             await claim.delete_dead_letter()
-            await adapter.execute(insert, self._group, row_id, event.topic, to_json(event), reason)
-        log.error("%s: %s is now in quorate_dead_letters", self._group, event, exc_info=error)
+            await DeadLetters(transaction.adapter, self._group).insert(event, replayed_id, reason, replay=not is_final)
+        if is_final or (error is not None and replayed_id is None):
+            log.error("%s: %s is now in quorate_dead_letters", self._group, event, exc_info=error)
+        else:
+            log.warning("%s: %s waits in quorate_dead_letters: %s", self._group, event, reason)
 
-    async def count_dead_letters(self) -> int:
+    @asynccontextmanager
+    async def dead_letters(self) -> AsyncIterator[DeadLetters]:
+        """Read the dead letters in a transaction of their own, so that no handler gets its snapshot."""
         async with self._transactions.begin() as transaction:
-            [row] = await transaction.adapter.fetch(f"select count(*) as total {_DEAD_LETTERS}", self._group)
-        return int(row["total"])
-
-    async def next_replay(self, topics: Sequence[str]) -> tuple[str, Event] | None:
-        """Return the id and the event of the oldest dead letter that an operator has marked for replay."""
-        marked = f"{_DEAD_LETTERS} and replay = true and topic in ({', '.join(['%s'] * len(topics))})"
-        sql = f"select id, event {marked} order by failed_at limit 1"
-        async with self._transactions.begin() as transaction:
-            rows = await transaction.adapter.fetch(sql, self._group, *topics)
-        return (rows[0]["id"], from_json(rows[0]["event"])) if rows else None
+            yield DeadLetters(transaction.adapter, self._group)
 
     async def _handle(self, transaction: Transaction, event: Event) -> None:
         async with transaction.lend() as connection:

@@ -8,8 +8,11 @@ import sys
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from dataclasses import replace
 from functools import partial
+from itertools import groupby
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -32,10 +35,12 @@ from tests.support.limits import TIMEOUT_S
 from tests.support.processes import wait_until
 
 from quorate import optimistic, outbox
-from quorate.common.time_units import MILLISECOND
+from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import UsageError
-from quorate.outbox.consumer import loop
+from quorate.outbox.consumer import dead_letters, loop, replays
+from quorate.outbox.consumer.processor import HandlerError, Processor
 from quorate.outbox.consumer.transactions import Transactions
+from quorate.outbox.inbox import RETENTION, Expiry
 from quorate.runtime.coroutines import resolved
 
 pytestmark = pytest.mark.filterwarnings("ignore:Duplicate entry")  # aiomysql reports each id that the inbox skips.
@@ -97,6 +102,9 @@ class Shop:
     def dead_letters(self) -> list[str]:
         return self.database.run("select error from quorate_dead_letters order by failed_at")
 
+    def age_dead_letters(self) -> None:
+        self.database.run("update quorate_dead_letters set failed_at = '2020-01-01'")
+
     def offset(self) -> int:
         with closing(confluent_kafka.Consumer({**self.settings, "group.id": self.topic})) as group:
             return max(0, group.committed([confluent_kafka.TopicPartition(self.topic, 0)], TIMEOUT_S)[0].offset)
@@ -118,7 +126,8 @@ def kind() -> str:
 
 @pytest.fixture
 def shop(kind: str, hosts: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shop]:
-    monkeypatch.setattr(loop, "_REPLAY_INTERVAL", 50 * MILLISECOND)
+    monkeypatch.setattr(replays, "SCAN_INTERVAL", 50 * MILLISECOND)
+    monkeypatch.setattr(dead_letters, "RETRY_AFTER", 3600 * SECOND)
     monkeypatch.setattr(loop, "_PAUSE_MAX", 500 * MILLISECOND)
     database = request.getfixturevalue("mysql" if "mysql" in kind else "postgres")
     database.run("create table effects (id serial primary key, name varchar(50))")
@@ -150,14 +159,15 @@ def test_each_event_is_applied_once_or_is_a_dead_letter_until_its_replay(shop: S
         assert len(calls) == 3
         assert shop.dead_letters()[0].startswith("TypeError: bad")
         commands = snippets.snippet("guides/consumer.md", "replay = true", "sql").replace("shipping", shop.topic)
-        show, replay, discard = commands.splitlines()
-        shop.database.run(replay)
-        until(lambda: shop.database.run("select replay from quorate_dead_letters") == [False])
-        assert [one.endswith(calls[0].id) for one in shop.database.run(show)] == [True]
+        show, replay, _ = commands.splitlines()
+        (row_id,) = shop.database.run(show)
+        assert row_id.endswith(calls[0].id)
+        shop.age_dead_letters()
+        until(lambda: shop.database.run("select 1 from quorate_dead_letters where failed_at > '2021-01-01'"))
         is_fixed = True
-        shop.database.run(replay)
+        shop.database.run("update quorate_dead_letters set replay = false, failed_at = '2020-01-01'")
+        shop.database.run(replay.replace("ID", row_id))
         until(lambda: consumer.dead_letters == 0 and not consumer.error)
-        shop.database.run(discard)
     assert (shop.effects(), shop.offset(), calls) == (["0", "4", "2"], 5, [calls[0]] * 5)
     assert consumer.error == "the consumer is not running"
 
@@ -288,9 +298,10 @@ def test_a_commit_of_the_handler_does_not_mark_the_event_as_done(shop: Shop, is_
     shop.send("a")
     with shop.consuming(handle, attempts=2):
         for _ in range(1 + is_replay):
-            until(lambda: shop.database.run("select replay from quorate_dead_letters") == [False])
+            until(lambda: shop.database.run("select 1 from quorate_dead_letters where failed_at > '2021-01-01'"))
             assert ["may have committed" in error for error in shop.dead_letters()] == [not steps]
-            shop.database.run("update quorate_dead_letters set replay = true")
+            assert shop.database.run("select replay from quorate_dead_letters") == [bool(steps)]
+            shop.database.run("update quorate_dead_letters set replay = true, failed_at = '2020-01-01'")
         until(lambda: not shop.dead_letters())
     assert shop.effects() == ["a"]
 
@@ -486,13 +497,81 @@ def test_the_handler_gets_the_headers_and_continues_the_trace(shop: Shop) -> Non
     assert seen[1] == ("created", [2], {**headers, "outbox.headers": "[]"}, 17)
 
 
+# ---- An outage of something that the handler calls
+
+
+@pytest.mark.slow
+@kinds("url", "url mysql", "async sessions asyncpg")
+def test_a_key_keeps_its_order_while_other_keys_go_on(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    calls: Counter[str] = Counter()
+    failing = {"a0", "b1"}
+
+    async def handle(connection: Any, event: outbox.Event) -> None:
+        calls[name_of(event)] += 1
+        await apply(connection, event)
+        if name_of(event) in failing:
+            raise ConnectionRefusedError
+
+    def send(*names: str) -> None:
+        for key, run in groupby(names, lambda name: name[0]):
+            shop.send(*run, key=key)
+
+    def effects_of(key: str) -> list[int]:
+        return [int(name[1:]) for name in shop.effects() if name[0] == key]
+
+    send("b0", *(f"a{number}" for number in range(12)), "b1", "b2", "c0")
+    with shop.consuming(handle):
+        until(lambda: effects_of("c"))
+    assert calls == {"b0": 1, "a0": 3, "b1": 1, "c0": 1}
+
+    # Another instance finds the waiting keys in the database, and retries only their first events.
+    send("c1", "a12", "c2")
+    monkeypatch.setattr(dead_letters, "RETRY_AFTER", 0)
+    with shop.consuming(handle) as consumer:
+        until(lambda: calls["a0"] > 4 and calls["b1"] > 2 and calls["c2"])
+        assert shop.effects() == ["b0", "c0", "c1", "c2"]
+        failing.remove("a0")
+        send("a13")
+        until(lambda: len(effects_of("a")) == 14)
+        # The operator gives up on b1.
+        discard = snippets.snippet("guides/consumer.md", "replay = true", "sql").splitlines()[2]
+        first = shop.database.run("select id from quorate_dead_letters order by id")[0]
+        until(lambda: shop.database.run(discard.replace("shipping", shop.topic).replace("ID", first)) or calls["b2"])
+        until(lambda: consumer.dead_letters == 0)
+    assert (effects_of("a"), effects_of("b")) == (list(range(14)), [0, 2])
+
+
+@pytest.mark.slow
+def test_a_dead_letter_that_another_instance_has_stored_holds_up_its_key(shop: Shop) -> None:
+    """The other instance has lost the partition while its handler was running."""
+
+    async def handle(connection: Any, event: outbox.Event) -> None:
+        await apply(connection, event)
+        if name_of(event) == "before":
+            other = Processor(shop.url, shop.topic, Expiry(shop.topic, RETENTION), handle, is_async=True)
+            failed = replace(event, id=held, offset=1)
+            with ThreadPoolExecutor(1) as thread:
+                thread.submit(asyncio.run, store(other, failed)).result()
+
+    async def store(other: Processor, event: outbox.Event) -> None:
+        await other.store_dead_letter(event, HandlerError(KeyError()))
+        await other.close()
+
+    shop.send("before", key="a")
+    shop.send("failed", key="a", headers={"id": (held := str(uuid4()))})
+    shop.send("later", key="a")
+    with shop.consuming(handle):
+        until(lambda: shop.offset() == 3)
+    assert (shop.effects(), len(shop.dead_letters())) == (["before"], 2)
+
+
 # ---- The database
 
 
 @pytest.mark.slow
 @kinds("url mysql", "asyncpg", "sessions psycopg")
 def test_an_outage_makes_no_dead_letters(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(loop, "_REPLAY_INTERVAL", 10**15)  # Its commits would meet the proxy first.
+    monkeypatch.setattr(replays, "SCAN_INTERVAL", 10**15)  # Its commits would meet the proxy first.
     read_only = (
         "set session transaction read only" if "mysql" in shop.kind else "set default_transaction_read_only = on"
     )
@@ -735,9 +814,9 @@ from gevent import monkey
 monkey.patch_all()
 import gevent, sys
 from quorate import outbox
-from quorate.outbox.consumer import loop
+from quorate.outbox.consumer import replays
 
-loop._REPLAY_INTERVAL = 10**15  # Only the wait for Kafka is left to give way to the other greenlets.
+replays.SCAN_INTERVAL = 10**15  # Only the wait for Kafka is left to give way to the other greenlets.
 seen = []
 consumer = outbox.Consumer(*sys.argv[1:3], group=sys.argv[3], topics=[sys.argv[3]], handler=lambda *_: seen.append(1))
 running = gevent.spawn(consumer.run)
