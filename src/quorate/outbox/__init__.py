@@ -1,4 +1,4 @@
-"""The transactional outbox and the inbox, for PostgreSQL, MySQL or MariaDB, and any Kafka. See docs/guides/outbox.md.
+"""The transactional outbox and the inbox, for PostgreSQL, MySQL or MariaDB. See docs/guides/outbox.md.
 
 Example::
 
@@ -10,8 +10,11 @@ Example::
 
 ``events`` and ``inbox``
     Write into the caller's transaction, through ``quorate.sql``.
+``tasks``
+    Stores the tasks of Celery and Django as events, and sends them.
 ``relay``
-    Reads events from the database (``table``) and sends them to Kafka (``publisher``). Its logic is in ``core``.
+    Reads events from the database (``table``), and sends them to their ``destinations``: Kafka (``publisher``) or a
+    function (``caller``). Its logic is in ``core``.
 ``consumer``
     Applies each event once, with the inbox.
 ``backlog``
@@ -21,6 +24,7 @@ Example::
 """
 
 from quorate.outbox.backlog import Backlog, FailingEvent, Status
+from quorate.outbox.caller import PendingEvent
 from quorate.outbox.connections import NoTransactionError
 from quorate.outbox.consumer.event import Event
 from quorate.outbox.consumer.loop import AsyncConsumer, Consumer
@@ -29,6 +33,7 @@ from quorate.outbox.events import aadd, add
 from quorate.outbox.inbox import Inbox
 from quorate.outbox.relay import Relay
 from quorate.outbox.table import DatabaseError
+from quorate.outbox.tasks import adelay, celery_sender, delay, django_sender
 
 __all__ = [
     "AsyncConsumer",
@@ -39,9 +44,14 @@ __all__ = [
     "FailingEvent",
     "Inbox",
     "NoTransactionError",
+    "PendingEvent",
     "Relay",
     "Status",
     "aadd",
     "add",
+    "adelay",
+    "celery_sender",
     "ddl",
+    "delay",
+    "django_sender",
 ]

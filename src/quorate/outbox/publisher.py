@@ -200,7 +200,7 @@ class Publisher:
                     self._prefix + event.key[0],
                     event.payload,
                     _encoded(event.key[1]),
-                    headers=_headers(event),
+                    headers=[(name, _encoded(value)) for name, value in headers_of(event).items()],
                     on_delivery=partial(self._on_report, channel, transfer, index),
                 )
                 transfer.sent += 1
@@ -256,7 +256,7 @@ def _encoded(text: str) -> bytes:
     return text.encode(errors="surrogateescape")
 
 
-def _headers(event: Row) -> list[tuple[str, bytes]]:
+def headers_of(event: Row) -> dict[str, str]:
     """Return the record's headers. Raises ValueError if the column is invalid, for example after a manual INSERT."""
     headers = {"id": event.id, "type": event.type, "traceparent": event.traceparent, "tracestate": event.tracestate}
     if event.headers is not None:
@@ -266,4 +266,4 @@ def _headers(event: Row) -> list[tuple[str, bytes]]:
         if not isinstance(further, dict) or not all(isinstance(value, str) for value in further.values()):
             raise ValueError("the column headers is invalid, expected a JSON object whose values are strings")
         headers |= {name: value for name, value in further.items() if headers.get(name) is None}
-    return [(name, _encoded(value)) for name, value in headers.items() if value is not None]
+    return {name: value for name, value in headers.items() if value is not None}

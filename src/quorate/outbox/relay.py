@@ -1,4 +1,4 @@
-"""Runs the relay's core in a thread, between a real database and Kafka. ``core.dispatcher`` has the guarantees."""
+"""Runs the relay's core in a thread, between a database and the destinations. ``core.dispatcher`` has the rules."""
 
 import logging
 import os
@@ -6,19 +6,21 @@ import socket
 import threading
 import time
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
+from functools import partial
 from typing import Any, Final, Self
 from uuid import uuid4
 
 from quorate.common.time_units import MILLISECOND, SECOND
 from quorate.errors import QuorateError, UsageError
+from quorate.outbox.caller import PendingEvent, check_function
 from quorate.outbox.core.dispatcher import Dispatcher
 from quorate.outbox.core.lanes import Limits
 from quorate.outbox.core.messages import Delete, LongPoll, Read, RecordError, SeriesOutcome, Survey, TakeLease, Wait
 from quorate.outbox.database import DatabaseAddress, parse_database
+from quorate.outbox.destinations import Destinations
 from quorate.outbox.events import TOPIC_PART
-from quorate.outbox.publisher import Publisher
 from quorate.outbox.table import DatabaseError, Table, open_table, table_type
 
 log = logging.getLogger(__name__)
@@ -47,6 +49,9 @@ class Relay:
             libpq, SQLAlchemy's ``engine.url``, or Django's ``settings.DATABASES["default"]``. The relay opens a
             connection of its own, with psycopg 3 or PyMySQL.
         kafka: The bootstrap servers, or the settings of a confluent-kafka producer.
+        send: A function that gets each task, as a ``PendingEvent``, and without ``kafka`` all other events too. An
+            event is deleted when the function returns, and retried if it raises. Up to eight threads call it, each for
+            another key. See ``celery_sender`` and ``django_sender``.
         topic_prefix: The start of each topic's name. The event's aggregate type follows it.
         poll_interval: The time between two queries of an idle outbox, in seconds.
 
@@ -66,18 +71,23 @@ class Relay:
     def __init__(
         self,
         database: DatabaseAddress,
-        kafka: str | Mapping[str, Any],
+        kafka: str | Mapping[str, Any] | None = None,
         *,
+        send: Callable[[PendingEvent], object] | None = None,
         topic_prefix: str = TOPIC_PREFIX,
         poll_interval: float = POLL_INTERVAL / SECOND,
     ) -> None:
+        if kafka is None and send is None:
+            raise UsageError("the relay has no destination, expected kafka or send")
+        if send is not None:
+            check_function(send)
         if not TOPIC_PART.fullmatch(topic_prefix):
             raise UsageError(f"the topic prefix is {topic_prefix!r}, expected ASCII letters, digits, '.', '_' and '-'")
         if not 0 < poll_interval <= 3600:
             raise UsageError(f"the poll interval is {poll_interval:g} s, expected more than 0 and at most 3600 s")
         self._database = parse_database(database)
-        self._settings = {"bootstrap.servers": kafka} if isinstance(kafka, str) else dict(kafka)
-        self._prefix = topic_prefix
+        settings = {"bootstrap.servers": kafka} if isinstance(kafka, str) else kafka
+        self._open_destinations = partial(Destinations, settings and dict(settings), topic_prefix, send)
         self._poll_interval = round(poll_interval * SECOND)
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
@@ -109,9 +119,9 @@ class Relay:
         """
         if self._thread is not None:
             raise UsageError("this relay has been started before; create a new one")
-        publisher = Publisher(self._settings, self._prefix)
+        destinations = self._open_destinations()
         self._name = f"{socket.gethostname()[:200]}:{os.getpid()}:{uuid4().hex[:8]}"
-        self._thread = threading.Thread(target=self._run, args=(publisher,), name="quorate-outbox", daemon=True)
+        self._thread = threading.Thread(target=self._run, args=(destinations,), name="quorate-outbox", daemon=True)
         self._thread.start()
         threading.Thread(target=self._reconnect, name="quorate-outbox-connect", daemon=True).start()
 
@@ -121,18 +131,18 @@ class Relay:
             self._stopping.set()
             self._thread.join(_STOP_TIMEOUT / SECOND)
 
-    def _run(self, publisher: Publisher | None) -> None:
-        while publisher or not self._stopping.wait(_RETRY_PAUSE / SECOND):
+    def _run(self, destinations: Destinations | None) -> None:
+        while destinations or not self._stopping.wait(_RETRY_PAUSE / SECOND):
             try:
-                with closing(publisher or Publisher(self._settings, self._prefix)) as current:
-                    publisher = None
+                with closing(destinations or self._open_destinations()) as current:
+                    destinations = None
                     self._relay(current)
             except Exception as error:  # For example, a callback in the producer's settings can raise anything.
                 self._report([str(error) or repr(error)], None if isinstance(error, QuorateError) else error)
             finally:
                 self._disconnect()
 
-    def _relay(self, publisher: Publisher) -> None:
+    def _relay(self, destinations: Destinations) -> None:
         """Publish until the relay is stopped.
 
         Then finish the events in flight, so that they are not sent again later.
@@ -140,7 +150,7 @@ class Relay:
         core = Dispatcher(Limits(), self._poll_interval, table_type(self._database).INSERT_TIME)
         while not self._stopping.is_set():
             try:
-                self._step(core, publisher)
+                self._step(core, destinations)
             except DatabaseError as error:
                 core.on_database_error()
                 self._disconnect()
@@ -150,16 +160,16 @@ class Relay:
         deadline = time.monotonic_ns() + _DRAIN_TIMEOUT
         with suppress(DatabaseError):
             while not core.finished and time.monotonic_ns() < deadline:
-                self._step(core, publisher)
+                self._step(core, destinations)
             if self._table is not None:
                 self._table.release_lease(self._name)
 
-    def _step(self, core: Dispatcher, publisher: Publisher) -> None:
+    def _step(self, core: Dispatcher, destinations: Destinations) -> None:
         """Carry out one command. Raises DatabaseError."""
         table, now = self._connect(), time.monotonic_ns
         match command := core.next_command(now()):
             case Read():
-                publisher.send(core.on_page(command, table.read(command), now()))
+                destinations.send(core.on_page(command, table.read(command), now()))
             case LongPoll():
                 table.long_poll(command)
             case Survey():
@@ -172,13 +182,12 @@ class Relay:
             case RecordError(events, error):
                 table.record_error(events, error)
             case Wait(until):
-                core.on_waited(self._wait(publisher, until), now())
-                start = f"Kafka has not acknowledged an event for {self._prefix}"
-                self._report([f"{start}{topic}: {reason}" for topic, reason in core.problems(now()).items()])
+                core.on_waited(self._wait(destinations, until), now())
+                self._report([destinations.describe(*problem) for problem in core.problems(now()).items()])
 
-    def _wait(self, publisher: Publisher, until: int) -> list[SeriesOutcome]:
-        while not (outcomes := publisher.poll()) and (remaining := until - time.monotonic_ns()) > 0:
-            if publisher.idle:
+    def _wait(self, destinations: Destinations, until: int) -> list[SeriesOutcome]:
+        while not (outcomes := destinations.poll()) and (remaining := until - time.monotonic_ns()) > 0:
+            if destinations.idle:
                 self._stopping.wait(remaining / SECOND)
                 break
             time.sleep(0)  # Under gevent, this thread is a greenlet, and librdkafka does not yield to the others.

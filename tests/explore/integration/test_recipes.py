@@ -18,7 +18,13 @@ from quorate.explore.verdict.advice import ADVICE
 RECIPES = ROOT / "examples/recipes"
 PAGE = snippets.DOCS / "testing/recipes.md"
 EXPECTED = EXPECTED_FINDINGS["recipes"]
-SLOW_BUGS = ("framework_django", "framework_sqlalchemy", "zookeeper_lock_left_behind", "kafka_processed_twice")
+SLOW_BUGS = (
+    "framework_django",
+    "framework_sqlalchemy",
+    "zookeeper_lock_left_behind",
+    "kafka_processed_twice",
+    "guide_tasks",
+)
 SLOW_FIXES = (*SLOW_BUGS, "guide_outbox")
 """The searches that only ``make soak`` runs. CI has a quicker one with the same mechanisms."""
 NO_RACES = "races = false\n"
@@ -104,6 +110,8 @@ def test_each_advice_links_to_a_recipe_that_exists() -> None:
         ("outbox", "outbox.md", "with psycopg.connect(", "outbox.add("),
         ("consumer", "outbox.md", "def ship(", "database, kafka ="),
         ("consumer", "outbox.md", "outbox.Consumer(", ".run()"),
+        ("tasks", "outbox.md", "outbox.delay(connection, ship", "order_id)"),
+        ("tasks", "outbox.md", "@app.task(", "insert into shipments"),
         ("transactions", "transactions/index.md", "def sell(", "cursor.execute("),
         ("locks", "locks.md", "change =", "fence <="),
         ("locks", "locks.md", "def token_of(", "czxid"),

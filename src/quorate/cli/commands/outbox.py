@@ -5,14 +5,17 @@ The exit status of ``status`` is 1 if an event fails, or is older than ``--max-a
 
 import argparse
 import os
+import pkgutil
 import sys
+from collections.abc import Callable
 
 from quorate.cli import duration, logs, output
 from quorate.common import properties
 from quorate.common.address import is_host_port, split_host_port
+from quorate.common.extras import importing
 from quorate.common.time_units import SECOND
 from quorate.errors import UsageError
-from quorate.outbox import Backlog, Relay, Status, ddl
+from quorate.outbox import Backlog, PendingEvent, Relay, Status, celery_sender, ddl, django_sender
 from quorate.outbox.backlog import MAX_AGE
 from quorate.outbox.dialects import DIALECTS
 from quorate.outbox.relay import POLL_INTERVAL, TOPIC_PREFIX
@@ -32,7 +35,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     tables = actions.add_parser("ddl", help="print the SQL that creates the tables of the outbox and the inbox")
     tables.add_argument("dialect", metavar="DATABASE", choices=DIALECTS, help=", ".join(DIALECTS))
-    relay = actions.add_parser("relay", parents=[where], help="publish the events to Kafka, until it is stopped")
+    relay = actions.add_parser("relay", parents=[where], help="send the events and tasks, until it is stopped")
     relay.add_argument(
         "--bootstrap-server",
         metavar="HOST:PORT,…",
@@ -46,6 +49,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="TEXT",
         default=TOPIC_PREFIX,
         help="the start of each topic's name, before the aggregate type (default: %(default)s)",
+    )
+    senders = relay.add_mutually_exclusive_group()
+    senders.add_argument("--celery", metavar="MODULE:APP", help="send tasks to the broker of this Celery application")
+    senders.add_argument(
+        "--django-tasks", action="store_true", help="enqueue Django's tasks, with $DJANGO_SETTINGS_MODULE"
+    )
+    senders.add_argument(
+        "--send", metavar="MODULE:FUNCTION", help="call this function for each task, and without Kafka for each event"
     )
     relay.add_argument(
         "--poll-interval",
@@ -95,14 +106,39 @@ def _relay(arguments: argparse.Namespace, backlog: Backlog, max_age: float) -> i
     if file := arguments.producer_config:
         settings |= {one.key: one.value for one in properties.parse(properties.read(file), file)}
     settings["bootstrap.servers"] = arguments.bootstrap_server or settings["bootstrap.servers"]
-    if not settings["bootstrap.servers"]:
-        raise UsageError("no Kafka: give its address with --bootstrap-server or in $KAFKA_BOOTSTRAP_SERVERS")
+    send = _sender(arguments)
+    kafka = settings if settings["bootstrap.servers"] else None
+    if kafka is None and (send is None or arguments.producer_config):
+        raise UsageError(
+            "no Kafka: give its address with --bootstrap-server or in $KAFKA_BOOTSTRAP_SERVERS; "
+            "for tasks, pass --celery or --django-tasks"
+        )
     interval = duration.seconds("--poll-interval", arguments.poll_interval)
-    relay = Relay(arguments.database, settings, topic_prefix=arguments.topic_prefix, poll_interval=interval)
+    relay = Relay(arguments.database, kafka, send=send, topic_prefix=arguments.topic_prefix, poll_interval=interval)
     logs.configure(arguments.log_level, None)
     from quorate.servers.node import outbox
 
     return outbox.run(relay, backlog, max_age, None if arguments.http is None else split_host_port(arguments.http))
+
+
+def _sender(arguments: argparse.Namespace) -> Callable[[PendingEvent], object] | None:
+    """Import the application's code from the current directory, as ``celery`` and ``manage.py`` do."""
+    name = arguments.celery or arguments.send
+    if not (name or arguments.django_tasks):
+        return None
+    sys.path.insert(0, os.getcwd())
+    if arguments.django_tasks:
+        if not os.environ.get("DJANGO_SETTINGS_MODULE"):
+            raise UsageError("--django-tasks needs the name of the settings in $DJANGO_SETTINGS_MODULE")
+        with importing("django", "--django-tasks"):
+            import django
+        django.setup()
+        return django_sender()
+    try:
+        found = pkgutil.resolve_name(name)
+    except (AttributeError, ImportError, ValueError) as error:
+        raise UsageError(f"cannot import {name}: {error}") from error
+    return celery_sender(found) if arguments.celery else found
 
 
 def _print_status(status: Status, as_json: bool) -> None:

@@ -52,6 +52,11 @@ _GUARD_CACHE: Final = {
     Framework.SPRING: "In Spring, make the @Cacheable and @CacheEvict methods @Transactional, and put the cache inside "
     "the transaction with @EnableTransactionManagement(order = Ordered.LOWEST_PRECEDENCE - 1).",
 }
+_TASKS: Final = {
+    Framework.DJANGO: "For a task of Celery or Django, call quorate.outbox.delay(connection, task, …) "
+    "inside transaction.atomic().",
+    Framework.SQLALCHEMY: "For a Celery task, call quorate.outbox.delay(session, task, …) before the session's commit.",
+}
 _CONNECTION_ERRORS: Final = {
     Framework.SPRING: "Spring MVC can mistake a closed database connection for a client that has gone, and then sends "
     "an empty status 200. Add an @ExceptionHandler for DataAccessException and TransactionException."
@@ -145,6 +150,7 @@ ADVICE: Final = {
         "Start the job only after the request's last write is committed, or store the job in the same transaction (an "
         "outbox).",
         "a-dual-write",
+        _TASKS,
     ),
     Anomaly.RACE: Advice(
         "The search has not recognized a pattern. Look at what the delayed request had read before its pause, and make "
@@ -154,6 +160,7 @@ ADVICE: Final = {
         "No order of two writes to different systems is safe. Keep both in one database, or store the second one in "
         "the first one's transaction and deliver it afterwards (an outbox). Its receiver must tolerate duplicates.",
         "a-dual-write",
+        _TASKS,
     ),
     Anomaly.DUPLICATE_WRITE: Advice(
         "The first attempt had taken effect when it was repeated. Choose an id before the first attempt, send it with "

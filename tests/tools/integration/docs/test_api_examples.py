@@ -40,7 +40,7 @@ RETURNED_TYPES = {
     "inspection": "Partition Record",
     "kv": "AsyncTransaction Committed Event Item Lease TransactMetrics",
     "optimistic": "Metrics RowValues Versioned",
-    "outbox": "Event FailingEvent Status",
+    "outbox": "Event FailingEvent PendingEvent Status",
     "registry": "Lock Registration Semaphore ServiceInstance",
     "testing": """FaultRule KafkaService KvService Member MySqlService PostgresService RecordedHttpService RedisService
         RegistryService SentinelService Service ZooKeeperService""",
@@ -56,7 +56,8 @@ NOT_CALLED_DIRECTLY = {
     "quorate.clients.zookeeper.connection.Client",  # It needs the runtime of Quorate's servers.
 }
 NEEDS_MYSQL = re.compile(r"mysql_url|Cluster\(mysql=")
-FIXTURES = ("cluster", "connection", "engine", "mysql_url", "postgres_url", "store", "tmp_path", "zk")
+FIXTURES = ("celery_app", "cluster", "connection", "engine", "mysql_url", "postgres_url", "store", "tmp_path", "zk")
+NEEDS_COMPAT = re.compile(f"celery_app|{NEEDS_MYSQL.pattern}")
 PROGRAM = re.compile(r"```python\n(.*?)```", re.DOTALL)
 STOCK_TABLE = (
     "create table stock (item text primary key, units int, version int)",
@@ -113,6 +114,13 @@ def engine(connection: sqlite3.Connection) -> object:
     from sqlalchemy import create_engine
 
     return create_engine("sqlite://", creator=lambda: connection)
+
+
+@pytest.fixture
+def celery_app() -> object:
+    from celery import Celery
+
+    return Celery(broker="memory://", set_as_current=False)
 
 
 @pytest.fixture
@@ -185,10 +193,7 @@ def test_every_entry_point_has_an_example() -> None:
 
 @pytest.mark.parametrize(
     "name",
-    [
-        pytest.param(name, marks=pytest.mark.compat) if NEEDS_MYSQL.search(DOCSTRINGS[name]) else name
-        for name in DOCTESTS
-    ],
+    [pytest.param(name, marks=[pytest.mark.compat] * bool(NEEDS_COMPAT.search(DOCSTRINGS[name]))) for name in DOCTESTS],
 )
 def test_doctest(name: str, runner: asyncio.Runner, request: pytest.FixtureRequest) -> None:
     if NEEDS_MYSQL.search(DOCSTRINGS[name]):

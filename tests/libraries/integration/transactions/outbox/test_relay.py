@@ -9,6 +9,7 @@ import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -64,6 +65,51 @@ def first_copies(kafka: KafkaService, aggregate_type: str) -> list[str]:
 def drain(database: Database) -> None:
     backlog = Backlog(database.url)
     until(lambda: not backlog.status().pending, "the relay has handled all events", TIMEOUT_S, 0.05)
+
+
+# ---- A function as the destination
+
+
+@pytest.mark.slow
+def test_a_function_gets_each_key_in_order_while_another_fails_or_hangs(database: Database) -> None:
+    sent: list[outbox.PendingEvent] = []
+    is_fixed = threading.Event()
+
+    def send(event: outbox.PendingEvent) -> None:
+        if event.aggregate_id == "hangs":
+            is_fixed.wait(TIMEOUT_S)
+        if (event.aggregate_id, event.json()) == ("fails", 1) and not is_fixed.is_set():
+            raise SystemExit("down \0 🍎")
+        sent.append(event)
+
+    def numbers(key: str) -> list[int]:
+        return [event.json() for event in sent if event.aggregate_id == key]
+
+    ids = database.add("order", *((key, number) for number in range(3) for key in ("fails", "hangs")))
+    with Relay(database.url, send=send) as relay:
+        until(lambda: Backlog(database.url).status().failing and "has not been sent" in relay.error, "one key fails")
+        database.add("order", ("works", 0))
+        until(lambda: numbers("works"), "another key goes on")
+        assert (numbers("fails"), numbers("hangs")) == ([0], [])
+        is_fixed.set()
+        drain(database)
+    assert numbers("fails") == numbers("hangs") == [0, 1, 2]
+    assert sent[0] == (ids[0], "order", "fails", "changed", b"0", {"id": ids[0], "type": "changed"})
+
+
+@pytest.mark.slow
+def test_a_task_waits_for_a_relay_with_a_function(postgres: Database, kafka: KafkaService, order: str) -> None:
+    kafka.create_topic(PREFIX + "quorate.task", 1)
+    postgres.add("quorate.task", (1, "task"))
+    for send, error in (None, "cannot send tasks"), (lambda _: asyncio.sleep(0), "returned a coroutine"):
+        with Relay(postgres.url, kafka.hosts, send=send) as relay:
+            until(partial(lambda text: text in relay.error, error), "the task fails")
+    postgres.add(order, (1, "event"))
+    sent: list[outbox.PendingEvent] = []
+    with Relay(postgres.url, kafka.hosts, send=sent.append):
+        drain(postgres)
+    assert ([event.payload for event in sent], first_copies(kafka, order)) == ([b"task"], ["event"])
+    assert first_copies(kafka, "quorate.task") == []
 
 
 # ---- Publishing
