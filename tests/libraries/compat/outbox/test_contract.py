@@ -125,9 +125,15 @@ def test_go(database: Database, kafka: KafkaService, tmp_path: Path) -> None:
     check([str(tmp_path / "shop")], variables, database, kafka, tmp_path)
 
 
-@pytest.fixture(scope="module")
-def jars() -> Path:
-    return build("java", MAVEN, name="outbox", source=SOURCE) / "jars/*"
+@pytest.fixture(scope="module", params=["boot-4", pytest.param("boot-3", marks=pytest.mark.soak)])
+def jars(request: pytest.FixtureRequest) -> Path:
+    pom = (SOURCE / "java/pom.xml").read_text()
+    if request.param == "boot-3":
+        pom = re.sub(r"<version>4\.[\d.]+<", "<version>3.5.6<", pom)
+        pom = re.sub(r"boot(</groupId>\s*<artifactId>)spring-boot-starter-kafka", r"kafka\1spring-kafka", pom)
+    for artifact in re.findall(r"<artifactId>(spring-(?!boot-starter-parent).*)<", pom):
+        assert f"`{artifact}`" in (DOCS / PAGE).read_text(encoding="utf-8")
+    return build("java", MAVEN, name=f"outbox-{request.param}", files={"pom.xml": pom}, source=SOURCE) / "jars/*"
 
 
 @pytest.mark.parametrize("database", ["postgresql", "mysql"], indirect=True)
