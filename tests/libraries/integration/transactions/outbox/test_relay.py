@@ -115,6 +115,29 @@ def test_a_task_waits_for_a_relay_with_a_function(postgres: Database, kafka: Kaf
 # ---- Publishing
 
 
+@pytest.mark.slow
+def test_the_backlog_of_early_tables_survives_the_upgrade(database: Database, kafka: KafkaService, order: str) -> None:
+    name, mark = ("postgresql", "-- PostgreSQL") if database.dialect == "postgresql" else ("mysql", "-- MySQL")
+    database.drop()
+    database.run(
+        *Path(__file__).with_name("early_tables").joinpath(f"{name}.sql").read_text().split("\n\n"),
+        "insert into quorate_inbox (consumer, id) values ('billing', 'seen')",
+    )
+    payloads = ['{"path": "C:\\\\temp"}', "订单 🍎"]
+    with database.connect() as connection:
+        columns = "(id, aggregatetype, aggregateid, type, payload, refused) values (%s, %s, '1', 'changed', %s, true)"
+        for payload in payloads:
+            connection.cursor().execute(f"insert into quorate_outbox {columns}", (str(uuid4()), order, payload))
+        connection.commit()
+    database.run(*snippets.snippet("../CHANGELOG.md", mark, "sql").split(";")[:-1], *outbox.ddl(database.dialect))
+    database.add(order, (1, "new"))
+    with relay_of(database, kafka):
+        drain(database)
+    assert first_copies(kafka, order) == [*payloads, "new"]
+    with database.connect() as connection:
+        assert not Inbox("billing").record(connection, "seen")
+
+
 def test_the_cured_shop_of_the_readme_loses_no_update_and_announces_once(
     postgres: Database, kafka: KafkaService
 ) -> None:
